@@ -626,10 +626,7 @@ pub(crate) fn head(r: &mut Reader<'_>) -> Result<Head, Malformed> {
     let (arrived_ms, ttl_ms, message_format) = (r.u64()?, r.u32()?, r.u32()?);
     let (priority, flags, format) = (r.u8()?, r.u8()?, r.u8()?);
     r.take(5)?;
-    let format = match format {
-        1 => ContentFormat::Amqp10,
-        _ => return Err(Malformed),
-    };
+    let format = ContentFormat::from_code(format).ok_or(Malformed)?;
     Ok(Head { arrived_ms, ttl_ms, message_format, priority, flags: HeadFlags(flags), format })
 }
 

@@ -12,6 +12,15 @@ pub enum ContentFormat {
     /// Sections of an AMQP 1.0 message from message-annotations on (header and delivery-annotations are not kept);
     /// with a `message_format` other than 0, the delivery's bytes as they came.
     Amqp10 = 1,
+    /// An OpenWire message with its body moved behind the other fields (`docs/formats/openwire.md`).
+    OpenWire = 2,
+}
+
+impl ContentFormat {
+    /// Returns the format that is stored as `code`.
+    pub fn from_code(code: u8) -> Option<ContentFormat> {
+        [ContentFormat::Amqp10, ContentFormat::OpenWire].into_iter().find(|format| *format as u8 == code)
+    }
 }
 
 /// Facts of a message beside its content. Copied, 32 bytes.
@@ -191,7 +200,7 @@ pub struct DeadLetter {
 /// What was added to a message since it was stored; few messages have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overlay {
-    /// Annotations of `modified` outcomes, an encoded map in the content's format, merged over the message's own; empty = none.
+    /// Annotations of `modified` outcomes, an encoded AMQP 1.0 map, merged over the message's own; empty = none.
     pub annotations: Bytes,
     /// Set in dead-letter queues, and of what is on its way to one, see [`DeadLetter::leaving`].
     pub dead_letter: Option<Box<DeadLetter>>,

@@ -123,7 +123,7 @@ impl Binary for Head {
             message_format: u32::from_be_bytes(*message_format),
             priority,
             flags: HeadFlags(flags),
-            format: (format == ContentFormat::Amqp10 as u8).then_some(ContentFormat::Amqp10)?,
+            format: ContentFormat::from_code(format)?,
         })
     }
 }

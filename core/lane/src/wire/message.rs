@@ -55,11 +55,9 @@ impl Wire<'_> for Head {
     fn get(input: &mut &[u8]) -> Result<Head, Malformed> {
         let (arrived_ms, ttl_ms, message_format) = (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
         let [priority, flags, format]: [u8; 3] = Wire::get(input)?;
-        if format != ContentFormat::Amqp10 as u8 {
-            return Err(Malformed("content format"));
-        }
+        let format = ContentFormat::from_code(format).ok_or(Malformed("content format"))?;
         let flags = HeadFlags(flags & KNOWN_FLAGS);
-        Ok(Head { arrived_ms, ttl_ms, message_format, priority, flags, format: ContentFormat::Amqp10 })
+        Ok(Head { arrived_ms, ttl_ms, message_format, priority, flags, format })
     }
 }
 

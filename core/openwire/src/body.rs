@@ -1,0 +1,64 @@
+//! Decompresses and decodes the body of a message.
+
+use crate::wire::Reader;
+use crate::{Blob, Error, List, Map, Message, MessageKind, Text};
+use miniz_oxide::inflate::{TINFLStatus, decompress_to_vec_zlib_with_limit};
+
+/// A decoded body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Body<'a> {
+    /// A plain message has none.
+    Empty,
+    /// Uninterpreted bytes.
+    Bytes(&'a [u8]),
+    /// Named values.
+    Map(Map<'a>),
+    /// A serialized Java object, unless it is null.
+    Object(Option<&'a [u8]>),
+    /// A series of values.
+    Stream(List<'a>),
+    /// A string, unless it is null.
+    Text(Option<Text<'a>>),
+    /// A reference to an external file.
+    Blob(Blob<'a>),
+}
+
+impl<'a> Message<'a> {
+    /// Decodes the body. A compressed one is inflated into `buffer`, up to `max_inflated_bytes`.
+    ///
+    /// # Errors
+    /// Why the content is malformed or too large.
+    pub fn body(&self, buffer: &'a mut Vec<u8>, max_inflated_bytes: usize) -> Result<Body<'a>, Error> {
+        let mut content = self.content.unwrap_or_default();
+        if self.compressed && !content.is_empty() {
+            *buffer = inflate(self.kind, content, max_inflated_bytes)?;
+            content = buffer;
+        }
+        Ok(match (self.kind, content) {
+            (MessageKind::Plain, _) => Body::Empty,
+            (MessageKind::Bytes, _) => Body::Bytes(content),
+            (MessageKind::Map, _) => Body::Map(Map::decode(content)?),
+            (MessageKind::Object, _) => Body::Object((!content.is_empty()).then_some(content)),
+            (MessageKind::Stream, _) => Body::Stream(List::decode(content)?),
+            (MessageKind::Text, [] | [0xff, 0xff, 0xff, 0xff]) => Body::Text(None),
+            (MessageKind::Text, _) => Body::Text(Some(Text::from_bytes(Reader::new(content).sized()?)?)),
+            (MessageKind::Blob, _) => Body::Blob(self.blob),
+        })
+    }
+}
+
+fn inflate(kind: MessageKind, content: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let mut reader = Reader::new(content);
+    let stated = (kind == MessageKind::Bytes).then(|| crate::wire::length(reader.read()?)).transpose()?;
+    if stated.is_some_and(|length| length > limit) {
+        return Err(Error::InflatedTooLarge(limit));
+    }
+    // The Java client compresses the spare capacity of a bytes message too, so the stream can exceed the stated length.
+    let inflated = match decompress_to_vec_zlib_with_limit(reader.rest(), stated.unwrap_or(limit)) {
+        Ok(inflated) => inflated,
+        Err(error) if error.status != TINFLStatus::HasMoreOutput => return Err(Error::InvalidCompression),
+        Err(error) if stated.is_some() => error.output,
+        Err(_) => return Err(Error::InflatedTooLarge(limit)),
+    };
+    if stated.is_none_or(|length| length == inflated.len()) { Ok(inflated) } else { Err(Error::InvalidCompression) }
+}

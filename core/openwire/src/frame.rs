@@ -1,0 +1,153 @@
+//! Frames: a size, a type code, a command id, a response flag and the command's fields.
+
+use crate::commands::*;
+use crate::wire::{Field, Reader, length, write_sized};
+use crate::{Error, Message, WireFormatInfo};
+
+const WIRE_FORMAT_INFO: u8 = 1;
+const KEEP_ALIVE_INFO: u8 = 10;
+const SHUTDOWN_INFO: u8 = 11;
+const FLUSH_COMMAND: u8 = 15;
+
+/// Returns the length of the first frame in `input`, including its size prefix, once that prefix is complete.
+///
+/// The caller compares the length with its limit before it buffers the frame.
+///
+/// # Errors
+/// [`Error::NegativeLength`].
+#[inline]
+pub fn frame_length(input: &[u8]) -> Result<Option<usize>, Error> {
+    input.first_chunk().map(|prefix| Ok(prefix.len() + length(i32::from_be_bytes(*prefix))?)).transpose()
+}
+
+/// A command with its header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Frame<'a> {
+    /// The sender's number for the command, which a response repeats.
+    pub command_id: i32,
+    /// The sender waits for a response.
+    pub response_required: bool,
+    /// What the frame says.
+    pub command: Command<'a>,
+}
+
+impl<'a> Frame<'a> {
+    /// Returns a frame that asks for no response.
+    #[inline]
+    pub fn new(command: impl Into<Command<'a>>) -> Self {
+        Frame { command_id: 0, response_required: false, command: command.into() }
+    }
+
+    /// Returns a frame that asks for a response.
+    pub fn request(command_id: i32, command: impl Into<Command<'a>>) -> Self {
+        Frame { command_id, response_required: true, command: command.into() }
+    }
+
+    /// Decodes the first frame in `input`, which starts with the size prefix.
+    ///
+    /// # Errors
+    /// Why the frame is malformed or incomplete.
+    pub fn decode(input: &'a [u8]) -> Result<Self, Error> {
+        let mut reader = Reader::new(Reader::new(input).sized()?);
+        let frame = match reader.read()? {
+            WIRE_FORMAT_INFO => Frame::new(WireFormatInfo::read_fields(&mut reader)?),
+            code => Frame {
+                command_id: reader.read()?,
+                response_required: reader.read()?,
+                command: Command::read_fields(code, &mut reader)?,
+            },
+        };
+        reader.finish().map(|()| frame)
+    }
+
+    /// Appends the frame with its size prefix.
+    ///
+    /// # Panics
+    /// If the frame has 2 GiB or more.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        write_sized(out, |out| {
+            let code = self.command.code();
+            code.write(out);
+            if code != WIRE_FORMAT_INFO {
+                self.command_id.write(out);
+                self.response_required.write(out);
+            }
+            self.command.write_fields(out);
+        });
+    }
+}
+
+macro_rules! commands {
+    ($($name:ident $(<$life:lifetime>)?,)*) => {
+        /// Any command.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Command<'a> {
+            /// The first command of each side. Its frame has no header.
+            WireFormatInfo(WireFormatInfo<'a>),
+            /// A heartbeat. If it asks for a response, that is another heartbeat.
+            KeepAliveInfo,
+            /// The sender is about to close the socket.
+            ShutdownInfo,
+            /// Has no effect.
+            FlushCommand,
+            /// A send.
+            Message(Message<'a>),
+            $(#[doc = concat!("See [`", stringify!($name), "`].")] $name($name $(<$life>)?),)*
+        }
+
+        impl<'a> Command<'a> {
+            /// Returns the type code.
+            pub fn code(&self) -> u8 {
+                match self {
+                    Command::WireFormatInfo(_) => WIRE_FORMAT_INFO,
+                    Command::KeepAliveInfo => KEEP_ALIVE_INFO,
+                    Command::ShutdownInfo => SHUTDOWN_INFO,
+                    Command::FlushCommand => FLUSH_COMMAND,
+                    Command::Message(message) => message.kind as u8,
+                    $(Command::$name(_) => $name::CODE,)*
+                }
+            }
+
+            #[inline]
+            fn read_fields(code: u8, reader: &mut Reader<'a>) -> Result<Self, Error> {
+                match code {
+                    KEEP_ALIVE_INFO => Ok(Command::KeepAliveInfo),
+                    SHUTDOWN_INFO => Ok(Command::ShutdownInfo),
+                    FLUSH_COMMAND => Ok(Command::FlushCommand),
+                    $($name::CODE => $name::read_fields(reader).map(Command::$name),)*
+                    _ => {
+                        let kind = code.try_into().map_err(|_| Error::UnknownCode("command", code))?;
+                        Message::read_fields(kind, reader).map(Command::Message)
+                    }
+                }
+            }
+
+            fn write_fields(&self, out: &mut Vec<u8>) {
+                match self {
+                    Command::KeepAliveInfo | Command::ShutdownInfo | Command::FlushCommand => {}
+                    Command::WireFormatInfo(info) => info.write_fields(out),
+                    Command::Message(message) => message.write_fields(out),
+                    $(Command::$name(command) => command.write_fields(out),)*
+                }
+            }
+        }
+
+        commands!(@from WireFormatInfo<'a>, Message<'a>, $($name $(<$life>)?,)*);
+    };
+    (@from $($name:ident $(<$life:lifetime>)?,)*) => {$(
+        impl<'a> From<$name $(<$life>)?> for Command<'a> {
+            #[inline]
+            fn from(command: $name $(<$life>)?) -> Command<'a> {
+                Command::$name(command)
+            }
+        }
+    )*};
+}
+
+commands! {
+    BrokerInfo<'a>, ConnectionInfo<'a>, SessionInfo<'a>, ConsumerInfo<'a>, ProducerInfo<'a>, TransactionInfo<'a>,
+    DestinationInfo<'a>, RemoveSubscriptionInfo<'a>, RemoveInfo<'a>, ControlCommand<'a>, ConnectionError<'a>,
+    ConsumerControl<'a>, ConnectionControl<'a>, ProducerAck<'a>, MessagePull<'a>, MessageDispatch<'a>, MessageAck<'a>,
+    Response, ExceptionResponse<'a>, DataArrayResponse<'a>, IntegerResponse, BrokerSubscriptionInfo<'a>,
+}
