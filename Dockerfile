@@ -17,7 +17,7 @@ USER 10001:10001
 WORKDIR /var/lib/packhorse
 VOLUME /var/lib/packhorse
 ENV PACKHORSE_CONFIG=/etc/packhorse/packhorse.toml
-EXPOSE 5671 5672 8672
+EXPOSE 5671 5672 8672 61613 61616
 HEALTHCHECK --interval=10s --timeout=5s --start-period=2m \
     CMD ["curl", "--fail", "--silent", "--noproxy", "*", "http://127.0.0.1:8672/readyz"]
 ENTRYPOINT ["packhorse"]

@@ -38,6 +38,18 @@ pub(crate) struct Serve {
     /// Listen address for AMQP over WebSocket with TLS; repeatable [amqp.listen_wss]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) listen_wss: Vec<String>,
+    /// Listen address for OpenWire, such as localhost:61616; repeatable [openwire.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) openwire: Vec<String>,
+    /// Listen address for OpenWire over TLS, such as 0.0.0.0:61617; repeatable [openwire.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) openwire_tls: Vec<String>,
+    /// Listen address for STOMP, also over WebSocket, such as localhost:61613; repeatable [stomp.listen]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) stomp: Vec<String>,
+    /// Listen address for STOMP with TLS, also over WebSocket; repeatable [stomp.listen_tls]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(crate) stomp_tls: Vec<String>,
     /// Listen address of the management API over HTTPS, such as 0.0.0.0:8671 [http.listen_tls]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) https: Option<String>,
@@ -240,6 +252,10 @@ pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
         ("amqp.listen_tls", "--listen-tls", &args.listen_tls),
         ("amqp.listen_ws", "--listen-ws", &args.listen_ws),
         ("amqp.listen_wss", "--listen-wss", &args.listen_wss),
+        ("openwire.listen", "--openwire", &args.openwire),
+        ("openwire.listen_tls", "--openwire-tls", &args.openwire_tls),
+        ("stomp.listen", "--stomp", &args.stomp),
+        ("stomp.listen_tls", "--stomp-tls", &args.stomp_tls),
     ] {
         if !addresses.is_empty() {
             let written = addresses.iter().map(|address| format!("{flag} {address}")).collect::<Vec<_>>().join(" ");

@@ -23,7 +23,31 @@ pub struct Endpoint {
     pub loopback: bool,
 }
 
-/// What a transport has established about a connection. The default describes plain TCP.
+/// The messaging protocol of a listener.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// AMQP 1.0.
+    #[default]
+    Amqp10,
+    /// The protocol of ActiveMQ Classic.
+    OpenWire,
+    /// STOMP 1.0 to 1.2.
+    Stomp,
+}
+
+impl Protocol {
+    /// Returns the name for messages to operators.
+    pub fn name(self) -> &'static str {
+        match self {
+            Protocol::Amqp10 => "AMQP",
+            Protocol::OpenWire => "OpenWire",
+            Protocol::Stomp => "STOMP",
+        }
+    }
+}
+
+/// What a listener has established about a connection. The default describes AMQP over plain TCP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Security {
@@ -33,12 +57,14 @@ pub struct Security {
     pub identity: Option<String>,
     /// The connection uses WebSocket.
     pub websocket: bool,
+    /// The protocol that the peer must speak.
+    pub protocol: Protocol,
 }
 
 impl Security {
     /// Describes a completed TLS handshake.
     pub fn tls(identity: Option<String>) -> Security {
-        Security { encrypted: true, identity, websocket: false }
+        Security { encrypted: true, identity, ..Security::default() }
     }
 }
 
@@ -61,7 +87,7 @@ pub enum Input<'a> {
         /// Its ends.
         endpoint: Endpoint,
     },
-    /// Replaces [`Input::Accepted`] for a transport with a handshake, once that is complete.
+    /// Replaces [`Input::Accepted`] for another protocol than AMQP, and for a transport that has completed a handshake.
     Established {
         /// A fresh id.
         connection: ConnectionId,

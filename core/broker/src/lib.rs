@@ -42,7 +42,8 @@ pub use command::{Span, SpanEvent, Spans, TraceParent};
 pub use command::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use config::{Config, ConfigError, TransactionConfig};
 pub use io::{
-    BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail, Security, TxnOwner,
+    BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail, Protocol, Security,
+    TxnOwner,
 };
 pub use node::Node;
 pub use options::Options;

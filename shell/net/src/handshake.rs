@@ -3,7 +3,7 @@
 use crate::connection::{Slot, Socket};
 use crate::transport::{Tcp, Transport, WebSocket};
 use crate::upgrade::{WebSocketOptions, upgrade};
-use packhorse_broker::{Endpoint, Security};
+use packhorse_broker::{Endpoint, Protocol, Security};
 use packhorse_tls::rustls::ServerConnection;
 use packhorse_tls::{Session, SharedServerTls, peer_identity};
 use std::io::{self, IoSlice, Read, Write};
@@ -22,6 +22,10 @@ pub struct Layers {
     pub tls_preamble: Option<[u8; 8]>,
     /// WebSocket.
     pub websocket: Option<Arc<WebSocketOptions>>,
+    /// WebSocket applies only to clients that begin with an HTTP request.
+    pub detect_websocket: bool,
+    /// The protocol above these layers.
+    pub protocol: Protocol,
 }
 
 pub(crate) struct Handshake {
@@ -32,7 +36,10 @@ pub(crate) struct Handshake {
     preamble: Option<[u8; 8]>,
     tls_bytes: usize,
     websocket: Option<Arc<WebSocketOptions>>,
+    /// Set until the first byte shows whether the client uses WebSocket.
+    detect_websocket: bool,
     request: Vec<u8>,
+    protocol: Protocol,
 }
 
 impl Handshake {
@@ -51,7 +58,9 @@ impl Handshake {
             preamble: layers.tls_preamble,
             tls_bytes: 0,
             websocket: layers.websocket.clone(),
+            detect_websocket: layers.detect_websocket,
             request: Vec::new(),
+            protocol: layers.protocol,
         })
     }
 
@@ -64,8 +73,24 @@ impl Handshake {
             }
             session.handshake(&mut Metered { tcp, received: &mut self.tls_bytes })?;
         }
+        if self.detect_websocket {
+            if self.peek()? != Some(b'G') {
+                self.websocket = None;
+            }
+            self.detect_websocket = false;
+        }
         let Some(options) = &self.websocket else { return Ok(()) };
         upgrade(&mut self.transport, &mut self.request, options, self.endpoint.loopback)
+    }
+
+    /// Returns the first byte above TLS, or `None` at the end of the stream.
+    fn peek(&mut self) -> io::Result<Option<u8>> {
+        let mut first = [0];
+        match &mut self.transport {
+            Transport::Tls(tcp, session) => session.peek(&mut Metered { tcp, received: &mut self.tls_bytes }),
+            Transport::Tcp(tcp) => Ok((tcp.peek(&mut first)? > 0).then_some(first[0])),
+            Transport::WebSocket(_) => unreachable!("the upgrade comes later"),
+        }
     }
 
     /// Returns whether the peer has sent nothing, as with a load balancer's health check.
@@ -75,11 +100,12 @@ impl Handshake {
 
     /// Returns the connection, after `advance` has succeeded.
     pub(crate) fn finish(self) -> (Socket, Security) {
-        let Handshake { mut transport, endpoint, slot, websocket, request, .. } = self;
+        let Handshake { mut transport, endpoint, slot, websocket, request, protocol, .. } = self;
         let mut security = match &transport {
             Transport::Tls(_, session) => Security::tls(peer_identity(session.state())),
             _ => Security::default(),
         };
+        security.protocol = protocol;
         if let Some(options) = websocket {
             security.websocket = true;
             transport = Transport::WebSocket(Box::new(WebSocket::new(transport, request, &options)));

@@ -1,4 +1,4 @@
-//! The thread that accepts TLS and WebSocket connections, and hands each to a shard once its handshakes are complete.
+//! The thread that accepts all but plain AMQP connections, and hands each to a shard once its handshakes are complete.
 //!
 //! Shards therefore do no public-key cryptography. A burst of connections waits in the listeners' backlogs.
 

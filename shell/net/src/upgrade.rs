@@ -23,6 +23,8 @@ pub struct WebSocketOptions {
     pub max_message_bytes: usize,
     /// The same limit until the peer has logged in.
     pub max_message_before_login_bytes: usize,
+    /// Accept text messages, and send each slice of output as one message, which is text if it is valid UTF-8.
+    pub text_frames: bool,
 }
 
 impl WebSocketOptions {
@@ -33,6 +35,7 @@ impl WebSocketOptions {
             allowed_origins: Vec::new(),
             max_message_bytes: 16 << 20,
             max_message_before_login_bytes: 16 << 10,
+            text_frames: false,
         }
     }
 }

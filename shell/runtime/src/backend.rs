@@ -79,6 +79,8 @@ pub(crate) struct Services {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) network: Arc<Network>,
+    /// The actual addresses of the optional listeners, by setting.
+    pub(crate) layered: Vec<(&'static str, Vec<SocketAddr>)>,
     pub(crate) http: SocketAddr,
     pub(crate) events: Sender<Event>,
 }

@@ -12,6 +12,7 @@ use crate::ready::{self, Ready, ReadyFile};
 use crate::reload::{Reloadable, Reloader};
 use crate::shards::{self, Event, Process};
 use crate::{descriptors, listeners, tls, users};
+use packhorse_broker::Protocol;
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
 use packhorse_net::{Bound, Handshaker, Mailbox, Post};
 use sd_notify::NotifyState;
@@ -85,7 +86,16 @@ impl Running {
             tracing::warn!("a build for tests: failpoints are at /api/v1/failpoints");
         }
 
-        let services = Services { mailboxes, node, gateway, accounts, network, http: http_address, events: sender };
+        let services = Services {
+            mailboxes,
+            node,
+            gateway,
+            accounts,
+            network,
+            layered: layered.settings(),
+            http: http_address,
+            events: sender,
+        };
         let context = OpenContext { services, events: &events, canceled: false.into() };
         let Opened { broker, messages, handles, holder, claimed_at } = backend.open(config, &context)?;
         // Broker time continues from where the store has just put it, however long a standby has waited.
@@ -129,7 +139,7 @@ impl Running {
 
         let (amqp, layered) = if accepts_clients { (amqp, layered) } else { Default::default() };
         let addresses = amqp.iter().map(Bound::address).collect();
-        mailboxes[0].post(Post::Listen(listeners::open_amqp(amqp)?));
+        mailboxes[0].post(Post::Listen(listeners::open(amqp, Protocol::Amqp10)?));
         let recovery_ms = claimed_at.unwrap_or(started).elapsed().as_millis() as u64;
         let ready = Ready {
             amqp: addresses,

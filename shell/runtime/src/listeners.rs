@@ -3,6 +3,7 @@
 use crate::config::{ServeConfig, listen_addresses};
 use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake};
+use packhorse_broker::Protocol;
 use packhorse_net::{Admission, Bound, HandshakeLimits, Handshaker, Host, Layers, Listener, WebSocketOptions};
 use packhorse_tls::SharedServerTls;
 use std::io;
@@ -12,23 +13,47 @@ use std::time::Duration;
 
 /// A kind of listener that is off by default.
 pub(crate) struct Scheme {
-    /// Its name in URLs and in the ready line.
+    /// Its name in the ready line.
     name: &'static str,
     pub(crate) setting: &'static str,
     default_port: u16,
-    tls: bool,
+    pub(crate) tls: bool,
     websocket: bool,
+    /// Not used for HTTP.
+    protocol: Protocol,
 }
 
-pub(crate) const AMQPS: Scheme =
-    Scheme { name: "amqps", setting: "amqp.listen_tls", default_port: 5671, tls: true, websocket: false };
-const WS: Scheme = Scheme { name: "ws", setting: "amqp.listen_ws", default_port: 5680, tls: false, websocket: true };
-pub(crate) const WSS: Scheme =
-    Scheme { name: "wss", setting: "amqp.listen_wss", default_port: 5681, tls: true, websocket: true };
-pub(crate) const HTTPS: Scheme =
-    Scheme { name: "https", setting: "http.listen_tls", default_port: 8671, tls: true, websocket: false };
+pub(crate) const AMQPS: Scheme = Scheme::new("amqps", "amqp.listen_tls", 5671).with_tls();
+pub(crate) const HTTPS: Scheme = Scheme::new("https", "http.listen_tls", 8671).with_tls();
+
+/// The listeners of the handshake thread.
+pub(crate) const LAYERED: [Scheme; 7] = [
+    AMQPS,
+    Scheme::new("ws", "amqp.listen_ws", 5680).with_websocket(),
+    Scheme::new("wss", "amqp.listen_wss", 5681).with_websocket().with_tls(),
+    Scheme::new("openwire", "openwire.listen", 61616).serving(Protocol::OpenWire),
+    Scheme::new("openwire_tls", "openwire.listen_tls", 61617).serving(Protocol::OpenWire).with_tls(),
+    Scheme::new("stomp", "stomp.listen", 61613).serving(Protocol::Stomp).with_websocket(),
+    Scheme::new("stomp_tls", "stomp.listen_tls", 61612).serving(Protocol::Stomp).with_websocket().with_tls(),
+];
 
 impl Scheme {
+    const fn new(name: &'static str, setting: &'static str, default_port: u16) -> Scheme {
+        Scheme { name, setting, default_port, tls: false, websocket: false, protocol: Protocol::Amqp10 }
+    }
+
+    const fn with_tls(self) -> Scheme {
+        Scheme { tls: true, ..self }
+    }
+
+    const fn with_websocket(self) -> Scheme {
+        Scheme { websocket: true, ..self }
+    }
+
+    const fn serving(self, protocol: Protocol) -> Scheme {
+        Scheme { protocol, ..self }
+    }
+
     pub(crate) fn addresses(&self, settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
         listen_addresses(settings, self.setting, settings.list(self.setting), self.default_port)
     }
@@ -42,7 +67,7 @@ pub(crate) fn check(settings: &Effective, amqp: &[SocketAddr], http: SocketAddr)
     }
     let mut taken: Vec<_> =
         amqp.iter().map(|&address| (address, "amqp.listen")).chain([(http, "http.listen")]).collect();
-    for scheme in [AMQPS, WS, WSS, HTTPS] {
+    for scheme in LAYERED.into_iter().chain([HTTPS]) {
         for address in scheme.addresses(settings)?.into_iter().filter(|address| address.port() != 0) {
             if let Some((other, name)) = taken.iter().find(|(other, _)| overlap(address, *other)) {
                 return invalid(scheme.setting, &format!("must use another port than {name}, which has {other}"));
@@ -63,41 +88,42 @@ fn names_ipv6(settings: &Effective, setting: &str) -> bool {
 }
 
 pub(crate) fn bind_amqp(config: &ServeConfig) -> Result<Vec<Bound>, ExitReason> {
-    bind(&config.amqp, !config.amqp_by_default && names_ipv6(&config.effective, "amqp.listen"))
+    bind(&config.amqp, Protocol::Amqp10, !config.amqp_by_default && names_ipv6(&config.effective, "amqp.listen"))
 }
 
-/// Binds AMQP addresses. On a machine without IPv6, an IPv6 address is skipped unless the user spelled one out.
-fn bind(addresses: &[SocketAddr], ipv6_required: bool) -> Result<Vec<Bound>, ExitReason> {
+/// On a machine without IPv6, an IPv6 address is skipped unless the user spelled one out.
+fn bind(addresses: &[SocketAddr], protocol: Protocol, ipv6_required: bool) -> Result<Vec<Bound>, ExitReason> {
     let mut bound = Vec::new();
     for &address in addresses {
         match Bound::bind(address) {
             Ok(socket) => bound.push(socket),
             Err(e) if !ipv6_required && !bound.is_empty() && address.is_ipv6() && no_such_family(&e) => {
-                tracing::info!("no IPv6 on this machine: AMQP is not served on {address}");
+                tracing::info!("no IPv6 on this machine: {} is not served on {address}", protocol.name());
             }
-            Err(e) => return Err(cannot_listen(address, "AMQP", &e)),
+            Err(e) => return Err(cannot_listen(address, protocol.name(), &e)),
         }
     }
     Ok(bound)
 }
 
-pub(crate) fn open_amqp(bound: Vec<Bound>) -> Result<Vec<Listener>, ExitReason> {
+pub(crate) fn open(bound: Vec<Bound>, protocol: Protocol) -> Result<Vec<Listener>, ExitReason> {
     let open = |socket: Bound| {
         let address = socket.address();
-        socket.listen().map_err(|e| cannot_listen(address, "AMQP", &e))
+        socket.listen().map_err(|e| cannot_listen(address, protocol.name(), &e))
     };
     bound.into_iter().map(open).collect()
 }
 
-/// The bound AMQP listeners that use TLS, WebSocket or both.
+/// The bound listeners of [`LAYERED`].
 #[derive(Default)]
 pub(crate) struct Layered(Vec<(Scheme, Vec<Bound>)>);
 
 impl Layered {
     pub(crate) fn bind(settings: &Effective) -> Result<Layered, ExitReason> {
-        let configured = [AMQPS, WS, WSS].into_iter().filter(|scheme| !settings.list(scheme.setting).is_empty());
+        let configured = LAYERED.into_iter().filter(|scheme| !settings.list(scheme.setting).is_empty());
         let bind = |scheme: Scheme| {
-            bind(&scheme.addresses(settings)?, names_ipv6(settings, scheme.setting)).map(|bound| (scheme, bound))
+            bind(&scheme.addresses(settings)?, scheme.protocol, names_ipv6(settings, scheme.setting))
+                .map(|bound| (scheme, bound))
         };
         configured.map(bind).collect::<Result<_, _>>().map(Layered)
     }
@@ -105,6 +131,11 @@ impl Layered {
     /// Returns the actual addresses of each scheme.
     pub(crate) fn addresses(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
         self.0.iter().map(|(scheme, bound)| (scheme.name, bound.iter().map(Bound::address).collect())).collect()
+    }
+
+    /// Returns the actual addresses of each setting.
+    pub(crate) fn settings(&self) -> Vec<(&'static str, Vec<SocketAddr>)> {
+        self.0.iter().map(|(scheme, bound)| (scheme.setting, bound.iter().map(Bound::address).collect())).collect()
     }
 
     /// Returns the actual addresses of AMQP directly over TLS.
@@ -126,9 +157,11 @@ impl Layered {
             let mut layers = Layers::default();
             layers.tls = scheme.tls.then(|| tls.expect("the settings require a certificate").clone());
             //= amqp10 5.2
-            layers.tls_preamble = (!scheme.websocket).then_some(*b"AMQP\x02\x01\0\0");
-            layers.websocket = scheme.websocket.then(|| Arc::new(websocket_options(settings)));
-            listeners.extend(open_amqp(bound)?.into_iter().map(|listener| (listener, layers.clone())));
+            layers.tls_preamble = (scheme.name == AMQPS.name).then_some(*b"AMQP\x02\x01\0\0");
+            layers.websocket = scheme.websocket.then(|| Arc::new(websocket_options(settings, scheme.protocol)));
+            layers.detect_websocket = scheme.protocol == Protocol::Stomp;
+            layers.protocol = scheme.protocol;
+            listeners.extend(open(bound, scheme.protocol)?.into_iter().map(|listener| (listener, layers.clone())));
         }
         let timeout = Duration::from_millis(settings.number("limits.handshake_timeout_ms"));
         let limits = HandshakeLimits::new(connections, settings.number("limits.max_handshakes") as usize, timeout);
@@ -137,9 +170,12 @@ impl Layered {
     }
 }
 
-fn websocket_options(settings: &Effective) -> WebSocketOptions {
+fn websocket_options(settings: &Effective, protocol: Protocol) -> WebSocketOptions {
     // The second name comes from a draft of the AMQP binding, and clients still offer it.
     let mut options = WebSocketOptions::new(&["amqp", "AMQPWSB10"]);
+    if protocol == Protocol::Stomp {
+        (options.subprotocols, options.text_frames) = (&["v12.stomp", "v11.stomp", "v10.stomp", "stomp"], true);
+    }
     options.allowed_origins = settings.list("websocket.allowed_origins").to_vec();
     options.max_message_bytes = settings.number("websocket.max_message_bytes") as usize;
     // A client may put its login and its open frame in one message.

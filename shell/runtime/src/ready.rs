@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug)]
 pub(crate) struct Ready {
     pub(crate) amqp: Vec<SocketAddr>,
-    /// The configured TLS and WebSocket listeners, by scheme.
+    /// The optional listeners, by scheme.
     pub(crate) layered: Vec<(&'static str, Vec<SocketAddr>)>,
     pub(crate) http: SocketAddr,
     pub(crate) https: Option<SocketAddr>,

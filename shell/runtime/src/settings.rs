@@ -77,12 +77,16 @@ pub const SETTINGS: &[Setting] = settings! {
     "amqp.listen_tls", Kind::Listeners("amqps"), Value::List(Vec::new()), "Listen addresses for AMQP over TLS; the default port is 5671";
     "amqp.listen_ws", Kind::Listeners("ws"), Value::List(Vec::new()), "Listen addresses for AMQP over WebSocket; the default port is 5680";
     "amqp.listen_wss", Kind::Listeners("wss"), Value::List(Vec::new()), "Listen addresses for AMQP over WebSocket with TLS; the default port is 5681";
-    "amqp.max_connections", Kind::Count(1, U32), Value::Number(16_384), "Maximum concurrent AMQP connections across all listeners";
+    "amqp.max_connections", Kind::Count(1, U32), Value::Number(16_384), "Maximum concurrent AMQP, OpenWire and STOMP connections across all listeners";
+    "openwire.listen", Kind::Listeners("nio"), Value::List(Vec::new()), "Listen addresses for OpenWire; the default port is 61616";
+    "openwire.listen_tls", Kind::Listeners("ssl"), Value::List(Vec::new()), "Listen addresses for OpenWire over TLS; the default port is 61617";
+    "stomp.listen", Kind::Listeners("stomp"), Value::List(Vec::new()), "Listen addresses for STOMP, also over WebSocket; the default port is 61613";
+    "stomp.listen_tls", Kind::Listeners("stomp+ssl"), Value::List(Vec::new()), "Listen addresses for STOMP with TLS, also over WebSocket; the default port is 61612";
     "http.listen", Kind::Endpoint, text("127.0.0.1:8672"), "Listen address of the management API; port 0 picks a free port";
     "http.listen_tls", Kind::Listeners("https"), Value::List(Vec::new()), "Listen address of the management API over HTTPS; the default port is 8671";
     "http.max_connections", Kind::Count(1, U32), Value::Number(256), "Maximum concurrent HTTP connections";
     "http.allowed_origins", Kind::List, Value::List(Vec::new()), "Origins that the management API accepts besides its own, for reverse proxies; it sends no CORS headers";
-    "auth.anonymous", Kind::Choice(&["off", "loopback"]), text("off"), "Where AMQP clients need no account although users are configured";
+    "auth.anonymous", Kind::Choice(&["off", "loopback"]), text("off"), "Where messaging clients need no account although users are configured";
     "auth.allow_plaintext", Kind::Flag, Value::Flag(false), "Accept SASL PLAIN, HTTP Basic and bearer tokens without TLS from beyond loopback";
     "auth.mechanisms", Kind::List, Value::List(["EXTERNAL", "SCRAM-SHA-256", "PLAIN"].map(String::from).into()), "SASL mechanisms that users may log in with";
     "auth.failure_delay_ms", Kind::Millis(0, 5000), Value::Number(500), "Time before a failed login is answered";
@@ -124,7 +128,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "limits.max_output_bytes", Kind::Bytes(64 << 10, 1 << 30), Value::Number(broker().max_output_bytes as u64), "Output buffered for a connection before deliveries to it pause";
     "limits.idle_timeout_ms", Kind::Millis(0, DAY_MS), Value::Number(broker().idle_timeout_ms.into()), "Time without traffic before an AMQP connection is closed; 0 for no timeout";
     "limits.max_handshakes", Kind::Count(1, 1 << 16), Value::Number(4096), "Maximum unfinished TLS and WebSocket handshakes; a new one evicts the oldest of the busiest address";
-    "limits.handshake_timeout_ms", Kind::Millis(10, HOUR_MS), Value::Number(10_000), "Time allowed for the TLS and WebSocket handshakes of an AMQP connection";
+    "limits.handshake_timeout_ms", Kind::Millis(10, HOUR_MS), Value::Number(10_000), "Time allowed for the TLS and WebSocket handshakes of a messaging connection";
     "limits.first_byte_timeout_ms", Kind::Millis(10, HOUR_MS), Value::Number(broker().first_byte_timeout_ms.into()), "Time allowed for a new connection to send its first byte";
     "limits.sasl_timeout_ms", Kind::Millis(10, HOUR_MS), Value::Number(broker().sasl_timeout_ms.into()), "Time allowed for the SASL login, or for the open frame of a client that skips SASL";
     "limits.open_timeout_ms", Kind::Millis(0, HOUR_MS), Value::Number(broker().open_timeout_ms.into()), "Time allowed between the login and the open frame; 0 for no timeout";

@@ -1,6 +1,6 @@
 //! The broker's certificate: its settings, loading and reloading.
 
-use crate::listeners::{AMQPS, HTTPS, WSS};
+use crate::listeners::{HTTPS, LAYERED};
 use crate::load::{Effective, Mistake};
 use crate::reload::{Commit, Reloadable};
 use packhorse_tls::{ServerOptions, ServerTls, SharedServerTls};
@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime};
 const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 
 fn first_listener(settings: &Effective) -> Option<&'static str> {
-    [AMQPS.setting, WSS.setting, HTTPS.setting].into_iter().find(|name| !settings.list(name).is_empty())
+    let schemes = LAYERED.into_iter().chain([HTTPS]).filter(|scheme| scheme.tls);
+    schemes.map(|scheme| scheme.setting).find(|name| !settings.list(name).is_empty())
 }
 
 /// Checks the settings against each other, without reading files. Returns `None` if there is no certificate.
@@ -43,7 +44,7 @@ pub(crate) fn load(settings: &Effective) -> Result<Option<ServerTls>, Mistake> {
 pub(crate) fn start(settings: &Effective) -> Result<Option<SharedServerTls>, Mistake> {
     let Some(tls) = load(settings)? else { return Ok(None) };
     if first_listener(settings).is_none() {
-        tracing::warn!("tls.cert is set, but no listener uses TLS; add --listen-tls, --listen-wss or --https");
+        tracing::warn!("tls.cert is set, but no listener uses TLS; add one such as --listen-tls or --https");
     }
     log_expiry(&tls);
     Ok(Some(SharedServerTls::new(tls)))

@@ -1,7 +1,7 @@
 //! Encrypts and decrypts for a socket that the caller owns and polls.
 
 use std::cell::RefCell;
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 
 /// Maximum size of one socket read.
 const READ_BYTES: usize = 64 << 10;
@@ -66,6 +66,15 @@ impl Session {
         // rustls wants no input while it holds plaintext, and after `close_notify`.
         self.has_input = filled > 0 && !self.connection.wants_read();
         Ok(filled)
+    }
+
+    /// Returns the next byte of input without consuming it, or `None` at the end of the stream.
+    pub fn peek(&mut self, socket: &mut impl Read) -> io::Result<Option<u8>> {
+        while self.connection.wants_read() && self.connection.read_tls(socket)? > 0 {
+            self.process()?;
+        }
+        self.has_input = true;
+        Ok(self.connection.reader().fill_buf().ok().and_then(|bytes| bytes.first().copied()))
     }
 
     /// `ciphertext` must be no longer than `buffer`, so that the excess is at most the one record that rustls can hold.

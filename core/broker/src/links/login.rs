@@ -104,6 +104,28 @@ impl Broker<'_> {
         Ok(LoginStep::Accepted(principal, None))
     }
 
+    /// Begins a login for a protocol without SASL. A client that gives no password may be known by its certificate.
+    pub(crate) fn authenticate_password(
+        &mut self,
+        login: &mut Login,
+        user: Option<&str>,
+        password: Option<&str>,
+    ) -> Result<LoginStep, Error> {
+        let (access, channel) = (&self.cx.access, &login.channel);
+        match (user.unwrap_or_default(), password.unwrap_or_default()) {
+            (user, "") if access.offers(Mechanism::External, channel) => {
+                self.authenticate(login, Mechanism::External, Some(user.as_bytes()))
+            }
+            ("", _) => self.authenticate(login, Mechanism::Anonymous, None),
+            _ if !access.is_open() && !access.admits_secrets(channel) => {
+                Err(refusal("a password from beyond loopback needs TLS, unless auth.allow_plaintext is set"))
+            }
+            (user, password) => {
+                self.authenticate(login, Mechanism::Plain, Some(format!("\0{user}\0{password}").as_bytes()))
+            }
+        }
+    }
+
     fn not_offered(&self, mechanism: Mechanism, channel: &Channel) -> Error {
         let access = &self.cx.access;
         let why = match (mechanism, &channel.identity) {

@@ -1,4 +1,4 @@
-//! A byte stream carried in binary WebSocket messages. Message boundaries have no meaning.
+//! A byte stream carried in WebSocket messages. The boundaries of incoming messages have no meaning.
 
 use super::Transport;
 use crate::WebSocketOptions;
@@ -14,6 +14,8 @@ const READ_BYTES: usize = 8 << 10;
 const READS_PER_CALL: u8 = 8;
 /// Maximum size of an outgoing message. Common clients refuse larger ones by default.
 const WRITE_BYTES: usize = 32 << 10;
+/// The same with [`WebSocketOptions::text_frames`]. Some of those clients cannot join a frame from several messages.
+const WRITE_FRAME_BYTES: usize = 2 << 20;
 
 /// The server's side of an upgraded connection.
 pub(crate) struct WebSocket {
@@ -24,6 +26,7 @@ pub(crate) struct WebSocket {
     has_input: bool,
     /// The message size limit that takes effect once the peer has logged in.
     limit_after_login: Option<usize>,
+    text_frames: bool,
 }
 
 impl WebSocket {
@@ -33,12 +36,18 @@ impl WebSocket {
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
             .write_buffer_size(0)
-            .max_write_buffer_size(2 * WRITE_BYTES)
+            .max_write_buffer_size(WRITE_BYTES + if options.text_frames { WRITE_FRAME_BYTES } else { WRITE_BYTES })
             .max_frame_size(limit)
             .max_message_size(limit);
         let lower = Lower { transport, reads_left: 0, blocked: false };
         let socket = tungstenite::WebSocket::from_partially_read(lower, received, Role::Server, Some(config));
-        WebSocket { socket, unread: Bytes::new(), has_input: true, limit_after_login: Some(options.max_message_bytes) }
+        WebSocket {
+            socket,
+            unread: Bytes::new(),
+            has_input: true,
+            limit_after_login: Some(options.max_message_bytes),
+            text_frames: options.text_frames,
+        }
     }
 
     pub(super) fn lower(&self) -> &Transport {
@@ -80,10 +89,13 @@ impl WebSocket {
         self.has_input = message.is_ok();
         let (code, reason) = match message {
             Ok(Message::Binary(bytes)) if !bytes.is_empty() => return Ok(Some(bytes)),
+            Ok(Message::Text(text)) if self.text_frames && !text.is_empty() => return Ok(Some(text.into())),
             Ok(Message::Close(_))
             | Err(Error::ConnectionClosed | Error::AlreadyClosed)
             | Err(Error::Protocol(ProtocolError::ResetWithoutClosingHandshake)) => return Ok(None),
-            Ok(Message::Text(_)) => (CloseCode::Unsupported, "WebSocket messages must be binary, got text".into()),
+            Ok(Message::Text(_)) if !self.text_frames => {
+                (CloseCode::Unsupported, "WebSocket messages must be binary, got text".into())
+            }
             Ok(_) => return Err(ErrorKind::WouldBlock.into()),
             Err(Error::Io(error)) => return Err(error),
             Err(Error::Capacity(CapacityError::MessageTooLong { size, max_size })) => {
@@ -102,7 +114,12 @@ impl WebSocket {
             sent(self.socket.flush())?;
             self.socket.get_mut().flush()?;
         }
-        let length = slices.iter().map(|slice| slice.len()).sum::<usize>().min(WRITE_BYTES);
+        let mut lengths = slices.iter().map(|slice| slice.len());
+        let length = if self.text_frames {
+            lengths.find(|length| *length > 0).unwrap_or(0).min(WRITE_FRAME_BYTES)
+        } else {
+            lengths.sum::<usize>().min(WRITE_BYTES)
+        };
         // No data may follow the peer's close frame, so it is dropped.
         if length == 0 || !self.socket.can_write() {
             return Ok(length);
@@ -111,7 +128,12 @@ impl WebSocket {
         for slice in slices {
             message.extend_from_slice(&slice[..slice.len().min(length - message.len())]);
         }
-        match sent(self.socket.write(Message::Binary(message.into()))) {
+        let message = if self.text_frames {
+            String::from_utf8(message).map_or_else(|error| Message::binary(error.into_bytes()), Message::text)
+        } else {
+            Message::binary(message)
+        };
+        match sent(self.socket.write(message)) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ => Ok(length),
         }

@@ -85,6 +85,7 @@ impl Launcher {
         let join = |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
         self.pass_on("amqp.listen", join(&services.network.listeners().plain));
         self.pass_on("amqp.listen_tls", join(&services.network.listeners().tls));
+        services.layered.iter().for_each(|(setting, addresses)| self.pass_on(setting, join(addresses)));
         self.pass_on("http.listen", services.http);
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn new(id: ConnectionId, endpoint: Endpoint, security: Security, secret: u64) -> Peer {
-        let Security { encrypted, identity, websocket } = security;
+        let Security { encrypted, identity, websocket, .. } = security;
         let channel = Channel { peer: endpoint.peer.into(), loopback: endpoint.loopback, encrypted, identity };
         Peer {
             address: channel.peer.clone(),
