@@ -12,6 +12,7 @@ mod login;
 mod membership;
 mod open;
 mod options;
+mod pacing;
 mod peer;
 mod producer;
 mod relay;
@@ -48,6 +49,7 @@ use crate::transactions::Transactions;
 use access::Grant;
 use client_ids::ClientIds;
 use open::Opening;
+use pacing::Pauses;
 use packhorse_access::Verdict;
 use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,6 +86,7 @@ pub(crate) struct Links {
     producers: BTreeSet<(QueueId, LinkRef)>,
     /// Producers whose credit is withheld because of the store.
     starved: BTreeSet<LinkRef>,
+    pauses: Pauses,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: BTreeMap<LinkRef, Producer>,
     client_sessions: BTreeSet<(ClientSession, ConnectionId)>,
@@ -100,6 +103,9 @@ impl Links {
     /// Makes producers reconsider their credit after the store's back-pressure has changed.
     pub(crate) fn on_pressure_changed(&mut self, cx: &mut Context) {
         let pressure = cx.storage.pressure();
+        if !pressure.low_space {
+            self.pauses.on_space_freed(cx);
+        }
         let signal = |link| cx.outbox.answer(link, Answer::Producer(ProducerSignal::StoreChanged));
         if pressure.low_space {
             self.producers.iter().map(|(_, link)| *link).for_each(signal);
@@ -123,12 +129,13 @@ impl Links {
         self.producers.range(LinkRef::all_under(queue)).for_each(|(_, link)| cx.outbox.answer(*link, answer()));
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 8] {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 9] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
             ("producers", self.producers.len()),
             ("starved producers", self.starved.len()),
+            ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
             ("client ids", self.client_ids.len()),
             ("temporary destinations", self.temporaries.len()),
@@ -218,6 +225,9 @@ impl<'a> Broker<'a> {
             }
             LinksMail::ClientId { connection, event } => deliver(self, connection, Event::ClientId(event)),
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),
+            LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),
+            LinksMail::Resume(link, reason) => self.links.pauses.remove(self.cx, link, reason),
+            LinksMail::CatchUp(link) => self.on_catch_up(link),
             LinksMail::QueueDeleted(queue) => {
                 self.links.tell_producers(self.cx, queue, || Answer::Ended(Error::deleted_queue(queue)))
             }

@@ -10,7 +10,7 @@ mod topics;
 
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub(crate) use link::{
-    Answer, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, ProducerSignal, TxnAnswer, TxnHandle,
+    Answer, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause, ProducerSignal, TxnAnswer, TxnHandle,
 };
 pub(crate) use network::{
     AbandonCause, Abandonment, DialPlan, Label, LanesMail, LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus,
@@ -18,7 +18,7 @@ pub(crate) use network::{
 };
 pub(crate) use packhorse_access::Principal;
 pub(crate) use queue::{
-    CloseReason, Completion, Message, Numbering, Payload, Receipt, RelocatedEntry, Request, Subscription,
+    CloseReason, Completion, Message, Numbering, Pacing, Payload, Receipt, RelocatedEntry, Request, Subscription,
 };
 pub(crate) use topics::{Binding, ClientKey, Join, SubscriptionKey, TopicsMail, stable_hash};
 
@@ -203,6 +203,11 @@ pub(crate) enum LinksMail {
     },
     /// The destination of a relayed message has been created, unless there is an error.
     DestinationCreated(LinkRef, Option<Box<Error>>),
+    /// Stop reading this link's connection.
+    Pause(LinkRef, Pause),
+    Resume(LinkRef, Pause),
+    /// To another shard: answer with [`LinksMail::Resume`], which shows that all earlier mail was handled.
+    CatchUp(LinkRef),
     QueueDeleted(QueueId),
     QueueChanged(QueueId),
     /// To each shard in turn: look for a producer of this unused queue.

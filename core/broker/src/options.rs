@@ -18,6 +18,8 @@ pub struct Options {
     pub max_queues: u32,
     /// How long a message from a producer without an address waits for a full queue before it is rejected.
     pub block_timeout_ms: u64,
+    /// How much a full queue stores above its limits for producers without credit.
+    pub overflow_bytes: u64,
     /// Records spans for [`crate::Command::TakeSpans`].
     pub tracing: bool,
     /// Bridges and the cluster.
@@ -35,6 +37,7 @@ impl Default for Options {
         Options {
             max_queues: 500_000,
             block_timeout_ms: 30_000,
+            overflow_bytes: 256 << 20,
             tracing: false,
             network: NetworkOptions::default(),
             expiry_queue: QueueName::new("Expiry").expect("the name is valid"),

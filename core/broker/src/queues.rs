@@ -11,6 +11,7 @@ mod duplicates;
 mod limits;
 mod notices;
 mod operator;
+mod overflow;
 mod publish;
 mod relocation;
 mod retired;
@@ -40,6 +41,7 @@ use clock::ClockWatch;
 use contents::{Prefixes, ShardContents};
 use duplicates::IdBudget;
 use notices::Notices;
+use overflow::Overflow;
 use packhorse_model::{Map, QueueId, QueueKind, Seed, Sequence};
 use packhorse_queue::{self as queue, Backoff, Input, Queue};
 use packhorse_store::{Loaded, Meta, Recovered, Ticket};
@@ -61,6 +63,8 @@ struct QueueSlot {
     scheduled: Scheduled,
     producers: Producers,
     waiting: Waiting,
+    /// Set while producers without credit keep the queue above its limits.
+    overflow: Option<Box<Overflow>>,
     watch: Watch,
     /// Set if the queue fans out.
     source: Option<Box<Source>>,
@@ -84,6 +88,8 @@ pub(crate) struct QueueSet {
     waiting_bytes: u64,
     /// How long a relayed message waits for capacity.
     relay_timeout_us: u64,
+    /// The overflow allowance of each queue.
+    overflow_bytes: u64,
     /// Queues that lanes must look at.
     changed: Vec<QueueId>,
     /// Reused buffer for the effects of one queue.
@@ -107,13 +113,15 @@ impl QueueSet {
             prefixes: Prefixes::default(),
             waiting_bytes: 0,
             relay_timeout_us: Options::default().block_timeout_ms * 1000,
+            overflow_bytes: Options::default().overflow_bytes,
             changed: Vec::new(),
             effects: Vec::new(),
         }
     }
 
-    pub(crate) fn set_block_timeout(&mut self, ms: u64) {
-        self.relay_timeout_us = ms.saturating_mul(1000);
+    pub(crate) fn set_options(&mut self, options: &Options) {
+        self.relay_timeout_us = options.block_timeout_ms.saturating_mul(1000);
+        self.overflow_bytes = options.overflow_bytes;
     }
 
     #[inline]
@@ -151,6 +159,7 @@ impl QueueSet {
             scheduled: Scheduled::default(),
             producers: Producers::default(),
             waiting: Waiting::default(),
+            overflow: None,
             watch: Watch::default(),
             source: None,
             auto_delete: AutoDelete::default(),
@@ -194,6 +203,7 @@ impl QueueSet {
         if id.kind() != QueueKind::Queue {
             self.remove_from_topics(cx, slot);
         }
+        self.end_overflow(cx, slot);
         self.apply(cx, slot, Input::Delete);
         self.retired.add(&self.slots[slot].queue);
         let QueueSlot { scheduled, waiting, .. } = self.slots.remove(slot);
@@ -273,6 +283,7 @@ impl QueueSet {
             }
             Request::OpenRelay { from } => self.open_relay(id, from),
             Request::CloseProducer { from } => self.close_producer(cx, id, from),
+            Request::WithholdCommit(answer) => self.withhold_commit(cx, id, answer),
             Request::Subscribe { from, subscription, options } => self.subscribe(cx, id, from, subscription, *options),
             Request::Credit { consumer, limit, further, drain } => self.set_credit(cx, consumer, limit, further, drain),
             Request::Halt { consumer, answer_to } => self.halt(cx, consumer, answer_to),

@@ -84,7 +84,7 @@ impl<S: Store> Shard<S> {
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Shard<S> {
         self.owners.topology.set_options(&mut self.owners.cx, &options);
-        self.owners.queues.set_block_timeout(options.block_timeout_ms);
+        self.owners.queues.set_options(&options);
         if self.id() == REGISTRY && *self.owners.cx.network != options.network {
             self.owners.peers.wake();
         }
@@ -329,6 +329,7 @@ impl<S: Store> Shard<S> {
         let mut report = self.owners.executor().shard_report();
         report.store = self.store.status();
         report.alarms.splice(..0, self.store_events.alarm(&self.owners.cx));
+        report.alarms.extend(self.owners.queues.overflow_alarms());
         report.alarms.extend(self.owners.names.alarms(self.owners.cx.now.mono_ms()));
         report.alarms.extend(self.owners.peers.alarms(&self.owners.cx));
         report.alarms.extend(self.owners.lanes.alarms(&self.owners.cx, &self.owners.queues));

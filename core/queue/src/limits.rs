@@ -160,6 +160,18 @@ impl Queue {
         messages > self.limits.messages || bytes > self.limits.bytes
     }
 
+    /// Returns the messages and the bytes that the queue holds above its limits.
+    pub fn excess(&self) -> (u64, u64) {
+        let (messages, bytes) = self.occupancy();
+        (messages.saturating_sub(self.limits.messages), bytes.saturating_sub(self.limits.bytes))
+    }
+
+    /// Returns whether the queue would still be full with so many fewer messages and bytes.
+    pub fn is_full_without(&self, messages: u64, bytes: u64) -> bool {
+        let held = self.occupancy();
+        self.limits.exceeded_by((held.0.saturating_sub(messages), held.1.saturating_sub(bytes)), 1).is_some()
+    }
+
     /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
     pub fn open_work(&self, length: u64) -> OpenWork {
         let (mut messages, mut bytes, mut consumes) = (0, 0, false);

@@ -119,6 +119,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "limits.max_frame_bytes", Kind::Bytes(512, 16 << 20), Value::Number(broker().max_frame_bytes.into()), "Maximum AMQP frame size";
     "limits.max_frame_before_open_bytes", Kind::Bytes(512, 1 << 20), Value::Number(broker().max_frame_before_open_bytes.into()), "Maximum AMQP frame size up to and including the open frame";
     "limits.block_timeout_ms", Kind::Millis(100, HOUR_MS), Value::Number(packhorse_broker::Options::default().block_timeout_ms), "How long a message from a producer without an address waits for a full queue before it is rejected";
+    "limits.overflow_bytes", Kind::Bytes(0, 1 << 40), Value::Number(packhorse_broker::Options::default().overflow_bytes), "How much a full queue stores above its limits for OpenWire and STOMP producers, so that their other queues keep working";
     "limits.max_queues", Kind::Count(1, U32), Value::Number(packhorse_broker::Options::default().max_queues.into()), "Maximum number of queues; existing queues always load, and a dead-letter queue can always be created";
     "limits.max_links", Kind::Count(1, 1 << 20), Value::Number(broker().max_links.into()), "Maximum links per connection";
     "limits.max_sessions", Kind::Count(1, 65_535), Value::Number(broker().max_sessions.into()), "Maximum sessions per connection";

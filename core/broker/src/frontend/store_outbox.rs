@@ -5,7 +5,7 @@
 use crate::command::NewMessage;
 use crate::error::{Error, ErrorKind};
 use crate::links::{Broker, Destination, Event, Producer, ProducerSpec, Publish, Published, TxnWork};
-use crate::mail::{Answer, CloseReason, LinkRef, Payload, Principal, REGISTRY, STORE_OUTBOX};
+use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Principal, REGISTRY, STORE_OUTBOX};
 use packhorse_store::{OutboxEvent, OutboxRequest, OutboxRow, Store};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -184,7 +184,14 @@ fn publish_row(broker: &mut Broker<'_>, producer: &mut Producer, (row, encoded):
         return Err(Error::new(ErrorKind::Limit, format!("the message has {length} bytes; the limit is {limit}")));
     }
     let (head, content) = message.split(broker.broker_ms(), broker.wall_ms());
-    let message = Publish { head, payload: Payload::Shared(content), confirm: Some(row), identity: None, txn: None };
+    let message = Publish {
+        head,
+        payload: Payload::Shared(content),
+        confirm: Some(row),
+        identity: None,
+        txn: None,
+        pacing: Pacing::Credit,
+    };
     match broker.publish(producer, &mut TxnWork::default(), message) {
         Published::Refused(error) => Err(error),
         Published::Pending | Published::Staged(..) => Ok(()),

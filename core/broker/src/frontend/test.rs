@@ -8,7 +8,9 @@ use crate::links::{
     Asker, Broker, Consumer, ConsumerSpec, DeliveryId, Destination, Event, Login, LoginStep, Producer, ProducerSpec,
     Publish, Published, Settlement, TxnRequest, TxnResponse, TxnWork, Window,
 };
-use crate::mail::{Answer, CloseReason, Deliver, LinkRef, Payload, Principal, Subscription, TxnAnswer, TxnHandle};
+use crate::mail::{
+    Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, Principal, Subscription, TxnAnswer, TxnHandle,
+};
 use bytes::Bytes;
 use packhorse_access::Channel;
 use packhorse_model::{Content, ContentFormat, Head, HeadFlags, Outcome};
@@ -133,7 +135,14 @@ impl Connection {
 
     fn publish(&mut self, broker: &mut Broker<'_>, payload: Payload<'_>) {
         self.sent += 1;
-        let message = Publish { head: head(true), payload, confirm: Some(self.sent), identity: None, txn: self.txn };
+        let message = Publish {
+            head: head(true),
+            payload,
+            confirm: Some(self.sent),
+            identity: None,
+            txn: self.txn,
+            pacing: Pacing::Credit,
+        };
         let result = broker.publish(self.producer.as_mut().unwrap(), &mut self.txns, message);
         self.after_publish(self.sent, result);
     }

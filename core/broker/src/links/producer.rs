@@ -8,8 +8,8 @@ use super::relay::{Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Numbering, Payload, Principal, ProducerSignal,
-    TxnHandle,
+    Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Numbering, Pacing, Payload, Principal,
+    ProducerSignal, TxnHandle,
 };
 use crate::topology::Route;
 use bytes::Bytes;
@@ -34,6 +34,7 @@ pub(crate) struct Publish<'a> {
     pub(crate) confirm: Option<u64>,
     pub(crate) identity: Option<Identity>,
     pub(crate) txn: Option<TxnHandle>,
+    pub(crate) pacing: Pacing,
 }
 
 /// The immediate result of a publish.
@@ -77,6 +78,7 @@ pub(crate) struct Producer {
     upload: Option<Upload>,
     backlog: VecDeque<Backlogged>,
     backlog_bytes: u64,
+    uses_credit: bool,
     closed: bool,
 }
 
@@ -95,6 +97,7 @@ impl Producer {
             upload: None,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            uses_credit: true,
             closed: false,
         }
     }
@@ -110,6 +113,11 @@ impl Producer {
     /// Returns whether a message that does not state its durability is persistent.
     pub(crate) fn default_durable(&self) -> bool {
         self.route.default_durable
+    }
+
+    /// Declares that the protocol has no credit, so that the producer takes no share of its queue's capacity.
+    pub(crate) fn waive_credit(&mut self) {
+        self.uses_credit = false;
     }
 
     /// Limits the credit that [`Broker::renew_credit`] gives to a bridge.
@@ -194,8 +202,15 @@ impl Broker<'_> {
             None => Recipient::Found(from.route),
             Some(relay) => relay.next.take().expect("a relayed message was addressed"),
         };
+        if !from.uses_credit
+            && self.cx.storage.pressure().low_space
+            && let Err(error) = self.on_low_space(from.link, txns, &message)
+        {
+            return Published::Refused(error);
+        }
         if let Recipient::Found(route) = to
             && unsynced.is_none()
+            && !self.awaits_space(&message)
             && from.backlog.is_empty()
         {
             return self.publish_now(from, route, txns, message);
@@ -205,10 +220,10 @@ impl Broker<'_> {
         {
             self.cx.outbox.answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
         }
-        let Publish { head, payload, confirm, identity, txn } = message;
+        let Publish { head, payload, confirm, identity, txn, pacing } = message;
         txns.count_backlog(txn, 1);
         from.backlog_bytes += payload.bytes_in_memory();
-        let message = Publish { head, payload: payload.into_owned(), confirm, identity, txn };
+        let message = Publish { head, payload: payload.into_owned(), confirm, identity, txn, pacing };
         from.backlog.push_back(Backlogged { message, to, unsynced });
         Published::Pending
     }
@@ -220,6 +235,10 @@ impl Broker<'_> {
         txns: &mut TxnWork,
     ) -> Option<(Option<u64>, Published)> {
         let first = from.backlog.front_mut().filter(|first| first.unsynced.is_none())?;
+        if !from.closed && self.awaits_space(&first.message) {
+            self.links.starved.insert(from.link);
+            return None;
+        }
         let Poll::Ready(route) = self.poll_recipient(from.link, &from.user, &mut first.to) else { return None };
         let message = from.backlog.pop_front()?.message;
         from.backlog_bytes -= message.payload.bytes_in_memory();
@@ -244,13 +263,15 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         message: Publish<'_>,
     ) -> Published {
-        if route.limited
+        if !from.uses_credit {
+            self.pace(from.link, route, txns, &message);
+        } else if route.limited
             && !from.closed
             && let Some(relay) = &mut from.relay
         {
             self.join_limited(from.link, relay, route.queue);
         }
-        let Publish { head, payload, confirm, identity, txn } = message;
+        let Publish { head, payload, confirm, identity, txn, pacing } = message;
         let (completion, result) = match txn {
             None => (Completion::Enqueue { from: from.link, confirm }, Published::Pending),
             Some(handle) => match self.add_message_to(txns, handle, route.queue, &head, &payload) {
@@ -264,7 +285,7 @@ impl Broker<'_> {
         self.queues.publish(
             self.cx,
             route.queue,
-            Message { head, payload, identity, completion, publisher: from.client },
+            Message { head, payload, identity, completion, publisher: from.client, pacing },
         );
         result
     }
@@ -321,7 +342,7 @@ impl Broker<'_> {
     /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after each message.
     #[inline]
     pub(crate) fn renew_credit(&mut self, of: &mut Producer, credit: u32) -> Option<u32> {
-        if of.closed { None } else { of.credit.renew(self, of.link, &of.route, credit) }
+        if of.closed || !of.uses_credit { None } else { of.credit.renew(self, of.link, &of.route, credit) }
     }
 
     /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may be ready afterwards.
@@ -347,7 +368,9 @@ impl Broker<'_> {
             ProducerSignal::Overdraft(offer) => return of.credit.on_overdraft(self, txns, credit, &offer),
             ProducerSignal::SettingsChanged => {
                 of.route = self.topology.route(of.route.queue)?;
-                return of.credit.on_route_changed(self, of.link, &of.route, credit);
+                if of.uses_credit {
+                    return of.credit.on_route_changed(self, of.link, &of.route, credit);
+                }
             }
         }
         None
@@ -371,6 +394,10 @@ impl Broker<'_> {
                 self.leave_limited(link, relay);
             }
             self.abort_large(&mut producer);
+            if producer.backlog.front().is_some_and(|first| first.message.pacing == Pacing::Unrefusable) {
+                // The message may have been waiting for disk space, which only an open producer does.
+                self.cx.outbox.answer(link, Answer::Producer(ProducerSignal::Backlogged));
+            }
             self.release_name(link);
             if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
                 // What the peer sends until it learns of the close is dropped, in whichever transaction that is.

@@ -178,12 +178,16 @@ impl Broker<'_> {
     pub(crate) fn on_txn_answer(
         &mut self,
         txns: &mut TxnWork,
-        answer: TxnAnswer,
+        mut answer: TxnAnswer,
     ) -> (Ended, Option<(Asker, TxnResponse)>) {
         let mut ended = Ended::default();
         if let Some(forward) = take_fallback(txns, &answer) {
             self.effect(Effect::Forward(forward));
             return (ended, None);
+        }
+        if let Some(handle) = committed_locally(txns, &answer) {
+            let Some(due) = self.withhold_commit(txns, handle, answer) else { return (ended, None) };
+            answer = due;
         }
         let response = match answer {
             TxnAnswer::Reply { to, reply } => txns
@@ -252,10 +256,20 @@ impl Broker<'_> {
     /// Rolls back all unprepared work of a connection, after its links were closed.
     pub(crate) fn close_connection(&mut self, txns: &mut TxnWork, connection: ConnectionId) {
         txns.permit = None;
+        self.links.pauses.remove_connection(connection);
         if let Some(session) = txns.client_session.take() {
             self.links.client_sessions.remove(&(session, connection));
         }
         self.transactions.on_connection_closed(self.cx, self.queues, connection);
+    }
+}
+
+/// Returns the local transaction whose commit `answer` confirms.
+fn committed_locally(txns: &TxnWork, answer: &TxnAnswer) -> Option<TxnHandle> {
+    let TxnAnswer::Reply { to, reply } = answer else { return None };
+    match txns.questions.get(&to.question)?.kind {
+        QuestionKind::Discharge { handle, fail: false } if reply.code() == Code::Ok => Some(handle),
+        _ => None,
     }
 }
 

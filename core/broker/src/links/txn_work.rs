@@ -4,7 +4,7 @@ use super::DeliveryId;
 use super::transact::Question;
 use crate::mail::{LinkRef, Principal, TxnHandle};
 use packhorse_access::Permit;
-use packhorse_model::{ClientSession, Outcome, TxnId, Xid};
+use packhorse_model::{ClientSession, Outcome, QueueId, TxnId, Xid};
 use packhorse_queue::{DeliveryKey, OpenWork};
 use packhorse_txn::Control;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +41,8 @@ struct Association {
     has_consumed: bool,
     /// Messages of the transaction that wait in producers' backlogs.
     backlog: isize,
+    /// Queues with limits that the transaction has sent to without credit.
+    limited: BTreeSet<QueueId>,
     /// Consumers whose credit is for the transaction.
     acquirers: BTreeSet<LinkRef>,
     deliveries: Vec<TransactedDelivery>,
@@ -58,6 +60,8 @@ pub(crate) struct TxnWork {
     pub(super) questions: BTreeMap<u32, Question>,
     pub(super) last_question: u32,
     pub(super) client_session: Option<ClientSession>,
+    /// What the connection has mailed to other shards without credit since they last caught up.
+    pub(super) forwarded_bytes: u32,
     keys: Vec<DeliveryKey>,
 }
 
@@ -82,6 +86,7 @@ impl TxnWork {
             has_work: false,
             has_consumed: false,
             backlog: 0,
+            limited: BTreeSet::new(),
             acquirers: BTreeSet::new(),
             deliveries: Vec::new(),
         };
@@ -166,6 +171,17 @@ impl TxnWork {
         if let Some(association) = handle.and_then(|handle| self.associations.get_mut(&handle)) {
             association.backlog += change;
         }
+    }
+
+    pub(super) fn note_limited(&mut self, handle: TxnHandle, queue: QueueId) {
+        if let Some(association) = self.associations.get_mut(&handle) {
+            association.limited.insert(queue);
+        }
+    }
+
+    /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it may be what frees space.
+    pub(super) fn pop_limited(&mut self, handle: TxnHandle) -> Option<QueueId> {
+        self.associations.get_mut(&handle).filter(|association| !association.has_consumed)?.limited.pop_first()
     }
 
     /// Takes the consumers that need `Broker::stop_acquiring` before the work in the transaction ends.

@@ -96,6 +96,8 @@ pub(crate) enum Answer {
         tag: u64,
         error: Error,
     },
+    /// A message without credit and without a tag was refused. That has been logged.
+    Discarded(Error),
     Producer(ProducerSignal),
     Deliver(Deliver),
     /// No delivery to the halted consumer follows this answer.
@@ -134,6 +136,17 @@ pub(crate) enum ProducerSignal {
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.
     DestinationCreated(Option<Box<Error>>),
+}
+
+/// Why a connection that publishes without credit is not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pause {
+    /// Free space is below the watermark.
+    Disk,
+    /// This queue has used up its overflow allowance.
+    Queue(QueueId),
+    /// This shard may not have handled the connection's messages yet.
+    Shard(ShardId),
 }
 
 /// An offer of credit beyond a queue's limits, for transactions that might otherwise wait forever.

@@ -1,6 +1,6 @@
 //! Requests that links and transaction homes make of a queue.
 
-use super::{ClientKey, LinkRef};
+use super::{ClientKey, LinkRef, TxnAnswer};
 use bytes::Bytes;
 use packhorse_model::{Content, Head, Identity, LargeId, Outcome, Overlay, ProducerId, Purpose, Resolution, TxnId};
 use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey};
@@ -28,6 +28,8 @@ pub(crate) enum Request {
     CloseProducer {
         from: LinkRef,
     },
+    /// Passes the answer to a commit on when the queue has capacity for what it holds now.
+    WithholdCommit(Box<TxnAnswer>),
     /// Answered by `Subscribed` or `Ended`.
     Subscribe {
         from: LinkRef,
@@ -97,13 +99,24 @@ pub(crate) struct Message<'a> {
     pub(crate) identity: Option<Identity>,
     pub(crate) completion: Completion,
     pub(crate) publisher: ClientKey,
+    pub(crate) pacing: Pacing,
 }
 
 impl Message<'_> {
     pub(crate) fn into_owned(self) -> Message<'static> {
-        let Message { head, payload, identity, completion, publisher } = self;
-        Message { head, payload: payload.into_owned(), identity, completion, publisher }
+        let Message { head, payload, identity, completion, publisher, pacing } = self;
+        Message { head, payload: payload.into_owned(), identity, completion, publisher, pacing }
     }
+}
+
+/// How the sender of a message is slowed down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pacing {
+    Credit,
+    /// It has no credit, but learns of a refusal from the answer or from the commit.
+    Refusable,
+    /// It has no credit and does not wait, so the last resort is to stop reading its connection.
+    Unrefusable,
 }
 
 /// How a publish ends.

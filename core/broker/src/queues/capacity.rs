@@ -126,6 +126,9 @@ impl QueueSet {
     /// Returns whether the queue needs another dispatch.
     pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
         let now_us = cx.now.mono_us;
+        if self.slots[slot].overflow.is_some() {
+            self.serve_overflow(cx, slot);
+        }
         let admitted = self.admit_waiting(cx, slot);
         let check_is_due = self.slots[slot].producers.check_at_us.take_if(|at_us| *at_us <= now_us).is_some();
         let rejected = check_is_due && self.reject_stalled(cx, slot);

@@ -22,6 +22,10 @@ pub(super) enum Notice {
     Dropped,
     /// A producer got no credit because the queue is full.
     Blocked,
+    /// A full queue stored a message from a producer without credit.
+    Overflowed,
+    /// The overflow allowance is used up.
+    Paused,
     /// A temporary destination ended with messages in it.
     Undelivered,
 }
@@ -98,6 +102,8 @@ fn log(cx: &mut Context, queue: Option<&QueueName>, notice: Notice, count: &str,
         Notice::Rejected => (Level::Warn, "a message was rejected"),
         Notice::Dropped => (Level::Warn, "a settled message was dropped"),
         Notice::Undelivered => (Level::Info, "undelivered messages were dropped"),
+        Notice::Overflowed => (Level::Warn, "a message was stored above the limits"),
+        Notice::Paused => (Level::Warn, "a connection was paused"),
         Notice::Blocked => (Level::Warn, "a producer was blocked"),
     };
     let place = queue.map_or_else(|| "other queues".to_string(), |name| format!("queue \"{name}\""));

@@ -5,7 +5,7 @@ use super::staged::fail_for_deletion;
 use super::{QueueSet, QueueSlot, forward};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Completion, HomeInput, Message, Request};
+use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Request};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
 use packhorse_queue::{Enqueue, Input};
 use packhorse_txn::Cause;
@@ -32,6 +32,9 @@ impl QueueSet {
             return;
         }
         let QueueSlot { queue, waiting, .. } = &self.slots[slot];
+        if message.pacing != Pacing::Credit {
+            return self.admit_without_credit(cx, slot, message);
+        }
         if waiting.holds_back(queue, &message) { self.hold(cx, slot, message) } else { self.admit(cx, slot, message) }
     }
 
@@ -56,9 +59,8 @@ impl QueueSet {
     }
 
     #[inline]
-    fn admit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+    fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let queue = &self.slots[slot].queue;
-        queue.apply_default_times(&mut message.head);
         let id = queue.id();
         if queue.limited() && queue.on_full() == OnFull::Block && queue.never_fits(message.payload.length()) {
             return self.reject_at_ceiling(cx, slot, &message);
@@ -66,11 +68,19 @@ impl QueueSet {
         if let Err(rejection) = self.check_limits(cx, slot, &message) {
             return self.reject(cx, id, &message, rejection);
         }
-        super::spans::on_enqueue(cx, &self.slots[slot].queue, &message.head, &message.payload);
+        self.accept(cx, slot, message);
+    }
+
+    /// Stages a message that has passed all checks, or enqueues and confirms it.
+    #[inline(always)]
+    pub(super) fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        let queue = &self.slots[slot].queue;
+        queue.apply_default_times(&mut message.head);
+        super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
         match message.completion {
             Completion::Stage(txn) => self.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
-                let must_wait = match id.kind() {
+                let must_wait = match queue.id().kind() {
                     QueueKind::Topic => self.publish_to_topic(cx, slot, message),
                     _ => self.enqueue(cx, slot, message),
                 };
@@ -130,7 +140,8 @@ impl QueueSet {
         }
         match message.completion {
             Completion::Enqueue { from, confirm: Some(tag) } => cx.outbox.answer(from, Answer::Rejected { tag, error }),
-            Completion::Enqueue { confirm: None, .. } => {}
+            Completion::Enqueue { .. } if message.pacing == Pacing::Credit => {}
+            Completion::Enqueue { from, .. } => cx.outbox.answer(from, Answer::Discarded(error)),
             Completion::Stage(txn) if cause == Cause::QueueGone => fail_for_deletion(cx, id, txn),
             Completion::Stage(txn) => {
                 // The failure must reach the home before the part that this operation may complete.

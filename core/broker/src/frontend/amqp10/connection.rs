@@ -244,7 +244,7 @@ impl Connection {
                 self.links.answered(token, 1);
             }
             Answer::Unsubscribed => self.links.answered(token, 1),
-            Answer::Ended(error) => self.on_ended(broker, token, error),
+            Answer::Ended(error) | Answer::Discarded(error) => self.on_ended(broker, token, error),
         }
     }
 

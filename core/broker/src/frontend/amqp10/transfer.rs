@@ -4,7 +4,7 @@ use super::errors::Refused;
 use super::txn_id;
 use crate::content::amqp10 as content;
 use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, TxnWork};
-use crate::mail::{Payload, TxnHandle};
+use crate::mail::{Pacing, Payload, TxnHandle};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::DeliveryState;
@@ -96,7 +96,7 @@ impl Envelope {
 
     #[inline]
     pub(super) fn publish<'a>(&self, head: Head, payload: Payload<'a>) -> Publish<'a> {
-        Publish { head, payload, confirm: self.confirm, identity: self.identity, txn: self.txn }
+        Publish { head, payload, confirm: self.confirm, identity: self.identity, txn: self.txn, pacing: Pacing::Credit }
     }
 }
 

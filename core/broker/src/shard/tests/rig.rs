@@ -5,7 +5,7 @@
 use crate::frontend::Frontend;
 use crate::frontend::test::{self, Got, head};
 use crate::io::Lost;
-use crate::mail::{Completion, LinkRef, Message, Payload, Request, TxnAnswer};
+use crate::mail::{Completion, LinkRef, Message, Pacing, Payload, Request, TxnAnswer};
 use crate::shard::owners::Owners;
 use crate::{Command, Config, Effect, Input, Level, Mail, QueuePatch, Reply, Shard};
 use packhorse_model::{ConnectionId, Now, Outcome, QueueId, Seed, ShardId, TxnId, Xid};
@@ -407,6 +407,7 @@ impl Rig {
                 identity: None,
                 completion: Completion::Stage(txn),
                 publisher: Default::default(),
+                pacing: Pacing::Credit,
             },
         );
         Ok(())

@@ -1,0 +1,121 @@
+//! Back-pressure on producers without credit: when their connections are not read, and when a commit's answer waits.
+//!
+//! A pause belongs to the connection, because many clients open a new producer for every message.
+
+use super::{Broker, Publish, TxnWork};
+use crate::context::Context;
+use crate::error::Error;
+use crate::mail::{Answer, Body, LinkRef, LinksMail, Pacing, Pause, ProducerSignal, Request, TxnAnswer, TxnHandle};
+use crate::topology::Route;
+use packhorse_model::{ConnectionId, ShardId};
+use packhorse_txn::Cause;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// How much a connection may mail to other shards before it waits for them to catch up.
+const FORWARD_BYTES: u32 = 2 << 20;
+/// Estimated memory of a mailed message without its body.
+const MAIL_BYTES: u32 = 256;
+
+/// Why connections are paused, each with a link through which its front end is woken.
+#[derive(Debug, Default)]
+pub(super) struct Pauses(BTreeMap<(ConnectionId, Pause), LinkRef>);
+
+fn all_of(connection: ConnectionId) -> RangeInclusive<(ConnectionId, Pause)> {
+    (connection, Pause::Disk)..=(connection, Pause::Shard(ShardId(u16::MAX)))
+}
+
+fn wake(cx: &mut Context, link: LinkRef) {
+    cx.outbox.answer(link, Answer::Producer(ProducerSignal::StoreChanged));
+}
+
+impl Pauses {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn insert(&mut self, cx: &mut Context, link: LinkRef, reason: Pause) {
+        if self.0.insert((link.connection, reason), link).is_none() {
+            wake(cx, link);
+        }
+    }
+
+    pub(super) fn remove(&mut self, cx: &mut Context, link: LinkRef, reason: Pause) {
+        if self.0.remove(&(link.connection, reason)).is_some() {
+            wake(cx, link);
+        }
+    }
+
+    pub(super) fn remove_connection(&mut self, connection: ConnectionId) {
+        self.0.extract_if(all_of(connection), |_, _| true).for_each(drop);
+    }
+
+    pub(super) fn on_space_freed(&mut self, cx: &mut Context) {
+        self.0.extract_if(.., |(_, reason), _| *reason == Pause::Disk).for_each(|(_, link)| wake(cx, link));
+    }
+}
+
+impl Broker<'_> {
+    /// Returns whether a connection must not be read, because of what it has published without credit.
+    pub(crate) fn pauses_connection(&self, connection: ConnectionId) -> bool {
+        self.links.pauses.0.range(all_of(connection)).next().is_some()
+    }
+
+    /// Refuses a message that arrives below the disk's watermark, or else pauses its connection.
+    #[cold]
+    pub(super) fn on_low_space(&mut self, from: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Result<(), Error> {
+        if message.pacing == Pacing::Unrefusable {
+            self.links.pauses.insert(self.cx, from, Pause::Disk);
+            self.links.starved.insert(from);
+            return Ok(());
+        }
+        self.cx.storage.discard(&message.payload);
+        if let Some(handle) = message.txn {
+            self.fail_txn(txns, handle, Cause::OperationFailed);
+        }
+        Err(Error::disk_full())
+    }
+
+    /// Returns whether a message must stay in its producer's backlog, because the queue would have to discard it.
+    #[inline]
+    pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
+        message.pacing == Pacing::Unrefusable
+            && self.cx.storage.pressure().low_space
+            && !self.cx.storage.has_space_for(&message.head, &message.payload)
+    }
+
+    /// Accounts for a message without credit that is about to go to its queue.
+    pub(super) fn pace(&mut self, from: LinkRef, route: Route, txns: &mut TxnWork, message: &Publish<'_>) {
+        if let Some(handle) = message.txn.filter(|_| route.limited) {
+            txns.note_limited(handle, route.queue);
+        }
+        if self.cx.owns(route.queue) {
+            return;
+        }
+        txns.forwarded_bytes += message.payload.bytes_in_memory() as u32 + MAIL_BYTES;
+        if txns.forwarded_bytes >= FORWARD_BYTES {
+            txns.forwarded_bytes = 0;
+            for shard in (0..self.cx.config.shards).map(ShardId).filter(|shard| *shard != from.shard) {
+                self.links.pauses.insert(self.cx, from, Pause::Shard(shard));
+                self.cx.outbox.send(shard, Body::Links(LinksMail::CatchUp(from)));
+            }
+        }
+    }
+
+    pub(super) fn on_catch_up(&mut self, link: LinkRef) {
+        let resume = LinksMail::Resume(link, Pause::Shard(self.cx.shard()));
+        self.cx.outbox.send(link.shard, Body::Links(resume));
+    }
+
+    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it after the last.
+    pub(super) fn withhold_commit(
+        &mut self,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        answer: TxnAnswer,
+    ) -> Option<TxnAnswer> {
+        let Some(queue) = txns.pop_limited(handle) else { return Some(answer) };
+        self.request(queue, Request::WithholdCommit(Box::new(answer)));
+        None
+    }
+}

@@ -1,0 +1,179 @@
+//! Full queues and producers without credit.
+//!
+//! Not reading such a producer would also stop the other queues and the acknowledgements of its connection. A full queue
+//! therefore stores the excess, up to an *allowance*, and slows the producer down by withholding its answers.
+
+use super::limits::describe_full;
+use super::notices::Notice;
+use super::publish::Rejection;
+use super::{QueueSet, QueueSlot};
+use crate::command::Alarm;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Body, Completion, LinkRef, LinksMail, Message, Pacing, Pause, TxnAnswer};
+use packhorse_model::{ConnectionId, OnFull, QueueId};
+use packhorse_queue::{Limit, Queue};
+use packhorse_txn::Cause;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The least that a message or a withheld answer uses of the allowance, which thereby bounds their memory too.
+const MIN_BYTES: u64 = 256;
+
+#[derive(Debug)]
+enum Withheld {
+    Confirm(LinkRef, u64),
+    Commit(Box<TxnAnswer>),
+}
+
+impl Withheld {
+    fn release(self, cx: &mut Context) {
+        match self {
+            Withheld::Confirm(link, tag) => cx.storage.confirm(link, tag, &mut cx.outbox),
+            Withheld::Commit(answer) => cx.outbox.answer_txn(*answer),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Overflow {
+    /// The messages and bytes that have overflowed so far.
+    total: (u64, u64),
+    /// Each answer with the total before it. Later messages do not delay an answer, so no producer starves.
+    withheld: VecDeque<((u64, u64), Withheld)>,
+    paused: BTreeMap<ConnectionId, LinkRef>,
+    /// The allowance was reached, and too little has been freed since.
+    is_exhausted: bool,
+}
+
+impl Overflow {
+    /// Returns how much of the allowance is in use. It follows from the queue's depth, so a restart does not reset it.
+    fn used_bytes(&self, queue: &Queue) -> u64 {
+        let ((messages, bytes), (excess_messages, excess_bytes)) = (queue.occupancy(), queue.excess());
+        let mean_bytes = (bytes / messages.max(1)).max(MIN_BYTES);
+        excess_bytes.max(excess_messages * mean_bytes).max(self.withheld.len() as u64 * MIN_BYTES)
+    }
+
+    fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
+        // Consumers cannot free what open transactions occupy, and those may be waiting for one of these answers.
+        let may_deadlock = !self.withheld.is_empty() && queue.open_work(0).fills;
+        let is_due = |(before, answer): &mut ((u64, u64), Withheld)| {
+            // A transaction's messages came before its answer, and may fill the queue exactly.
+            let own = u64::from(matches!(answer, Withheld::Commit(_)));
+            may_deadlock || !queue.is_full_without(self.total.0 - before.0 + own, self.total.1 - before.1 + own)
+        };
+        while let Some((_, answer)) = self.withheld.pop_front_if(is_due) {
+            answer.release(cx);
+        }
+    }
+
+    fn resume(&mut self, cx: &mut Context, queue: QueueId) {
+        self.is_exhausted = false;
+        for link in std::mem::take(&mut self.paused).into_values() {
+            cx.outbox.send(link.shard, Body::Links(LinksMail::Resume(link, Pause::Queue(queue))));
+        }
+    }
+}
+
+/// Returns whether a producer with credit would get none.
+fn blocks(queue: &Queue) -> bool {
+    queue.limited() && queue.share(1, 1).is_none()
+}
+
+fn describe(queue: &Queue) -> String {
+    describe_full(queue, queue.full().unwrap_or(Limit::Messages))
+}
+
+fn describe_exhausted(queue: &Queue, allowance: u64) -> String {
+    format!("{}, and its overflow allowance is used up (limits.overflow_bytes = {allowance})", describe(queue))
+}
+
+impl QueueSet {
+    #[inline(never)]
+    pub(super) fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        let queue = &self.slots[slot].queue;
+        let (id, is_full) = (queue.id(), blocks(queue));
+        if message.pacing == Pacing::Refusable
+            && queue.on_full() == OnFull::Block
+            && queue.never_fits(message.payload.length())
+        {
+            return self.reject_at_ceiling(cx, slot, &message);
+        }
+        let checked = self.check_limits(cx, slot, &message);
+        match checked.and_then(|()| if is_full { self.add_excess(cx, slot, &mut message) } else { Ok(()) }) {
+            Ok(()) => self.accept(cx, slot, message),
+            Err(rejection) => self.reject(cx, id, &message, rejection),
+        }
+    }
+
+    /// Charges a message to the allowance, and takes over its confirm.
+    #[cold]
+    fn add_excess(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) -> Result<(), Rejection> {
+        let QueueSlot { queue, overflow, scheduled, .. } = &mut self.slots[slot];
+        let (overflow, allowance) = (overflow.get_or_insert_default(), self.overflow_bytes);
+        self.schedule.wake(slot, scheduled);
+        if overflow.used_bytes(queue) >= allowance {
+            overflow.is_exhausted = true;
+            let (Pacing::Unrefusable, Completion::Enqueue { from, .. }) = (message.pacing, message.completion) else {
+                let error = Error::new(ErrorKind::Full, describe_exhausted(queue, allowance));
+                return Err(Rejection { error, cause: Cause::Full });
+            };
+            if overflow.paused.insert(from.connection, from).is_none() {
+                cx.outbox.send(from.shard, Body::Links(LinksMail::Pause(from, Pause::Queue(queue.id()))));
+                self.notices.record(cx, Some(queue.name()), Notice::Paused, || describe_exhausted(queue, allowance));
+            }
+        }
+        if let Completion::Enqueue { from, confirm } = &mut message.completion
+            && let Some(tag) = confirm.take()
+        {
+            overflow.withheld.push_back((overflow.total, Withheld::Confirm(*from, tag)));
+        }
+        overflow.total = (overflow.total.0 + 1, overflow.total.1 + message.payload.length());
+        self.notices.record(cx, Some(queue.name()), Notice::Overflowed, || describe(queue));
+        Ok(())
+    }
+
+    pub(super) fn withhold_commit(&mut self, cx: &mut Context, id: QueueId, answer: Box<TxnAnswer>) {
+        let Some(slot) = self.slot(id).filter(|slot| blocks(&self.slots[*slot].queue)) else {
+            return cx.outbox.answer_txn(*answer);
+        };
+        let QueueSlot { overflow, scheduled, .. } = &mut self.slots[slot];
+        let overflow = overflow.get_or_insert_default();
+        overflow.withheld.push_back((overflow.total, Withheld::Commit(answer)));
+        self.schedule.wake(slot, scheduled);
+    }
+
+    /// Releases answers and connections after a dispatch, as far as the queue has shrunk.
+    #[cold]
+    pub(super) fn serve_overflow(&mut self, cx: &mut Context, slot: usize) {
+        let QueueSlot { queue, overflow: Some(overflow), .. } = &mut self.slots[slot] else { return };
+        if !blocks(queue) {
+            return self.end_overflow(cx, slot);
+        }
+        overflow.release_due(cx, queue);
+        // The margin keeps connections from pausing again with every message.
+        if overflow.used_bytes(queue) < self.overflow_bytes - self.overflow_bytes / 8 {
+            overflow.resume(cx, queue.id());
+        }
+    }
+
+    pub(super) fn end_overflow(&mut self, cx: &mut Context, slot: usize) {
+        if let Some(mut overflow) = self.slots[slot].overflow.take() {
+            overflow.resume(cx, self.slots[slot].queue.id());
+            overflow.withheld.into_iter().for_each(|(_, answer)| answer.release(cx));
+        }
+    }
+
+    pub(crate) fn overflow_alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.slots.iter().filter_map(|(_, QueueSlot { queue, overflow, .. })| {
+            let (overflow, allowance) = (overflow.as_ref()?, self.overflow_bytes);
+            if overflow.is_exhausted {
+                let effect = "sends are refused, and connections that send asynchronously are paused";
+                let text = format!("{}: {effect}", describe_exhausted(queue, allowance));
+                return Some(Alarm { code: "queue-overflow-exhausted", text });
+            }
+            let used = Some(overflow.used_bytes(queue)).filter(|used| *used > 0)?;
+            let text = format!("{}, and uses {used} of {allowance} bytes of overflow allowance", describe(queue));
+            Some(Alarm { code: "queue-overflow", text })
+        })
+    }
+}
