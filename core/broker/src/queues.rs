@@ -167,6 +167,8 @@ impl QueueSet {
         self.by_id.insert(id, slot);
         if id.kind() == QueueKind::Topic {
             self.add_topic(cx, slot);
+        } else if id.has_virtual_topic() {
+            self.bind_virtual(cx, slot);
         }
         if self.slots[slot].queue.policy().auto_delete {
             self.schedule.wake(slot, &mut self.slots[slot].scheduled);
@@ -200,7 +202,7 @@ impl QueueSet {
     pub(crate) fn delete(&mut self, cx: &mut Context, id: QueueId) {
         self.set_paused(cx, id, false);
         let Some(slot) = self.by_id.remove(&id) else { return };
-        if id.kind() != QueueKind::Queue {
+        if id.belongs_to_topics() {
             self.remove_from_topics(cx, slot);
         }
         self.end_overflow(cx, slot);
@@ -364,7 +366,7 @@ impl QueueSet {
             let mut has_more = queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
             self.prefixes.submit_reads(cx);
             self.run_effects(cx, slot);
-            let is_ordinary = self.slots[slot].queue.id().kind() == QueueKind::Queue;
+            let is_ordinary = !self.slots[slot].queue.id().belongs_to_topics();
             let retry_us = if is_ordinary { None } else { self.serve_topics(cx, slot) };
             has_more |= self.serve_producers(cx, slot);
             if !is_ordinary {

@@ -12,7 +12,7 @@ mod transient;
 
 pub(crate) use creators::CREATOR_KIND;
 pub(crate) use policies::SETTINGS_KIND;
-pub(crate) use routing::{Route, check_publishable};
+pub(crate) use routing::{Route, check_publishable, virtual_topic_of};
 pub(crate) use subscriptions::SUBSCRIPTION_KIND;
 
 use crate::command::Alarm;
@@ -176,7 +176,14 @@ impl Topology {
             return self.create_proxy(cx, name, user).map(|()| true);
         }
         self.check_creation(cx, user, address.kind(), name)?;
-        let id = self.draw_id(address.kind());
+        let mut id = self.draw_id(address.kind());
+        // A dead-letter queue that is named after its source must not get the topic's messages as well.
+        if id.kind() == QueueKind::Queue
+            && virtual_topic_of(name).is_some()
+            && !self.is_dead_letter_queue(&cx.config, name)
+        {
+            id = id.for_virtual_topic();
+        }
         self.creating.insert(address.clone());
         let settings = stored_settings(&cx.config, own.as_ref().unwrap_or(&PolicyPatch::default()));
         let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone() };

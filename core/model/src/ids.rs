@@ -46,6 +46,8 @@ pub enum QueueKind {
 
 /// The position of the two bits of a [`QueueKind`] in an id.
 const KIND_SHIFT: u32 = 60;
+/// The bit that marks an ordinary queue as the consumer queue of a virtual topic.
+const VIRTUAL_BIT: u64 = 1 << 59;
 
 impl QueueId {
     /// The lowest id of a transient queue.
@@ -75,16 +77,34 @@ impl QueueId {
         QueueId(self.serial() | (kind as u64) << KIND_SHIFT)
     }
 
+    /// Marks the id of a new queue that subscribes to a virtual topic.
+    #[must_use]
+    pub fn for_virtual_topic(self) -> QueueId {
+        QueueId(self.0 | VIRTUAL_BIT)
+    }
+
+    /// Returns whether this is an ordinary queue that subscribes to a virtual topic.
+    #[inline]
+    pub fn has_virtual_topic(self) -> bool {
+        self.0 & VIRTUAL_BIT != 0
+    }
+
+    /// Returns whether the queue is a source or a target of a fan-out.
+    #[inline]
+    pub fn belongs_to_topics(self) -> bool {
+        self.serial() != self.0
+    }
+
     /// Returns the id without its kind. All kinds draw from one series of numbers.
     #[inline]
     pub fn serial(self) -> u64 {
-        self.0 & !(3 << KIND_SHIFT)
+        self.0 & !(3 << KIND_SHIFT | VIRTUAL_BIT)
     }
 
     /// The shard that owns this queue, of `shards` in all. A function of the id alone, so that the count of shards may
     /// change between two starts. Shard 0 owns all that belongs to topics, so that a fan-out is one batch.
     pub fn owner(self, shards: u16) -> ShardId {
-        if self.serial() != self.0 {
+        if self.belongs_to_topics() {
             return ShardId(0);
         }
         ShardId((self.0 % u64::from(shards.max(1))) as u16)

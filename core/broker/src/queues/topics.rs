@@ -14,6 +14,7 @@ use super::{QueueSet, QueueSlot};
 use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, TopicsMail};
+use crate::topology::virtual_topic_of;
 use packhorse_lane::wire::Audience;
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence};
 use packhorse_selector::Selector;
@@ -26,6 +27,9 @@ use std::sync::Arc;
 pub(super) struct Topics {
     sources: BTreeSet<(QueueName, usize)>,
     bindings: BTreeMap<usize, Arc<Binding>>,
+    /// The bindings that are queues of virtual topics. They get only what is published on this broker, and other
+    /// brokers do not learn of them: lanes move their messages like those of any queue.
+    virtual_queues: BTreeSet<usize>,
     /// Subscriptions to one topic, and those with wildcards.
     exact: BTreeSet<(QueueName, usize)>,
     wildcards: BTreeSet<usize>,
@@ -104,6 +108,7 @@ impl Topics {
     /// Counts the subscriptions that must not outlast their clients.
     pub(super) fn transient_len(&self) -> usize {
         self.ended.len() + self.bindings.values().filter(|binding| !binding.is_durable()).count()
+            - self.virtual_queues.len()
     }
 }
 
@@ -111,6 +116,19 @@ impl QueueSet {
     pub(super) fn add_topic(&mut self, cx: &mut Context, slot: usize) {
         self.open_source(slot, None);
         announce(cx, Pattern::of_topic(self.slots[slot].queue.name()));
+    }
+
+    /// Subscribes a new or recovered queue to its virtual topic.
+    pub(super) fn bind_virtual(&mut self, cx: &mut Context, slot: usize) {
+        if let Some(topic) = virtual_topic_of(self.slots[slot].queue.name()) {
+            self.topics.virtual_queues.insert(slot);
+            self.bind(
+                cx,
+                slot,
+                Arc::new(Binding { key: None, shared: true, topic, selector: None, no_local: None }),
+                true,
+            );
+        }
     }
 
     fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
@@ -169,6 +187,7 @@ impl QueueSet {
         self.disconnect(slot);
         let Some(binding) = self.topics.bindings.remove(&slot) else { return };
         self.topics.wildcards.remove(&slot);
+        self.topics.virtual_queues.remove(&slot);
         self.topics.exact.remove(&(binding.topic.as_name().clone(), slot));
         announce(cx, binding.topic.clone());
         if let Some(key) = binding.key.clone().filter(|key| key.durable) {
@@ -179,7 +198,7 @@ impl QueueSet {
     fn connect_subscription(&mut self, source: usize, slot: usize, since: Sequence) {
         let (binding, id) = (&self.topics.bindings[&slot], self.slots[slot].queue.id());
         let audience = self.slots[source].source.as_ref().and_then(|source| source.audience);
-        if audience.is_none_or(|audience| is_in_audience(binding, audience)) {
+        if audience.is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience)) {
             let selectors = Vec::from_iter(binding.selector.clone());
             self.connect(source, slot, Target { id, selectors, no_local: binding.no_local, since });
         }
@@ -245,17 +264,21 @@ impl QueueSet {
 
     /// Returns all subscriptions.
     pub(crate) fn bindings(&self) -> impl Iterator<Item = (QueueId, &Binding)> {
-        self.topics.bindings.iter().map(|(slot, binding)| (self.slots[*slot].queue.id(), &**binding))
+        let all = self.topics.bindings.iter().map(|(slot, binding)| (self.slots[*slot].queue.id(), &**binding));
+        all.filter(|(id, _)| !id.has_virtual_topic())
     }
 
     /// Returns the subscriptions that get the messages of `topic`.
     pub(crate) fn bindings_of(&self, topic: &QueueName) -> impl Iterator<Item = &Binding> {
-        self.topics.subscriptions_of(topic).map(|slot| &*self.topics.bindings[&slot])
+        let slots = self.topics.subscriptions_of(topic).filter(|slot| !self.topics.virtual_queues.contains(slot));
+        slots.map(|slot| &*self.topics.bindings[&slot])
     }
 
     /// Returns the subscriptions that name `topic` without a wildcard.
     pub(crate) fn exact_subscriptions(&self, topic: &QueueName) -> impl Iterator<Item = QueueId> {
-        slots_named(&self.topics.exact, topic).map(|slot| self.slots[slot].queue.id())
+        slots_named(&self.topics.exact, topic)
+            .map(|slot| self.slots[slot].queue.id())
+            .filter(|id| !id.has_virtual_topic())
     }
 
     pub(crate) fn topic_report(&self, id: QueueId) -> Option<TopicReport> {
@@ -264,7 +287,7 @@ impl QueueSet {
         let of_kind = |kind| targets.iter().filter(move |(_, target)| target.id.kind() == kind);
         Some(TopicReport {
             name: queue.name().to_string(),
-            subscriptions: of_kind(QueueKind::Subscription).count() as u64,
+            subscriptions: of_kind(QueueKind::Subscription).chain(of_kind(QueueKind::Queue)).count() as u64,
             published_total: *published,
             unrouted_total: *unrouted,
             pending: stats.depth + stats.staged,

@@ -74,6 +74,12 @@ impl Topology {
     }
 }
 
+/// Returns `VirtualTopic.T` for a queue named `Consumer.A.VirtualTopic.T`.
+pub(crate) fn virtual_topic_of(queue: &QueueName) -> Option<Pattern> {
+    let (_, topic) = queue.as_str().strip_prefix("Consumer.")?.split_once('.')?;
+    QueueName::new(topic).ok().filter(|_| topic.starts_with("VirtualTopic.")).map(|topic| Pattern::of_topic(&topic))
+}
+
 /// Fails for a pattern, which only subscribers may use.
 pub(crate) fn check_publishable(address: &Address) -> Result<(), Error> {
     match address {
