@@ -5,7 +5,7 @@
 use super::{Broker, Publish, TxnWork};
 use crate::context::Context;
 use crate::error::Error;
-use crate::mail::{Answer, Body, LinkRef, LinksMail, Pacing, Pause, ProducerSignal, Request, TxnAnswer, TxnHandle};
+use crate::mail::{Answer, Body, LinkRef, LinksMail, Pause, ProducerSignal, Request, TxnAnswer, TxnHandle};
 use crate::topology::Route;
 use packhorse_model::{ConnectionId, ShardId};
 use packhorse_txn::Cause;
@@ -64,7 +64,7 @@ impl Broker<'_> {
     /// Refuses a message that arrives below the disk's watermark, or else pauses its connection.
     #[cold]
     pub(super) fn on_low_space(&mut self, from: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Result<(), Error> {
-        if message.pacing == Pacing::Unrefusable {
+        if message.pacing.is_unrefusable() {
             self.links.pauses.insert(self.cx, from, Pause::Disk);
             self.links.starved.insert(from);
             return Ok(());
@@ -79,7 +79,7 @@ impl Broker<'_> {
     /// Returns whether a message must stay in its producer's backlog, because the queue would have to discard it.
     #[inline]
     pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
-        message.pacing == Pacing::Unrefusable
+        message.pacing.is_unrefusable()
             && self.cx.storage.pressure().low_space
             && !self.cx.storage.has_space_for(&message.head, &message.payload)
     }

@@ -394,7 +394,7 @@ impl Broker<'_> {
                 self.leave_limited(link, relay);
             }
             self.abort_large(&mut producer);
-            if producer.backlog.front().is_some_and(|first| first.message.pacing == Pacing::Unrefusable) {
+            if producer.backlog.front().is_some_and(|first| first.message.pacing.is_unrefusable()) {
                 // The message may have been waiting for disk space, which only an open producer does.
                 self.cx.outbox.answer(link, Answer::Producer(ProducerSignal::Backlogged));
             }

@@ -37,6 +37,8 @@ struct Association {
     xid: Option<Xid>,
     /// False once the end of the work was requested.
     active: bool,
+    /// The transaction has committed, although its answer may be withheld.
+    committed: bool,
     has_work: bool,
     has_consumed: bool,
     /// Messages of the transaction that wait in producers' backlogs.
@@ -83,6 +85,7 @@ impl TxnWork {
             control,
             xid,
             active: true,
+            committed: false,
             has_work: false,
             has_consumed: false,
             backlog: 0,
@@ -181,7 +184,14 @@ impl TxnWork {
 
     /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it may be what frees space.
     pub(super) fn pop_limited(&mut self, handle: TxnHandle) -> Option<QueueId> {
-        self.associations.get_mut(&handle).filter(|association| !association.has_consumed)?.limited.pop_first()
+        let association = self.associations.get_mut(&handle).filter(|association| !association.has_consumed)?;
+        association.committed = true;
+        association.limited.pop_first()
+    }
+
+    /// Returns whether a local transaction has its outcome, even if a full queue withholds the answer.
+    pub(crate) fn is_decided(&self, handle: TxnHandle) -> bool {
+        self.associations.get(&handle).is_none_or(|association| association.committed)
     }
 
     /// Takes the consumers that need `Broker::stop_acquiring` before the work in the transaction ends.

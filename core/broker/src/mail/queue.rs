@@ -117,6 +117,16 @@ pub(crate) enum Pacing {
     Refusable,
     /// It has no credit and does not wait, so the last resort is to stop reading its connection.
     Unrefusable,
+    /// As `Unrefusable`, for another broker that has one window for all queues. Withheld confirms would use that up, so
+    /// they begin only at half of the overflow allowance.
+    Bridged,
+}
+
+impl Pacing {
+    #[inline]
+    pub(crate) fn is_unrefusable(self) -> bool {
+        matches!(self, Pacing::Unrefusable | Pacing::Bridged)
+    }
 }
 
 /// How a publish ends.

@@ -111,9 +111,10 @@ impl QueueSet {
         let QueueSlot { queue, overflow, scheduled, .. } = &mut self.slots[slot];
         let (overflow, allowance) = (overflow.get_or_insert_default(), self.overflow_bytes);
         self.schedule.wake(slot, scheduled);
-        if overflow.used_bytes(queue) >= allowance {
+        let used = overflow.used_bytes(queue);
+        if used >= allowance {
             overflow.is_exhausted = true;
-            let (Pacing::Unrefusable, Completion::Enqueue { from, .. }) = (message.pacing, message.completion) else {
+            let (true, Completion::Enqueue { from, .. }) = (message.pacing.is_unrefusable(), message.completion) else {
                 let error = Error::new(ErrorKind::Full, describe_exhausted(queue, allowance));
                 return Err(Rejection { error, cause: Cause::Full });
             };
@@ -123,6 +124,7 @@ impl QueueSet {
             }
         }
         if let Completion::Enqueue { from, confirm } = &mut message.completion
+            && (message.pacing != Pacing::Bridged || used >= allowance / 2)
             && let Some(tag) = confirm.take()
         {
             overflow.withheld.push_back((overflow.total, Withheld::Confirm(*from, tag)));
