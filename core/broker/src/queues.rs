@@ -286,6 +286,7 @@ impl QueueSet {
             Request::OpenRelay { from } => self.open_relay(id, from),
             Request::CloseProducer { from } => self.close_producer(cx, id, from),
             Request::WithholdCommit(answer) => self.withhold_commit(cx, id, answer),
+            Request::PauseIfExhausted(link) => self.pause_if_exhausted(cx, id, link),
             Request::Subscribe { from, subscription, options } => self.subscribe(cx, id, from, subscription, *options),
             Request::Credit { consumer, limit, further, drain } => self.set_credit(cx, consumer, limit, further, drain),
             Request::Halt { consumer, answer_to } => self.halt(cx, consumer, answer_to),

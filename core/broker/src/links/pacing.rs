@@ -88,6 +88,9 @@ impl Broker<'_> {
     pub(super) fn pace(&mut self, from: LinkRef, route: Route, txns: &mut TxnWork, message: &Publish<'_>) {
         if let Some(handle) = message.txn.filter(|_| route.limited) {
             txns.note_limited(handle, route.queue);
+            if message.pacing.is_unrefusable() {
+                self.request(route.queue, Request::PauseIfExhausted(from));
+            }
         }
         if self.cx.owns(route.queue) {
             return;

@@ -30,6 +30,8 @@ pub(crate) enum Request {
     },
     /// Passes the answer to a commit on when the queue has capacity for what it holds now.
     WithholdCommit(Box<TxnAnswer>),
+    /// Pauses the link's connection if the overflow allowance is used up. A staged message does not name its link.
+    PauseIfExhausted(LinkRef),
     /// Answered by `Subscribed` or `Ended`.
     Subscribe {
         from: LinkRef,

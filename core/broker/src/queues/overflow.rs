@@ -114,13 +114,9 @@ impl QueueSet {
         let used = overflow.used_bytes(queue);
         if used >= allowance {
             overflow.is_exhausted = true;
-            let (true, Completion::Enqueue { from, .. }) = (message.pacing.is_unrefusable(), message.completion) else {
+            if !message.pacing.is_unrefusable() {
                 let error = Error::new(ErrorKind::Full, describe_exhausted(queue, allowance));
                 return Err(Rejection { error, cause: Cause::Full });
-            };
-            if overflow.paused.insert(from.connection, from).is_none() {
-                cx.outbox.send(from.shard, Body::Links(LinksMail::Pause(from, Pause::Queue(queue.id()))));
-                self.notices.record(cx, Some(queue.name()), Notice::Paused, || describe_exhausted(queue, allowance));
             }
         }
         if let Completion::Enqueue { from, confirm } = &mut message.completion
@@ -131,7 +127,25 @@ impl QueueSet {
         }
         overflow.total = (overflow.total.0 + 1, overflow.total.1 + message.payload.length());
         self.notices.record(cx, Some(queue.name()), Notice::Overflowed, || describe(queue));
+        if let Completion::Enqueue { from, .. } = message.completion
+            && used >= allowance
+        {
+            let id = queue.id();
+            self.pause_if_exhausted(cx, id, from);
+        }
         Ok(())
+    }
+
+    pub(super) fn pause_if_exhausted(&mut self, cx: &mut Context, id: QueueId, link: LinkRef) {
+        if let Some(slot) = self.slot(id)
+            && let QueueSlot { queue, overflow: Some(overflow), .. } = &mut self.slots[slot]
+            && overflow.is_exhausted
+            && overflow.paused.insert(link.connection, link).is_none()
+        {
+            cx.outbox.send(link.shard, Body::Links(LinksMail::Pause(link, Pause::Queue(id))));
+            self.notices
+                .record(cx, Some(queue.name()), Notice::Paused, || describe_exhausted(queue, self.overflow_bytes));
+        }
     }
 
     pub(super) fn withhold_commit(&mut self, cx: &mut Context, id: QueueId, answer: Box<TxnAnswer>) {
