@@ -24,7 +24,7 @@ mod transact;
 mod txn_access;
 mod txn_work;
 
-pub(crate) use consumer::{Consumer, DeliveryId, Window};
+pub(crate) use consumer::{Assembled, Consumer, DeliveryId, Window};
 pub(crate) use forward::OTHER_NODES;
 pub(crate) use login::{Login, LoginStep};
 pub(crate) use membership::NodeLogin;

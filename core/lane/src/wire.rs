@@ -19,7 +19,10 @@ use codec::wire_enum;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 2;
+pub const VERSION: u16 = 3;
+
+/// The first version that carries messages in the OpenWire format.
+pub const OPENWIRE_VERSION: u16 = 3;
 
 /// The first version with [`Frame::Topic`].
 pub const TOPICS_VERSION: u16 = 2;

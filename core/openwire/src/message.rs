@@ -75,7 +75,7 @@ message! {
     original_transaction_id: Option<TransactionId<'a>>,
     /// The `JMSXGroupID`.
     group_id: Option<Text<'a>>,
-    /// The `JMSXGroupSeq`. A negative value closes the group.
+    /// The `JMSXGroupSeq`. The value -1 closes the group.
     group_sequence: i32,
     /// The `JMSCorrelationID`.
     correlation_id: Option<Text<'a>>,

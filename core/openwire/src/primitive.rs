@@ -192,6 +192,16 @@ impl<'o> MapWriter<'o> {
         }
     }
 
+    /// Adds the entries of `map` whose keys pass `filter`. Their values keep their encoding.
+    pub fn copy_from(&mut self, map: Map<'_>, filter: impl Fn(Text<'_>) -> bool) {
+        let mut reader = Reader::new(map.bytes);
+        while let (Ok(key), Ok(value)) = (Text::read_value(&mut reader), reader.items(1, Primitive::skip)) {
+            if filter(key) {
+                self.entry(key).extend_from_slice(value);
+            }
+        }
+    }
+
     fn entry(&mut self, key: Text<'_>) -> &mut Vec<u8> {
         self.count += 1;
         self.out[self.start..][..4].copy_from_slice(&self.count.to_be_bytes());

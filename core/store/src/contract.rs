@@ -316,7 +316,7 @@ pub fn entries_come_back_as_they_were<S: StoreUnderTest>(make: Make<'_, S>) {
             message_format: u32::MAX - u32::from(n),
             priority: n * 23,
             flags: HeadFlags(HeadFlags::PERSISTENT.0 | (n % 8)),
-            format: ContentFormat::Amqp10,
+            format: if n % 3 == 1 { ContentFormat::OpenWire } else { ContentFormat::Amqp10 },
         })
         .collect();
     let body = |n: usize| -> Vec<u8> { (0..n * n * 100).map(|i| (i * 7 + n) as u8).collect() };

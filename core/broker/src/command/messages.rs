@@ -2,7 +2,7 @@
 
 use super::{ClientId, QueueReport, Refusal};
 use bytes::Bytes;
-use packhorse_model::{DeadLetter, Head, Overlay, QueueId, Sequence, TxnId};
+use packhorse_model::{ContentFormat, DeadLetter, Head, Overlay, QueueId, Sequence, TxnId};
 use packhorse_queue::entry::State;
 
 /// What to do with the messages of a queue.
@@ -158,6 +158,7 @@ pub struct Holder {
 pub struct NewMessage {
     /// The message as a producer would send it.
     pub(crate) encoded: Bytes,
+    pub(crate) format: ContentFormat,
     pub(crate) message_format: u32,
     /// Earlier deliveries.
     pub deliveries: u32,

@@ -8,8 +8,10 @@ mod stamp;
 mod times;
 
 pub(crate) use fields::{FIELDS_BYTES, MessageFields, fields_length};
+pub(super) use fields::{added_annotation, jms_correlation_id, jms_message_id, uuid};
 pub(crate) use stamp::Stamp;
 pub(crate) use times::read_times;
+pub(super) use times::{expire_at, has_stale_expiry};
 
 use crate::error::{Error, ErrorKind};
 use bytes::Bytes;
@@ -19,7 +21,7 @@ use packhorse_amqp10::message::{self, Header, MessageView};
 use packhorse_model::{ContentFormat, DuplicateId, Head, HeadFlags, Overlay};
 
 /// The application property that carries a duplicate id (`docs/formats/duplicate-ids.md`).
-const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
+pub(super) const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
 const DUPLICATE_ID_BYTES: usize = 255;
 const DEFAULT_PRIORITY: u8 = 4;
 
@@ -62,9 +64,8 @@ pub(crate) fn opaque_user_id<'m>(bytes: &'m [u8], limits: &Limits) -> Option<&'m
     MessageView::parse(bytes, limits).ok().or_else(prefix)?.properties().user_id
 }
 
-/// Returns the user id in stored content, which is empty if there is none. `start` is the first part of `whole` bytes,
-/// and `None` means that it does not tell.
-pub(crate) fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
+/// See [`super::stored_user_id`].
+pub(super) fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
     if head.message_format != 0 || whole == 0 {
         return Some(opaque_user_id(start, &Limits::default()).unwrap_or_default());
     }
@@ -83,14 +84,19 @@ pub(crate) fn duplicate_id(view: &MessageView<'_>) -> Result<Option<DuplicateId>
     let Some(value) = view.application_properties().and_then(|properties| properties.get(DUPLICATE_ID)) else {
         return Ok(None);
     };
+    match value.data() {
+        Data::Null => Ok(None),
+        Data::String(text) | Data::Symbol(text) => checked_duplicate_id(Some(text.as_bytes())),
+        _ => checked_duplicate_id(value.as_binary()),
+    }
+}
+
+/// Makes a duplicate id from the property's bytes. `None` stands for a value of the wrong type.
+#[inline]
+pub(super) fn checked_duplicate_id(bytes: Option<&[u8]>) -> Result<Option<DuplicateId>, Error> {
     let invalid =
         |rule: &str| Error::new(ErrorKind::Invalid, format!("application property {DUPLICATE_ID} must {rule}"));
-    let bytes = match value.data() {
-        Data::Null => return Ok(None),
-        Data::String(text) | Data::Symbol(text) => text.as_bytes(),
-        Data::Binary(bytes) => bytes,
-        _ => return Err(invalid("be a string or a binary")),
-    };
+    let bytes = bytes.ok_or_else(|| invalid("be a string or a binary"))?;
     if bytes.len() > DUPLICATE_ID_BYTES {
         return Err(invalid(&format!("have at most {DUPLICATE_ID_BYTES} bytes, got {} bytes", bytes.len())));
     }
@@ -133,7 +139,7 @@ pub(crate) fn put_front(
     };
     let added = overlay.as_deref().map(overlay_annotations).filter(|map| !map.is_empty());
     let added = added.as_ref().and_then(|map| Map::from_encoded(map, limits).ok());
-    if added.is_none() && !times::has_stale_expiry(head) {
+    if added.is_none() && !has_stale_expiry(head) {
         // A message of nothing but a header has no content; its payload must not be empty.
         if whole == 0 || header != Header::default() {
             header.encode(out);
@@ -152,7 +158,7 @@ pub(crate) fn put_front(
         Some(added) => message::merge_annotations(out, current.and_then(|view| view.message_annotations()), &added),
         None => out.extend_from_slice(current.map_or(&[], |view| view.message_annotations_bytes())),
     }
-    if let Some(view) = current.filter(|view| times::has_stale_expiry(head) && view.layout().has_expiry_time()) {
+    if let Some(view) = current.filter(|view| has_stale_expiry(head) && view.layout().has_expiry_time()) {
         return Some(times::put_properties(out, &view));
     }
     Some(current.map_or(0, |view| view.layout().message_annotations().end))

@@ -2,6 +2,10 @@
 //!
 //! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links are unaffected.
 
+mod whole;
+
+pub(crate) use whole::Assembled;
+
 use super::settle::{RETURN_SEEN, Unsettled};
 use super::{Broker, ConsumerSpec, TxnWork};
 use crate::config::Config;
@@ -50,6 +54,8 @@ struct Download {
     offset: u64,
     length: u64,
     reading: bool,
+    /// The chunks so far, if the message is needed whole.
+    assembled: Vec<u8>,
 }
 
 impl Download {
@@ -199,7 +205,8 @@ impl Consumer {
         let key = deliver.key;
         let delivery = (!self.spec.subscription.pre_settled).then(|| self.unsettled.insert(key));
         if let Content::Large { id: file, length } = deliver.content {
-            self.download = Some(Download { file, key, delivery, offset: 0, length, reading: false });
+            self.download =
+                Some(Download { file, key, delivery, offset: 0, length, reading: false, assembled: Vec::new() });
         }
         let (Acquisition::In(handle), Some(id)) = (self.acquisition, delivery) else { return (delivery, None) };
         (delivery, self.acquire_in(txns, handle, id, key).map(|txn| (txn, handle)))

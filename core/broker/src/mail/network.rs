@@ -41,6 +41,8 @@ pub(crate) struct Session {
     pub(crate) plain: bool,
     /// The peer's version of the lane protocol has topics.
     pub(crate) carries_topics: bool,
+    /// The peer can store messages in the OpenWire format.
+    pub(crate) carries_openwire: bool,
     /// The remote end of the socket.
     pub(crate) address: String,
 }

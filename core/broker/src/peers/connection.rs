@@ -2,7 +2,7 @@
 
 use super::dials::DialKey;
 use crate::mail::{Label, Opened, Session};
-use packhorse_lane::wire::{Hello, Member, TOPICS_VERSION, Terms};
+use packhorse_lane::wire::{Hello, Member, OPENWIRE_VERSION, TOPICS_VERSION, Terms};
 use packhorse_model::BrokerId;
 use std::sync::Arc;
 
@@ -100,6 +100,7 @@ impl Connection {
             terms,
             principal: principal.clone(),
             plain: plain.is_some(),
+            carries_openwire: self.hello.as_ref().is_some_and(|hello| hello.version >= OPENWIRE_VERSION),
             carries_topics: self.hello.as_ref().is_some_and(|hello| hello.version >= TOPICS_VERSION),
             address: self.opened.address.to_string(),
         })

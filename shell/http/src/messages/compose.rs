@@ -11,7 +11,7 @@ use packhorse_model::{DeadLetter, QueueName, Reason};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-const FIELDS: [&str; 21] = [
+const FIELDS: [&str; 22] = [
     "body",
     "properties",
     "annotations",
@@ -33,6 +33,7 @@ const FIELDS: [&str; 21] = [
     "dead_letter",
     "message_format",
     "amqp",
+    "openwire",
 ];
 /// Fields of a listing that describe a message's place in its queue. They are ignored.
 const DESCRIPTIVE: [&str; 10] =
@@ -43,16 +44,18 @@ const BLANK: &[u8] = b"\x00\x53\x70\xc0\x02\x01\x41";
 /// Builds a message from the fields of an export. An error names the field, its value and the rule that it breaks.
 pub(super) fn parse(object: Object) -> Result<NewMessage, String> {
     let mut fields = Fields::new(object)?;
-    let original = fields.get("amqp", "base64", None, |json| BASE64_STANDARD.decode(json.as_str()?).ok())?;
+    let base64 = |key| fields.get(key, "base64", None, |json| BASE64_STANDARD.decode(json.as_str()?).ok());
+    let originals = (base64("amqp")?, base64("openwire")?);
     let message_format = fields.number("message_format", None, u32::MAX)?.unwrap_or(0);
     let deliveries = fields.number("delivery_count", None, u32::MAX)?.unwrap_or(0);
-    let encoded = match original {
-        Some(opaque) if message_format != 0 => opaque,
-        Some(original) => fields.apply_to(&original)?,
-        None if fields.0.contains_key("body") => fields.apply_to(BLANK)?,
-        None => return Err("the field body is required".into()),
+    let mut message = match originals {
+        (Some(_), Some(_)) => return Err("the fields amqp and openwire exclude each other".into()),
+        (None, Some(original)) => fields.apply_to_openwire(original)?,
+        (Some(opaque), _) if message_format != 0 => NewMessage::new(opaque, message_format)?,
+        (Some(original), _) => NewMessage::new(fields.apply_to(&original)?, 0)?,
+        _ if fields.0.contains_key("body") => NewMessage::new(fields.apply_to(BLANK)?, message_format)?,
+        _ => return Err("the field body is required".into()),
     };
-    let mut message = NewMessage::new(encoded, message_format)?;
     message.deliveries = deliveries;
     message.delay_ms = fields.number("delay_ms", None, u64::MAX)?;
     message.dead_letter =
@@ -62,6 +65,7 @@ pub(super) fn parse(object: Object) -> Result<NewMessage, String> {
 
 /// Returns a copy of a message with other values for some fields. Null removes a field.
 pub(super) fn edit(report: &MessageReport, changes: Object) -> Result<NewMessage, String> {
+    let report = report.as_amqp10();
     let original = report.encoded().filter(|_| report.is_complete() && report.head.message_format == 0);
     let original = original.ok_or("the message is unreadable or has a vendor's format, so it cannot be edited")?;
     let mut fields = Fields::new(changes)?;
@@ -105,6 +109,14 @@ impl Fields {
         max: T,
     ) -> Result<Option<T>, String> {
         self.get(key, &format!("a whole number from 0 to {max}"), original, whole_number)
+    }
+
+    /// Returns the original if the fields agree with it, and otherwise an edited copy of its AMQP form.
+    fn apply_to_openwire(&mut self, original: Vec<u8>) -> Result<NewMessage, String> {
+        let original = NewMessage::from_openwire(original)?;
+        let Some(converted) = original.to_amqp10() else { return Ok(original) };
+        let edited = self.apply_to(&converted)?;
+        if edited == Fields(Object::new()).apply_to(&converted)? { Ok(original) } else { NewMessage::new(edited, 0) }
     }
 
     fn apply_to(&mut self, original: &[u8]) -> Result<Vec<u8>, String> {

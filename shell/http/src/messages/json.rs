@@ -6,6 +6,7 @@ use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{Data, Map, MessageId, Value};
 use packhorse_amqp10::message::{BodySection, MessageView};
 use packhorse_broker::MessageReport;
+use packhorse_model::ContentFormat;
 use serde_json::{Value as Json, json};
 
 pub(super) type Object = serde_json::Map<String, Json>;
@@ -23,6 +24,9 @@ pub(super) fn lenient() -> Limits {
 
 /// Returns whether this is the message id, as JSON shows it or as a JMS client prints it.
 pub(super) fn has_id(report: &MessageReport, wanted: &str) -> bool {
+    if report.head.format == ContentFormat::OpenWire {
+        return report.jms_id().as_deref() == Some(wanted);
+    }
     let Some(id) = view(report).and_then(|view| view.properties().message_id).map(id_json) else { return false };
     report.jms_id().as_deref() == Some(wanted) || id == wanted || id["base64"] == wanted
 }
@@ -34,6 +38,7 @@ fn view(report: &MessageReport) -> Option<MessageView<'_>> {
 
 /// Returns the body as far as it was read: text and binary data as they are, and other values as JSON.
 pub(super) fn body(report: &MessageReport) -> Vec<u8> {
+    let report = &*report.as_amqp10();
     let Some(view) = view(report) else { return report.content.as_deref().unwrap_or_default().into() };
     if !report.is_complete() {
         return view.bytes().get(view.layout().body_start() + BODY_FRAMING_BYTES..).unwrap_or_default().into();
@@ -55,6 +60,7 @@ pub(super) fn body(report: &MessageReport) -> Vec<u8> {
 
 /// Returns the header, the properties and the annotations, and the body if `with_body` and it is complete.
 pub(super) fn fields(report: &MessageReport, with_body: bool) -> Object {
+    let report = &*report.as_amqp10();
     let encoded = report.encoded().filter(|_| report.head.message_format == 0).unwrap_or_default();
     let total = report.is_complete().then_some(encoded.len() as u64);
     let mut object = match MessageView::parse_prefix(&encoded, total, &lenient()) {
@@ -81,11 +87,12 @@ pub(super) fn fields(report: &MessageReport, with_body: bool) -> Object {
 /// Returns an object from which [`compose::parse`] restores the content byte for byte, or `None` if the
 /// content is incomplete.
 pub(super) fn export(report: &MessageReport) -> Option<Json> {
-    let encoded = report.encoded().filter(|_| report.is_complete())?;
-    let mut object = fields(report, report.bytes <= READABLE_BYTES);
-    let rebuilt = compose::parse(object.clone()).ok().map(|message| message.content());
-    if rebuilt != report.content {
-        object.insert("amqp".into(), BASE64_STANDARD.encode(encoded).into());
+    let readable = report.is_complete().then(|| report.as_amqp10())?;
+    let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
+    if report.head.format == ContentFormat::OpenWire {
+        object.insert("openwire".into(), BASE64_STANDARD.encode(report.openwire()?).into());
+    } else if compose::parse(object.clone()).ok().map(|message| message.content()) != report.content {
+        object.insert("amqp".into(), BASE64_STANDARD.encode(report.encoded()?).into());
     }
     if report.head.message_format != 0 {
         object.insert("message_format".into(), report.head.message_format.into());

@@ -55,15 +55,20 @@ struct Holder {
 
 impl Message {
     pub(super) fn listed(report: &MessageReport, links: &Links) -> Message {
-        Message::new(report, links, report.bytes <= LISTED_BYTES)
+        Message::new(report, links, LISTED_BYTES)
     }
 
     pub(super) fn whole(report: &MessageReport, links: &Links) -> Message {
-        Message { body_base64: Some(BASE64_STANDARD.encode(json::body(report))), ..Message::new(report, links, true) }
+        Message {
+            body_base64: Some(BASE64_STANDARD.encode(json::body(report))),
+            ..Message::new(report, links, u64::MAX)
+        }
     }
 
-    fn new(report: &MessageReport, links: &Links, with_body: bool) -> Message {
-        let (mut fields, mut start) = (json::fields(report, with_body), json::body(report));
+    fn new(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Message {
+        let readable = report.as_amqp10();
+        let (mut fields, mut start) =
+            (json::fields(&readable, readable.bytes <= max_body_bytes), json::body(&readable));
         fields.entry("dead_letter").or_insert(Value::Null);
         start.truncate(PREVIEW_CHARS * 4);
         Message {

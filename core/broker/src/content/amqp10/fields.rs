@@ -41,13 +41,16 @@ impl<'a> MessageFields<'a> {
 
     /// Returns an application property, or else an annotation if the name has their prefix.
     fn property(&self, name: &str) -> Value<'a> {
-        let annotation = || {
-            let added = self.overlay.and_then(|added| Map::from_encoded(&added.annotations, &Limits::default()).ok());
-            added.and_then(|added| added.get(name)).or_else(|| self.view.message_annotation(name))
-        };
-        let value = self.view.application_property(name).or_else(|| name.starts_with("x-").then(annotation)?);
-        value.map_or(Value::Null, convert)
+        let annotation =
+            || added_annotation(self.overlay, name).or_else(|| self.view.message_annotation(name).map(convert));
+        let value = self.view.application_property(name).map(convert);
+        value.or_else(|| name.starts_with("x-").then(annotation)?).unwrap_or(Value::Null)
     }
+}
+
+/// Returns an annotation that a consumer has added to a message.
+pub(crate) fn added_annotation<'a>(overlay: Option<&'a Overlay>, name: &str) -> Option<Value<'a>> {
+    Map::from_encoded(&overlay?.annotations, &Limits::default()).ok()?.get(name).map(convert)
 }
 
 impl Fields for MessageFields<'_> {
@@ -60,13 +63,10 @@ impl Fields for MessageFields<'_> {
                 text(Some(if is_persistent { "PERSISTENT" } else { "NON_PERSISTENT" }))
             }
             Field::Priority => Value::Integer(self.head.level().into()),
-            Field::MessageId => match properties().message_id {
-                Some(MessageId::String(id)) if !id.starts_with("ID:") => {
-                    Value::Text(format!("ID:AMQP_NO_PREFIX:{id}").into())
-                }
-                id => id.map_or(Value::Null, id_value),
-            },
-            Field::CorrelationId => properties().correlation_id.map_or(Value::Null, id_value),
+            Field::MessageId => properties().message_id.map(jms_message_id).map_or(Value::Null, Value::Text),
+            Field::CorrelationId => {
+                properties().correlation_id.map(jms_correlation_id).map_or(Value::Null, Value::Text)
+            }
             Field::Timestamp => Value::Integer(properties().creation_time.unwrap_or(0)),
             Field::Type => text(properties().subject),
             Field::Expiration => Value::Integer(properties().absolute_expiry_time.unwrap_or(0)),
@@ -104,9 +104,16 @@ fn convert(value: codec::Value<'_>) -> Value<'_> {
     }
 }
 
-fn id_value(id: MessageId<'_>) -> Value<'_> {
+pub(crate) fn jms_message_id(id: MessageId<'_>) -> Cow<'_, str> {
+    match id {
+        MessageId::String(id) if !id.starts_with("ID:") => format!("ID:AMQP_NO_PREFIX:{id}").into(),
+        _ => jms_correlation_id(id),
+    }
+}
+
+pub(crate) fn jms_correlation_id(id: MessageId<'_>) -> Cow<'_, str> {
     let looks_typed = |id: &str| id.strip_prefix("ID:").is_some_and(|id| ID_TYPES.iter().any(|t| id.starts_with(t)));
-    Value::Text(match id {
+    match id {
         MessageId::String(id) if looks_typed(id) => format!("ID:AMQP_STRING:{id}").into(),
         MessageId::String(id) => id.into(),
         MessageId::Ulong(id) => format!("ID:AMQP_ULONG:{id}").into(),
@@ -118,10 +125,10 @@ fn id_value(id: MessageId<'_>) -> Value<'_> {
             }
             text.into()
         }
-    })
+    }
 }
 
-fn uuid(prefix: &str, bytes: [u8; 16]) -> Cow<'static, str> {
+pub(crate) fn uuid(prefix: &str, bytes: [u8; 16]) -> Cow<'static, str> {
     let mut text = format!("{prefix}{:032x}", u128::from_be_bytes(bytes));
     for at in [20, 16, 12, 8] {
         text.insert(prefix.len() + at, '-');

@@ -1,12 +1,13 @@
 //! The content of messages that operators read and write.
 
 use super::times::{read_expiry, read_times};
-use super::{Front, MessageFields, opaque_head, opaque_user_id, put_front, read};
+use super::{Front, opaque_head, opaque_user_id, put_front, read};
 use crate::command::{MessageReport, NewMessage};
+use crate::content::{MessageFields, openwire};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
-use packhorse_model::{Head, HeadFlags, Overlay};
+use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay};
 use packhorse_selector::{Field, Fields, Selector, Value};
 
 impl MessageReport {
@@ -40,6 +41,9 @@ impl MessageReport {
 
     /// Returns what was read as an AMQP 1.0 consumer would get it, but without the annotations of a dead letter.
     pub fn encoded(&self) -> Option<Vec<u8>> {
+        if self.head.format != ContentFormat::Amqp10 {
+            return self.as_amqp10().encoded();
+        }
         let (content, mut out) = (self.content.as_ref()?, Vec::new());
         let overlay = Some(Box::new(Overlay { dead_letter: None, ..self.overlay.clone() }));
         let mut front = Front { head: self.head, deliveries: self.deliveries, overlay, stamp: None };
@@ -63,7 +67,8 @@ impl NewMessage {
                 .map_err(|error| format!("the message is invalid: {error}"))?;
             read_times(&view, &mut opaque_head(0, true, 0), 0).map_err(|error| error.text)?;
         }
-        Ok(NewMessage { encoded: encoded.into(), message_format, deliveries: 0, delay_ms: None, dead_letter: None })
+        let (encoded, format) = (encoded.into(), ContentFormat::Amqp10);
+        Ok(NewMessage { encoded, format, message_format, deliveries: 0, delay_ms: None, dead_letter: None })
     }
 
     /// Returns the encoded size in bytes.
@@ -77,11 +82,19 @@ impl NewMessage {
     }
 
     pub(crate) fn user_id(&self) -> &[u8] {
-        opaque_user_id(&self.encoded, &Limits::default()).unwrap_or_default()
+        match self.openwire() {
+            Some(message) => openwire::user_id(&message).unwrap_or_default(),
+            None => opaque_user_id(&self.encoded, &Limits::default()).unwrap_or_default(),
+        }
     }
 
     /// Returns the head and the content of a message that arrives now.
     pub(crate) fn split(&self, broker_ms: u64, wall_ms: i64) -> (Head, Bytes) {
+        if let Some(message) = self.openwire() {
+            let mut head = openwire::head(&message, broker_ms, wall_ms);
+            head.delay_by(self.delay_ms.unwrap_or(0));
+            return (head, self.encoded.clone());
+        }
         let (0, Ok(view)) = (self.message_format, MessageView::parse(&self.encoded, &Limits::default())) else {
             return (opaque_head(self.message_format, true, broker_ms), self.encoded.clone());
         };

@@ -26,8 +26,14 @@ pub(crate) fn read_times(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) 
 }
 
 pub(super) fn read_expiry(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) {
-    // Some clients send 0 for a message that never expires.
-    let Some(stated_ms @ 1..) = view.properties().absolute_expiry_time else { return };
+    expire_at(head, view.properties().absolute_expiry_time.unwrap_or(0), wall_ms);
+}
+
+/// Applies an expiry time that the content states. Clients send 0 for a message that never expires.
+pub(crate) fn expire_at(head: &mut Head, stated_ms: i64, wall_ms: i64) {
+    if stated_ms <= 0 {
+        return;
+    }
     let at_ms = head.arrived_ms.saturating_add_signed(stated_ms.saturating_sub(wall_ms).max(0));
     head.flags = head.flags.with(HeadFlags::ABSOLUTE_EXPIRY);
     if head.ttl_ms == 0 {
@@ -59,7 +65,7 @@ pub(super) fn remaining_ttl(head: &Head, now_ms: u64) -> Option<u32> {
 
 /// Returns whether the content states an expiry time that no longer applies. Clients would discard such a dead letter.
 #[inline]
-pub(super) fn has_stale_expiry(head: &Head) -> bool {
+pub(crate) fn has_stale_expiry(head: &Head) -> bool {
     head.flags.has(HeadFlags::ABSOLUTE_EXPIRY) && head.ttl_ms == 0
 }
 

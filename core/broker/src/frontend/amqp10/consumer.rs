@@ -4,15 +4,18 @@ use super::errors::Refused;
 use super::link::{Kind, Link};
 use super::rollback::Tags;
 use super::{Connection, txn_id};
+use crate::content;
 use crate::content::amqp10::{Front, Stamp, put_front};
+use crate::error::Error;
 use crate::frontend::clip;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, DeliveryId, Window};
+use crate::links::{Assembled, Broker, Consumer, DeliveryId, Window};
 use crate::mail::Deliver;
 use bytes::{Buf, Bytes};
 use packhorse_amqp10::codec::{DeliveryState, Map, TransactionalState};
 use packhorse_amqp10::engine::{self, LinkId, Misuse, Piece, SHARE_FROM_BYTES, SendParams, SessionId};
-use packhorse_model::{Content, EntryKey};
+use packhorse_model::{Content, ContentFormat, EntryKey};
+use packhorse_queue::DeliveryKey;
 
 /// Size above which a body is sent in chunks, so that the output stays within its limit.
 const WHOLE_UP_TO_BYTES: u64 = 256 << 10;
@@ -48,6 +51,8 @@ struct Sending {
     chunk: Bytes,
     /// The source of a large message's header, and its length, until the first chunk has been read.
     unrendered: Option<(Front, u64)>,
+    /// A large message of another format, which is read whole and converted first.
+    foreign: Option<(DeliveryKey, Option<DeliveryId>)>,
 }
 
 impl Sending {
@@ -156,8 +161,12 @@ impl Connection {
     }
 
     /// Sends a delivery whole, or begins to send it in chunks. The link must be able to send.
-    fn send(&mut self, broker: &mut Broker<'_>, token: u64, deliver: Deliver) {
+    fn send(&mut self, broker: &mut Broker<'_>, token: u64, mut deliver: Deliver) {
         let Some((wire, outbound)) = self.links.outbound(token) else { return };
+        let is_foreign = deliver.head.format != ContentFormat::Amqp10;
+        if is_foreign && let Err(why) = convert(broker, &mut deliver) {
+            return broker.reject_unconvertible(&mut outbound.consumer, deliver.key, None, &why);
+        }
         let (delivery, txn) = outbound.consumer.begin_delivery(&mut self.txns, &deliver);
         let txn_id = txn.map(|(txn, handle)| txn_id::encode(txn, handle));
         let state =
@@ -188,7 +197,8 @@ impl Connection {
                 Err(Misuse::TooLarge)
             }
             Content::Large { .. } => {
-                begin(&mut self.engine, Sending { unrendered: Some((front, length)), ..Sending::default() })
+                let foreign = is_foreign.then_some((deliver.key, delivery));
+                begin(&mut self.engine, Sending { unrendered: Some((front, length)), foreign, ..Sending::default() })
             }
             Content::Body(place) => {
                 let shared =
@@ -203,7 +213,7 @@ impl Connection {
                     self.engine.send(id, &params, &[Piece::Copy(&self.header), piece]).map(drop)
                 } else {
                     let chunk = shared_rest.unwrap_or_else(|| Bytes::copy_from_slice(rest));
-                    begin(&mut self.engine, Sending { header: self.header.clone(), chunk, unrendered: None })
+                    begin(&mut self.engine, Sending { header: self.header.clone(), chunk, ..Sending::default() })
                 }
             }
         };
@@ -265,8 +275,19 @@ impl Connection {
             return self.resume(broker, token);
         }
         let Some(sending) = &mut outbound.sending else { return };
-        if let Some(chunk) = broker.on_large_loaded(&mut outbound.consumer, chunk) {
+        let chunk = match sending.foreign {
+            None => broker.on_large_loaded(&mut outbound.consumer, chunk),
+            Some((key, delivery)) => match broker.assemble_large(&mut outbound.consumer, chunk) {
+                Assembled::Reading => return,
+                Assembled::Damaged => None,
+                Assembled::Whole(content) => content::to_amqp10(&content)
+                    .inspect_err(|why| broker.reject_unconvertible(&mut outbound.consumer, key, delivery, why))
+                    .ok(),
+            },
+        };
+        if let Some(chunk) = chunk {
             let skip = sending.unrendered.take().and_then(|(front, length)| {
+                let length = if sending.foreign.is_some() { chunk.len() as u64 } else { length };
                 put_front(&mut sending.header, &front, &chunk, length, broker.broker_ms(), &self.limits)
             });
             sending.chunk = chunk.slice(skip.unwrap_or(0)..);
@@ -275,6 +296,16 @@ impl Connection {
         }
         self.resume(broker, token);
     }
+}
+
+/// Replaces an OpenWire body with its AMQP form. For a large message it only checks the size.
+#[inline(never)]
+fn convert(broker: &Broker<'_>, deliver: &mut Deliver) -> Result<(), Error> {
+    let Content::Body(place) = &mut deliver.content else { return content::check_whole(deliver.content.length()) };
+    let converted = content::to_amqp10(deliver.body.as_deref().unwrap_or_else(|| broker.body(*place)))?;
+    place.length = converted.len() as u32;
+    deliver.body = Some(converted);
+    Ok(())
 }
 
 /// Answers the peer's drain if it is complete. Returns whether it was.

@@ -6,7 +6,7 @@ use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
 use packhorse_lane::wire::{ToTarget, Transfer, Wire};
 use packhorse_lane::{Phase, Route};
-use packhorse_model::{Content, Head, LargeId, Origin, Sequence};
+use packhorse_model::{Content, ContentFormat, Head, LargeId, Origin, Sequence};
 use packhorse_queue::{Departed, Departure, LaneCursor, Reclaim};
 
 /// Limits of one batch, so that lanes take turns.
@@ -72,20 +72,24 @@ impl Outgoing {
             }
             self.flights.push_back((self.source.leave(count).end, bytes));
             self.in_flight_bytes += bytes;
-            self.send_batch(env, rules, batch);
+            let carries_openwire = env.shared.outlets.get_mut(session).is_some_and(|to| to.session.carries_openwire);
+            self.send_batch(env, rules, batch, carries_openwire);
         }
         count
     }
 
-    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>) {
+    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>, carries_openwire: bool) {
         let (mut route_before, mut route) = (None, Vec::new());
         for message in batch {
             let before = message.origin.as_ref().map(|origin| &origin.route);
             if route.is_empty() || route_before.as_ref() != before {
                 (route_before, route) = (before.cloned(), self.extend_route(env, rules, before));
             }
-            if let Some(excess) = oversize(message.content.length(), message.overlay.as_deref(), &self.credit) {
-                self.skip_oversized(env, message.number, excess);
+            if let Some((bytes, max)) = oversize(message.content.length(), message.overlay.as_deref(), &self.credit) {
+                let why = format!("too large: the message has {bytes} bytes, and the bridge's destination takes {max}");
+                self.skip(env, message.number, &why);
+            } else if message.head.format == ContentFormat::OpenWire && !carries_openwire {
+                self.skip(env, message.number, "the other broker must be upgraded to store OpenWire messages");
             } else {
                 self.send_message(env, message, &route);
             }
@@ -105,12 +109,8 @@ impl Outgoing {
     }
 
     #[cold]
-    fn skip_oversized(&mut self, env: &mut Env<'_>, number: u64, (bytes, max): (u64, u64)) {
-        self.reject(
-            env,
-            number,
-            &format!("too large: the message has {bytes} bytes, and the bridge's destination takes {max}"),
-        );
+    fn skip(&mut self, env: &mut Env<'_>, number: u64, why: &str) {
+        self.reject(env, number, why);
         self.meter.totals.refused_total += 1;
         self.run(env, None, |source, out| source.withdraw(number..number + 1, out));
     }

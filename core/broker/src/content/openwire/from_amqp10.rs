@@ -1,0 +1,230 @@
+//! Converts a stored AMQP 1.0 message to the OpenWire message that a JMS producer would have sent.
+
+use super::mapping::*;
+use super::values::{self, Scalar};
+use super::{Source, check_destination, invalid};
+use crate::content::amqp10::{jms_correlation_id, jms_message_id};
+use crate::error::Error;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, Data};
+use packhorse_amqp10::message::{BodySection, MessageView};
+use packhorse_model::{Address, BrokerId, HeadFlags, Temporary};
+use packhorse_openwire::{
+    Destination, DestinationKind, List, Map, MapWriter, Message, MessageId, MessageKind, Primitive, ProducerId, Text,
+};
+use std::fmt::Write;
+
+/// The Java client tracks sequence numbers of this width.
+const SEQUENCE_BITS: u32 = 31;
+
+/// Holds the parts of a converted message that are not in the original.
+#[derive(Debug, Default)]
+pub(super) struct Buffers {
+    producer: String,
+    message_id: String,
+    correlation_id: String,
+    to: String,
+    reply_to: String,
+    properties: Vec<u8>,
+    pub(super) body: Vec<u8>,
+}
+
+pub(super) fn convert<'a>(source: &Source<'a>, content: &'a [u8], to: &'a mut Buffers) -> Result<Message<'a>, Error> {
+    let (head, view) = (source.head, parse(source.head.message_format, content)?);
+    let fields = view.properties();
+    let id = fields.message_id.map(|id| keep(&mut to.message_id, &jms_message_id(id)));
+    let message_id = MessageId { text_view: field("message-id", id)?, ..message_id(source, &mut to.producer) };
+    let correlation_id = fields.correlation_id.map(|id| keep(&mut to.correlation_id, &jms_correlation_id(id)));
+    let address = |address: Option<&str>, annotation, buffer| {
+        let hint = annotated(&view, annotation, &DESTINATION_KINDS);
+        address.filter(|text| !text.is_empty()).map(|text| destination(text, hint, source.broker, buffer)).transpose()
+    };
+    let expires_ms = head.expires_ms().filter(|_| !head.flags.has(HeadFlags::TTL_IMPLIED));
+    let by_ttl = expires_ms.map(|at_ms| source.wall_ms.saturating_add_unsigned(at_ms.saturating_sub(source.broker_ms)));
+    let (kind, content) = body(&view, &mut to.body);
+    Ok(Message {
+        kind,
+        content,
+        message_id,
+        producer_id: message_id.producer_id,
+        destination: address(fields.to, DESTINATION_TYPE, &mut to.to).unwrap_or(None).unwrap_or(source.destination),
+        reply_to: address(fields.reply_to, REPLY_TO_TYPE, &mut to.reply_to)?,
+        correlation_id: field("correlation-id", correlation_id)?,
+        jms_type: field("subject", fields.subject)?,
+        user_id: field("user-id", fields.user_id.and_then(|id| str::from_utf8(id).ok()).filter(|id| !id.is_empty()))?,
+        group_id: field("group-id", fields.group_id)?,
+        group_sequence: fields.group_sequence.unwrap_or(0).cast_signed(),
+        persistent: head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID),
+        priority: head.level().cast_signed(),
+        expiration: fields.absolute_expiry_time.filter(|at_ms| *at_ms > 0).or(by_ttl).unwrap_or(0),
+        timestamp: fields.creation_time.unwrap_or(0),
+        marshalled_properties: view
+            .application_properties()
+            .map(|map| properties(map, &mut to.properties))
+            .transpose()?,
+        ..Message::default()
+    })
+}
+
+fn parse(message_format: u32, content: &[u8]) -> Result<MessageView<'_>, Error> {
+    match (message_format, content) {
+        (0, []) => Ok(MessageView::stored(content)),
+        (0, _) => MessageView::parse(content, &Limits::default()).map_err(|error| invalid(error.to_string())),
+        _ => Err(invalid(format!("only AMQP consumers can receive the vendor's message format {message_format:#x}"))),
+    }
+}
+
+/// Makes an id that is the same for every delivery of an entry, and differs between entries.
+///
+/// The client discards a message whose id it has seen. Sequence numbers can recur after a restore, and those of
+/// non-persistent messages after any restart, so the id includes the arrival time. Whole minutes suffice for a restore,
+/// and let the client, which tracks few producers, still recognize real duplicates.
+fn message_id<'a>(source: &Source<'_>, producer: &'a mut String) -> MessageId<'a> {
+    let Source { head, broker, entry, .. } = source;
+    producer.clear();
+    let _ = write!(producer, "ID:packhorse-{:032x}-{:x}", u128::from_be_bytes(broker.0), entry.queue.0);
+    let producer_id = ProducerId {
+        connection_id: producer.as_str().into(),
+        session_id: (head.arrived_ms / if head.persistent() { 60_000 } else { 1 }).cast_signed(),
+        value: (entry.sequence >> SEQUENCE_BITS).cast_signed(),
+    };
+    let producer_sequence_id = (entry.sequence % (1 << SEQUENCE_BITS)).cast_signed();
+    MessageId { producer_id, producer_sequence_id, ..MessageId::default() }
+}
+
+fn keep<'a>(buffer: &'a mut String, text: &str) -> &'a str {
+    text.clone_into(buffer);
+    buffer
+}
+
+fn field<'a>(name: &str, value: Option<&'a str>) -> Result<Option<Text<'a>>, Error> {
+    match value {
+        Some(text) if !Text::from(text).fits_field() => {
+            Err(invalid(format!("a {name} of {} bytes exceeds OpenWire's limit of {}", text.len(), u16::MAX)))
+        }
+        _ => Ok(value.map(Text::from)),
+    }
+}
+
+fn annotated<T: Copy>(view: &MessageView<'_>, annotation: &str, kinds: &[T]) -> Option<T> {
+    kinds.get(usize::try_from(view.message_annotation(annotation)?.as_integer()?).ok()?).copied()
+}
+
+/// Converts an address. Another broker's temporary destination becomes an ordinary one, because a client refuses to
+/// send to a temporary destination that its own broker has not announced.
+pub(super) fn destination<'a>(
+    address: &str,
+    hint: Option<DestinationKind>,
+    broker: BrokerId,
+    buffer: &'a mut String,
+) -> Result<Destination<'a>, Error> {
+    let parsed = Address::parse(address).ok();
+    let name = keep(buffer, parsed.as_ref().map_or(address, |parsed| parsed.name().as_str()));
+    let says_topic = matches!(parsed, Some(Address::Topic(_))) || hint == Some(DestinationKind::Topic);
+    let kind = match Temporary::parse(name).map_or((says_topic, false), |t| (t.is_topic, t.home == broker)) {
+        (false, false) => DestinationKind::Queue,
+        (true, false) => DestinationKind::Topic,
+        (false, true) => DestinationKind::TempQueue,
+        (true, true) => DestinationKind::TempTopic,
+    };
+    let destination = Destination { kind, name: field("reply-to", Some(name))?.unwrap_or_default() };
+    check_destination(destination).map(|()| destination)
+}
+
+fn properties<'a>(map: codec::Map<'_>, out: &'a mut Vec<u8>) -> Result<&'a [u8], Error> {
+    out.clear();
+    let mut writer = MapWriter::new(out);
+    for (name, value) in map.iter() {
+        // An OpenWire consumer would take this property for the user id, which the broker checks.
+        if let Some(name) = field("property name", name.as_text())?.filter(|name| *name != "JMSXUserID") {
+            put_entry(&mut writer, name, values::property(value.data()));
+        }
+    }
+    Ok(out)
+}
+
+fn put_entry(map: &mut MapWriter<'_>, key: Text<'_>, value: Scalar<'_>) {
+    match value {
+        Scalar::Typed(value) => map.put(key, value),
+        Scalar::Text(text) => map.put_utf8(key, &text),
+    }
+}
+
+/// Returns the JMS type and content. A body that fits no type becomes bytes, in its AMQP encoding.
+fn body<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (MessageKind, Option<&'a [u8]>) {
+    let hint = annotated(view, MESSAGE_TYPE, &MESSAGE_KINDS);
+    let is_object = view.properties().content_type == Some(JAVA_OBJECT);
+    let binary = if is_object { MessageKind::Object } else { MessageKind::Bytes };
+    out.clear();
+    let (kind, encoded) = match view.body().next() {
+        None => return (hint.unwrap_or_default(), None),
+        Some(BodySection::Value(value)) => match value.data() {
+            _ if value.is_null() => return (hint.unwrap_or_default(), None),
+            Data::Binary(bytes) => return (binary, Some(bytes)),
+            Data::String(text) => (Some(put_text(out, text)), value.as_bytes()),
+            Data::Map(map) => (put_map(out, map), value.as_bytes()),
+            Data::List(list) if hint == Some(MessageKind::Stream) => (put_stream(out, list.iter()), value.as_bytes()),
+            _ => (None, value.as_bytes()),
+        },
+        Some(BodySection::Sequence(_)) => {
+            let lists = view.body().filter_map(|s| if let BodySection::Sequence(list) = s { Some(list) } else { None });
+            (put_stream(out, lists.flat_map(|list| list.iter())), &view.bytes()[view.layout().body_start()..])
+        }
+        Some(BodySection::Data(bytes)) if view.body().nth(1).is_none() => {
+            match (hint == Some(MessageKind::Text)).then(|| str::from_utf8(bytes)) {
+                Some(Ok(text)) => (Some(put_text(out, text)), bytes),
+                _ => return (binary, Some(bytes)),
+            }
+        }
+        Some(BodySection::Data(_)) => {
+            let parts = view.body().filter_map(|s| if let BodySection::Data(bytes) = s { Some(bytes) } else { None });
+            parts.for_each(|part| out.extend_from_slice(part));
+            return (binary, Some(out));
+        }
+    };
+    kind.map_or((MessageKind::Bytes, Some(encoded)), |kind| (kind, Some(&out[..])))
+}
+
+fn put_text(out: &mut Vec<u8>, text: &str) -> MessageKind {
+    Text::from(text).encode_long(out);
+    MessageKind::Text
+}
+
+fn put_stream<'v>(out: &mut Vec<u8>, items: impl Iterator<Item = codec::Value<'v>>) -> Option<MessageKind> {
+    for item in items {
+        values::body_scalar(item.data())?.as_primitive().encode(out);
+    }
+    Some(MessageKind::Stream)
+}
+
+fn put_map(out: &mut Vec<u8>, map: codec::Map<'_>) -> Option<MessageKind> {
+    let mut writer = MapWriter::new(out);
+    for (key, value) in map.iter() {
+        put_entry(&mut writer, map_key(key)?, map_value(value.data(), &mut Vec::new())?);
+    }
+    Some(MessageKind::Map)
+}
+
+fn map_key(key: codec::Value<'_>) -> Option<Text<'_>> {
+    key.as_text().map(Text::from).filter(|key| key.fits_field())
+}
+
+/// Converts a value in a map message, which unlike a stream message may contain maps and lists.
+fn map_value<'a>(data: Data<'a>, nested: &'a mut Vec<u8>) -> Option<Scalar<'a>> {
+    match data {
+        Data::Map(map) => {
+            let mut writer = MapWriter::new(nested);
+            for (key, value) in map.iter() {
+                writer.put(map_key(key)?, map_value(value.data(), &mut Vec::new())?.as_primitive());
+            }
+            Some(Scalar::Typed(Primitive::Map(Map::decode(nested).ok()?)))
+        }
+        Data::List(list) => {
+            for item in list.iter() {
+                map_value(item.data(), &mut Vec::new())?.as_primitive().encode(nested);
+            }
+            Some(Scalar::Typed(Primitive::List(List::decode(nested).ok()?)))
+        }
+        _ => values::body_scalar(data),
+    }
+}

@@ -1,0 +1,104 @@
+//! Prepares a stored message of either format for an OpenWire consumer.
+
+use super::{FAILURE_CAUSE, SCHEDULED_JOB_ID, check_destination, from_amqp10, mapping, temporary_reply_to};
+use crate::content::amqp10::has_stale_expiry;
+use crate::error::Error;
+use packhorse_model::{BrokerId, ContentFormat, DeadLetter, EntryKey, Head, Overlay, Temporary};
+use packhorse_openwire::{Destination, DestinationKind, MapWriter, Message, Primitive};
+
+const ORIGINAL_EXPIRATION: &str = "originalExpiration";
+/// A larger buffer is freed at the next delivery.
+const KEPT_BYTES: usize = 256 << 10;
+
+/// What a delivery is made from, beside the content.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Source<'a> {
+    pub(crate) head: &'a Head,
+    pub(crate) overlay: Option<&'a Overlay>,
+    pub(crate) broker: BrokerId,
+    pub(crate) entry: EntryKey,
+    /// The queue or topic as the consumer names it.
+    pub(crate) destination: Destination<'a>,
+    pub(crate) broker_ms: u64,
+    pub(crate) wall_ms: i64,
+}
+
+/// Buffers that one delivery after another borrows from.
+#[derive(Debug, Default)]
+pub(crate) struct Scratch {
+    converted: from_amqp10::Buffers,
+    reply_to: String,
+    properties: Vec<u8>,
+}
+
+/// Returns the message to dispatch, given all of its content. The caller sets the counters of the delivery.
+pub(crate) fn outgoing<'a>(
+    source: &Source<'a>,
+    content: &'a [u8],
+    scratch: &'a mut Scratch,
+) -> Result<Message<'a>, Error> {
+    if scratch.converted.body.capacity() > KEPT_BYTES {
+        *scratch = Scratch::default();
+    }
+    let mut message = match source.head.format {
+        ContentFormat::OpenWire => Message::from_stored(content)?,
+        ContentFormat::Amqp10 => from_amqp10::convert(source, content, &mut scratch.converted)?,
+    };
+    if let Some(name) = temporary_reply_to(&message)
+        && Temporary::parse(name.as_str()).is_some_and(|temporary| temporary.home != source.broker)
+    {
+        message.reply_to = Some(from_amqp10::destination(name.as_str(), None, source.broker, &mut scratch.reply_to)?);
+    }
+    message.cluster = None;
+    message.broker_out_time = source.wall_ms;
+    message.broker_in_time =
+        source.wall_ms.saturating_sub_unsigned(source.broker_ms.saturating_sub(source.head.arrived_ms));
+    let letter = source.overlay.and_then(|overlay| overlay.dead_letter.as_deref());
+    set_destination(&mut message, source.destination, letter);
+    if letter.is_some() || source.head.due_ms().is_some() {
+        message.marshalled_properties = Some(with_history(&message, source.head, letter, &mut scratch.properties)?);
+    }
+    if has_stale_expiry(source.head) {
+        message.expiration = 0;
+    }
+    Ok(message)
+}
+
+/// The client detects duplicates per destination, so the copies of a message in two queues must each name their own.
+fn set_destination<'a>(message: &mut Message<'a>, consumed: Destination<'a>, letter: Option<&'a DeadLetter>) {
+    let is_wildcard = || consumed.name.to_str().split('.').any(|segment| matches!(segment, "*" | ">"));
+    if consumed.kind == DestinationKind::Topic && message.destination != consumed && is_wildcard() {
+        message.destination.kind = DestinationKind::Topic;
+        return;
+    }
+    let sent_to = Some(std::mem::replace(&mut message.destination, consumed)).filter(|to| to.name != consumed.name);
+    let failed_in =
+        letter.map(|letter| Destination { kind: DestinationKind::Queue, name: letter.address.as_str().into() });
+    let earlier = sent_to.or(failed_in).filter(|earlier| check_destination(*earlier).is_ok());
+    message.original_destination = message.original_destination.or(earlier);
+}
+
+/// Returns the properties with those that Classic adds to dead letters and to scheduled messages.
+#[cold]
+fn with_history<'a>(
+    message: &Message<'_>,
+    head: &Head,
+    letter: Option<&DeadLetter>,
+    out: &'a mut Vec<u8>,
+) -> Result<&'a [u8], Error> {
+    out.clear();
+    let mut properties = MapWriter::new(out);
+    properties.copy_from(message.properties()?, |name| match &*name.to_str() {
+        FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_none(),
+        SCHEDULED_JOB_ID => head.due_ms().is_none(),
+        _ => true,
+    });
+    if let Some(letter) = letter {
+        properties.put_utf8(FAILURE_CAUSE, mapping::failure_cause(letter));
+        properties.put(ORIGINAL_EXPIRATION, Primitive::Long(message.expiration));
+    }
+    if head.due_ms().is_some() {
+        properties.put_utf8(SCHEDULED_JOB_ID, &message.message_id.to_string());
+    }
+    Ok(out)
+}

@@ -1,0 +1,130 @@
+//! Converts a stored OpenWire message to the AMQP 1.0 message that a Qpid JMS producer would have sent.
+
+use super::mapping::*;
+use super::values::{display, put_amqp10};
+use super::{invalid, temporary_reply_to, user_id};
+use crate::error::Error;
+use bytes::Bytes;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
+use packhorse_amqp10::message::{MessageView, Section, write_data, write_sequence, write_value};
+use packhorse_model::QueueName;
+use packhorse_openwire::{Body, Map, Message, MessageKind, Primitive, Text};
+
+/// The largest body that is decompressed for a delivery. The shard does nothing else meanwhile.
+const MAX_INFLATED_BYTES: usize = 64 << 20;
+/// Java's serialization of `null`.
+const NULL_OBJECT: &[u8] = b"\xac\xed\x00\x05\x70";
+
+/// Converts all of a message's content. The result is AMQP content for the same head.
+pub(crate) fn to_amqp10(content: &[u8]) -> Result<Bytes, Error> {
+    convert(&Message::from_stored(content)?, MAX_INFLATED_BYTES)
+}
+
+pub(super) fn convert(message: &Message<'_>, max_inflated_bytes: usize) -> Result<Bytes, Error> {
+    let mut out = Vec::with_capacity(message.window_size() as usize);
+    put_fields(&mut out, message)?;
+    match message.body(&mut Vec::new(), max_inflated_bytes)? {
+        Body::Empty => {}
+        Body::Bytes(bytes) => write_data(&mut out, bytes),
+        Body::Object(bytes) => write_data(&mut out, bytes.unwrap_or(NULL_OBJECT)),
+        Body::Text(text) => {
+            write_value(&mut out, |out| put_amqp10(out, text.map_or(Primitive::Null, Primitive::String)));
+        }
+        Body::Map(map) => write_value(&mut out, |out| put_amqp10(out, Primitive::Map(map))),
+        Body::Stream(list) => write_sequence(&mut out, |to| list.iter().for_each(|item| put_amqp10(to.next(), item))),
+        Body::Blob(_) => return Err(invalid("only OpenWire consumers can receive a blob message".into())),
+    }
+    // Readers of stored AMQP content rely on the checks that it passed on arrival, such as unique keys.
+    MessageView::parse(&out, &Limits::default())
+        .map_err(|error| invalid(format!("the message is not valid in AMQP 1.0: {error}")))?;
+    Ok(out.into())
+}
+
+/// Appends the sections that precede the body.
+pub(super) fn put_fields(out: &mut Vec<u8>, message: &Message<'_>) -> Result<(), Error> {
+    put_annotations(out, message);
+    put_properties(out, message);
+    put_application_properties(out, message.properties()?);
+    Ok(())
+}
+
+fn put_annotations(out: &mut Vec<u8>, message: &Message<'_>) {
+    let destination_code = |kind| DESTINATION_KINDS.iter().position(|known| *known == kind);
+    let codes = [
+        (MESSAGE_TYPE, MESSAGE_KINDS.iter().position(|known| *known == message.kind)),
+        (DESTINATION_TYPE, destination_code(message.destination.kind)),
+        (REPLY_TO_TYPE, message.reply_to.and_then(|reply_to| destination_code(reply_to.kind))),
+    ];
+    codec::put_descriptor(out, Section::MessageAnnotations.code().into());
+    ValueWriter::map(out, |map| {
+        for (key, code) in codes.into_iter().filter_map(|(key, code)| Some((key, code?))) {
+            codec::put_symbol(map.next(), key);
+            codec::put_byte(map.next(), code as i8);
+        }
+    });
+}
+
+fn put_properties(out: &mut Vec<u8>, message: &Message<'_>) {
+    let (message_id, temporary) = (message.message_id.to_string(), temporary_reply_to(message));
+    let reply_to = message.reply_to.map(|reply_to| reply_to.name);
+    let [to, reply_to, subject, correlation_id, group_id] =
+        [Some(message.destination.name), reply_to, message.jms_type, message.correlation_id, message.group_id]
+            .map(|text| text.map(Text::to_str));
+    let mut binary_id = Vec::new();
+    let properties = Properties {
+        message_id: Some(MessageId::String(&message_id)),
+        user_id: user_id(message),
+        to: to.as_deref(),
+        subject: subject.as_deref(),
+        reply_to: temporary.as_ref().map(QueueName::as_str).or(reply_to.as_deref()),
+        correlation_id: correlation_id
+            .as_deref()
+            .map(|id| typed_id(id, &mut binary_id).unwrap_or(MessageId::String(id))),
+        content_type: match message.kind {
+            MessageKind::Object => Some(JAVA_OBJECT),
+            MessageKind::Bytes => Some("application/octet-stream"),
+            _ => None,
+        },
+        absolute_expiry_time: (message.expiration > 0).then_some(message.expiration),
+        creation_time: (message.timestamp != 0).then_some(message.timestamp),
+        group_id: group_id.as_deref(),
+        group_sequence: (message.group_sequence != 0).then_some(message.group_sequence.cast_unsigned()),
+        ..Properties::default()
+    };
+    properties.encode(out);
+}
+
+/// Parses the JMS notation of an AMQP id, so that a requester finds its own message id in the reply.
+fn typed_id<'a>(id: &'a str, binary: &'a mut Vec<u8>) -> Option<MessageId<'a>> {
+    let unhex = |hex: &str| -> Option<Vec<u8>> {
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+    };
+    match id.strip_prefix("ID:AMQP_")?.split_once(':')? {
+        ("NO_PREFIX" | "STRING", text) => Some(MessageId::String(text)),
+        ("ULONG", number) => number.parse().ok().map(MessageId::Ulong),
+        ("UUID", uuid) => unhex(&uuid.replace('-', ""))?.try_into().ok().map(MessageId::Uuid),
+        ("BINARY", hex) => {
+            *binary = unhex(hex)?;
+            Some(MessageId::Binary(binary))
+        }
+        _ => None,
+    }
+}
+
+fn put_application_properties(out: &mut Vec<u8>, properties: Map<'_>) {
+    if properties.is_empty() {
+        return;
+    }
+    codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+    ValueWriter::map(out, |map| {
+        for (name, value) in properties.iter() {
+            codec::put_string(map.next(), &name.to_str());
+            match value {
+                //= amqp10 3.2.5 (values are of simple types only)
+                Primitive::Map(_) | Primitive::List(_) => codec::put_string(map.next(), &display(value)),
+                _ => put_amqp10(map.next(), value),
+            }
+        }
+    });
+}
