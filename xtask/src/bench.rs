@@ -17,6 +17,7 @@ cargo xtask bench KIND
   fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time per message at depth
   console [ARGS…]        page and scrape times with many queues and a deep one; B2 with the console open
   postgres [ARGS…]       PostgreSQL as the store beside raw SQL and Artemis JDBC; take-over time and memory
+  openwire [ARGS…]       B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
@@ -46,7 +47,7 @@ impl Wanted {
         let (program, usual) = match arguments.first().map(String::as_str) {
             None | Some("help" | "--help" | "-h") => return Err(USAGE.to_owned()),
             Some("quick" | "client" | "console" | "fanout" | "postgres") => ("packhorse-bench", "release"),
-            Some("bridge" | "tls") => ("packhorse-bench", "dist"),
+            Some("bridge" | "openwire" | "tls") => ("packhorse-bench", "dist"),
             Some("instructions") => {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")

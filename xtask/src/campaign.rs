@@ -19,6 +19,9 @@ type Part = (&'static str, &'static str, bool);
 const PARTS: &[Part] = &[
     ("instructions", "test instructions", false),
     ("interop", "test interop", false),
+    ("openwire", "test openwire", false),
+    ("spring-xa", "test openwire -- --feature spring-xa --kills 20", false),
+    ("classic-drain", "test openwire -- --feature classic-drain", false),
     ("console", "test console", false),
     ("monitoring", "test monitoring", false),
     ("client-peers", "test client-peers", false),

@@ -47,6 +47,7 @@ pub(crate) const STEPS: &[Step] = &[
     Step { name: "crash", what: "kills, power cuts and failed flushes", quick: false, run: harnesses::crashes },
     Step { name: "selectors", what: "selectors agree with Artemis's", quick: false, run: harnesses::selectors },
     Step { name: "interop", what: "foreign clients against the broker", quick: false, run: harnesses::interop },
+    Step { name: "openwire", what: "the ActiveMQ client against the broker", quick: false, run: harnesses::openwire },
     Step { name: "console", what: "the web console in Chromium, and its lints", quick: false, run: console::browser },
 ];
 

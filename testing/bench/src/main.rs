@@ -10,6 +10,7 @@ mod fanout;
 mod flood;
 mod load;
 mod moving;
+mod openwire;
 mod pipe;
 mod postgres;
 mod probe;
@@ -51,6 +52,8 @@ enum Verb {
     Run(run::Options),
     /// PostgreSQL as the store: throughput beside raw SQL and Artemis, take-over, and a held snapshot
     Postgres(postgres::Options),
+    /// B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
+    Openwire(openwire::Options),
     /// Bridges: throughput, many queues, and brokers of other makers
     Bridge(bridge::Options),
     /// B2 over TCP, over TLS, and over TLS during wrong passwords and stalled handshakes
@@ -63,6 +66,7 @@ fn main() -> ExitCode {
         Verb::Fanout(options) => fanout::run(&options).map_err(|error| error.to_string()),
         Verb::Console(options) => console::run(&options),
         Verb::Postgres(options) => postgres::run(&options).map_err(|error| error.to_string()),
+        Verb::Openwire(options) => openwire::run(&options).map_err(|error| error.to_string()),
         Verb::Quick(options) => quick::run(&options),
         Verb::Bridge(options) => bridge::run(&options),
         Verb::Tls(options) => tls::run(&options),

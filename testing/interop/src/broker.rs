@@ -45,6 +45,11 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 impl Broker {
     /// Starts the binary on a fresh data directory, or takes the one that runs.
     pub(crate) fn start(source: &Source) -> Result<Broker, String> {
+        Broker::start_with(source, Vec::new())
+    }
+
+    /// As [`Broker::start`], with variables that configure the process.
+    pub(crate) fn start_with(source: &Source, environment: Vec<(&'static str, String)>) -> Result<Broker, String> {
         match source {
             Source::Running { amqp, http, .. } => Ok(Broker {
                 source: source.clone(),
@@ -66,7 +71,7 @@ impl Broker {
                     http: None,
                     process: None,
                     folder: Some(folder),
-                    environment: Vec::new(),
+                    environment,
                 };
                 broker.launch()?;
                 Ok(broker)

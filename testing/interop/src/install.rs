@@ -21,9 +21,7 @@ pub(crate) enum Missing {
 
 /// Prepares a client; quick where nothing has changed since the last time.
 pub(crate) fn prepare(kind: Kind, cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
-    if let Some(tool) = kind.tools().iter().find(|tool| !on_path(tool)) {
-        return Err(Missing::Tool(tool));
-    }
+    require_tools(kind)?;
     if kind == Kind::Fe2o3 && !has_headers("openssl") {
         return Err(Missing::Tool("libssl-dev or pkg-config"));
     }
@@ -52,6 +50,23 @@ pub(crate) fn example(kind: Kind, client: &Recipe, cache: &Path) -> Result<Recip
         Kind::QpidJms => java(&from, "src/main/java/example", "example.Application", &to.join("example"), &to),
         Kind::Fe2o3 => Err("there is no example for fe2o3".into()),
     }
+}
+
+/// Prepares the programs that use the ActiveMQ client. They share the downloads of Qpid JMS.
+pub(crate) fn openwire(cache: &Path, sources: &Path) -> Result<Recipe, Missing> {
+    require_tools(Kind::QpidJms)?;
+    let to = cache.join("java");
+    java(&sources.join("java/openwire"), "src", "Checks", &to.join("openwire"), &to).map_err(Missing::Broken)
+}
+
+/// Prepares `docs/examples/spring-xa`.
+pub(crate) fn xa_example(cache: &Path) -> Result<Recipe, String> {
+    let (from, to) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/examples/spring-xa"), cache.join("java"));
+    java(&from, "src/main/java/example", "example.Orders", &to.join("spring-xa"), &to)
+}
+
+fn require_tools(kind: Kind) -> Result<(), Missing> {
+    kind.tools().iter().find(|tool| !on_path(tool)).map_or(Ok(()), |tool| Err(Missing::Tool(tool)))
 }
 
 fn on_path(tool: &str) -> bool {

@@ -8,6 +8,7 @@ mod cell;
 mod client;
 mod install;
 mod matrix;
+mod openwire;
 mod recorder;
 mod rows;
 mod selectors;
@@ -69,6 +70,12 @@ struct Arguments {
     /// Compares the selector engine with that of Artemis instead.
     #[arg(long)]
     selectors: bool,
+    /// Runs the checks of the ActiveMQ client instead; --feature selects among them.
+    #[arg(long, conflicts_with = "amqp")]
+    openwire: bool,
+    /// How often the check spring-xa kills a process.
+    #[arg(long, default_value_t = 20, requires = "openwire")]
+    kills: u32,
     /// Runs each row with two of the clients that support it, instead of all.
     #[arg(long)]
     sample: bool,
@@ -103,8 +110,14 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         }
         return Ok(true);
     }
-    if arguments.selectors {
-        return match install::prepare(Kind::QpidJms, &cache, &sources) {
+    if arguments.selectors || arguments.openwire {
+        let java = if arguments.openwire {
+            install::openwire(&cache, &sources)
+        } else {
+            install::prepare(Kind::QpidJms, &cache, &sources)
+        };
+        return match java {
+            Ok(java) if arguments.openwire => run_openwire(arguments, java, &cache),
             Ok(java) => selectors::compare(&java).map_err(|error| error.to_string()),
             Err(Missing::Tool(tool)) if !strict => {
                 println!("SKIPPED: there is no {tool} on this machine\n0 passed, 0 failed, 1 skipped");
@@ -115,7 +128,11 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     let kinds = chosen(&table::CLIENTS, &arguments.client, |kind, name| kind.name() == name, "client")?;
     if arguments.install {
-        return install_all(&kinds, &cache, &sources).map(|()| true);
+        install_all(&kinds, &cache, &sources)?;
+        if kinds.contains(&Kind::QpidJms) {
+            install::openwire(&cache, &sources).map_err(|missing| describe(Kind::QpidJms, missing))?;
+        }
+        return Ok(true);
     }
     let plan = Plan {
         source: source(arguments)?,
@@ -138,6 +155,13 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
             .map_err(|error| format!("{}: {error}", file.display()))?;
     }
     Ok(report.print(&plan, begin.elapsed()))
+}
+
+fn run_openwire(arguments: &Arguments, java: Recipe, cache: &Path) -> Result<bool, String> {
+    let mut checks = chosen(openwire::CHECKS, &arguments.feature, |(name, ..), part| name.contains(part), "check")?;
+    let largest = if arguments.sample { openwire::Size::Sample } else { openwire::Size::Full };
+    checks.retain(|(_, size, _)| *size <= largest || !arguments.feature.is_empty());
+    Ok(openwire::Rig { source: source(arguments)?, java, cache, kills: arguments.kills }.run(&checks))
 }
 
 /// A client that must run.

@@ -132,6 +132,13 @@ pub(super) fn selectors(context: &mut Context) -> Result<Outcome, String> {
     summary(run(context, driver.arg("--selectors"), "selectors")?)
 }
 
+pub(super) fn openwire(context: &mut Context) -> Result<Outcome, String> {
+    await_clients(context);
+    let mut driver = Command::new(program(context, "packhorse-interop")?);
+    driver.args(["--openwire", "--broker"]).arg(program(context, "packhorse")?).args(&context.passed_on);
+    summary(run(context, driver.args(context.sample.then_some("--sample")), "openwire")?)
+}
+
 pub(super) fn interop(context: &mut Context) -> Result<Outcome, String> {
     await_clients(context);
     let (driver, broker) = (program(context, "packhorse-interop")?, program(context, "packhorse")?);

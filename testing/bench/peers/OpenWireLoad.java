@@ -1,0 +1,129 @@
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import jakarta.jms.BytesMessage;
+import jakarta.jms.Connection;
+import jakarta.jms.JMSException;
+import jakarta.jms.MessageConsumer;
+import jakarta.jms.MessageProducer;
+import jakarta.jms.Queue;
+import jakarta.jms.Session;
+import jakarta.jms.XAConnection;
+import jakarta.jms.XASession;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.LongAdder;
+import javax.transaction.xa.XAException;
+import javax.transaction.xa.XAResource;
+import org.apache.activemq.ActiveMQConnectionFactory;
+import org.apache.activemq.ActiveMQXAConnectionFactory;
+import org.apache.activemq.command.ActiveMQQueue;
+import org.apache.activemq.command.XATransactionId;
+
+/**
+ * Scenarios B3 and B6 with the stock activemq-client and its default settings. Prints the messages received per second.
+ *
+ * <p>Arguments: HOST:PORT WORKERS BATCH WARM-UP-SECONDS SECONDS. With a batch of 0, the workers send persistent messages
+ * one at a time to eight consumers. Otherwise pairs of workers pass batches to each other with two-phase commit.
+ */
+public final class OpenWireLoad {
+  private static final byte[] BODY = new byte[1024];
+  private static final int QUEUES = 8;
+  private static final int MESSAGES_PER_WORKER = 100;
+  private static final AtomicLong BRANCHES = new AtomicLong();
+  private static final LongAdder RECEIVED = new LongAdder();
+
+  private interface Step {
+    void run() throws JMSException, XAException;
+  }
+
+  private record Forwarder(XASession session, MessageConsumer consumer, MessageProducer producer) {
+    void branch(int receives, int sends) throws JMSException, XAException {
+      var xid = new XATransactionId();
+      xid.setGlobalTransactionId(Long.toString(BRANCHES.incrementAndGet()).getBytes(UTF_8));
+      xid.setBranchQualifier(new byte[1]);
+      XAResource resource = session.getXAResource();
+      resource.start(xid, XAResource.TMNOFLAGS);
+      for (int i = 0; i < receives; i++) {
+        Objects.requireNonNull(consumer.receive());
+      }
+      for (int i = 0; i < sends; i++) {
+        send(session, producer);
+      }
+      resource.end(xid, XAResource.TMSUCCESS);
+      resource.prepare(xid);
+      resource.commit(xid, false);
+      RECEIVED.add(receives);
+    }
+  }
+
+  private static Step forwarder(String url, int worker, int batch) throws JMSException, XAException {
+    XAConnection connection = new ActiveMQXAConnectionFactory(url).createXAConnection();
+    connection.start();
+    XASession session = connection.createXASession();
+    var forwarder = new Forwarder(session, session.createConsumer(queue(worker)), session.createProducer(queue(worker ^ 1)));
+    forwarder.branch(0, MESSAGES_PER_WORKER);
+    return () -> forwarder.branch(batch, batch);
+  }
+
+  private static Step sender(String url, int worker) throws JMSException {
+    if (worker < QUEUES) {
+      session(url).createConsumer(queue(worker)).setMessageListener(message -> RECEIVED.increment());
+    }
+    Session session = session(url);
+    MessageProducer producer = session.createProducer(queue(worker % QUEUES));
+    return () -> send(session, producer);
+  }
+
+  private static Session session(String url) throws JMSException {
+    Connection connection = new ActiveMQConnectionFactory(url).createConnection();
+    connection.start();
+    return connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
+  }
+
+  private static Queue queue(int number) {
+    return new ActiveMQQueue("bench-" + number);
+  }
+
+  private static void send(Session session, MessageProducer producer) throws JMSException {
+    BytesMessage message = session.createBytesMessage();
+    message.writeBytes(BODY);
+    producer.send(message);
+  }
+
+  private static void repeat(Step step) {
+    try {
+      while (true) {
+        step.run();
+      }
+    } catch (JMSException | XAException error) {
+      throw new IllegalStateException(error);
+    }
+  }
+
+  private static void sleep(String seconds) throws InterruptedException {
+    Thread.sleep((long) (Double.parseDouble(seconds) * 1000));
+  }
+
+  /** Runs the scenario. */
+  public static void main(String[] arguments) throws JMSException, XAException, InterruptedException {
+    Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+      error.printStackTrace();
+      System.exit(1);
+    });
+    String url = "tcp://" + arguments[0];
+    int batch = Integer.parseInt(arguments[2]);
+    List<Step> steps = new ArrayList<>();
+    for (int worker = 0; worker < Integer.parseInt(arguments[1]); worker++) {
+      steps.add(batch == 0 ? sender(url, worker) : forwarder(url, worker, batch));
+    }
+    steps.forEach(step -> new Thread(() -> repeat(step)).start());
+    sleep(arguments[3]);
+    long receivedBefore = RECEIVED.sum();
+    long started = System.nanoTime();
+    sleep(arguments[4]);
+    System.out.println((RECEIVED.sum() - receivedBefore) * 1e9 / (System.nanoTime() - started));
+    System.exit(0);
+  }
+}

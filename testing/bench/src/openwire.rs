@@ -1,0 +1,78 @@
+//! B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis. The load is `peers/OpenWireLoad.java`.
+
+use crate::stats::{print_target, report};
+use crate::system::{System, text};
+use clap::Args;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
+/// Each case's name, workers, and messages per XA branch.
+const CASES: [(&str, u32, u32); 3] = [("B3", 64, 0), ("B6-xa", 64, 1), ("B6-xa-10", 16, 10)];
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The cases to run; all by default
+    #[arg(value_parser = CASES.map(|(name, ..)| name))]
+    cases: Vec<String>,
+    /// The binary of the broker
+    #[arg(long, env = "PACKHORSE_BIN")]
+    broker: PathBuf,
+    /// The other brokers; none if the option has no value
+    #[arg(long, num_args = 0..=1, value_delimiter = ',', default_value = "classic,artemis")]
+    with: Vec<String>,
+    /// Number of rounds
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// Seconds of each measurement
+    #[arg(long, default_value_t = 10.0)]
+    seconds: f64,
+    /// Seconds of load before it, in which the JVMs compile
+    #[arg(long, default_value_t = 30.0)]
+    warm_up: f64,
+    /// Where the data directories are made
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+}
+
+/// Prints each measurement, then the medians. Ratios are taken within rounds.
+pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
+    let arguments = vec!["--openwire".into(), "127.0.0.1:0".into()];
+    let mut systems = vec![System::Ours { binary: options.broker.clone(), arguments }];
+    for name in &options.with {
+        systems.push(System::peer(Path::new(PEERS), name)?);
+    }
+    let is_chosen = |name| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
+    for (name, workers, batch) in CASES.into_iter().filter(|(name, ..)| is_chosen(*name)) {
+        let mut rounds = vec![vec![0.0; systems.len()]; options.rounds.into()];
+        for (round, rates) in rounds.iter_mut().enumerate() {
+            for (index, system) in systems.iter().enumerate().cycle().skip(round).take(systems.len()) {
+                rates[index] = measure(options, system, workers, batch)?;
+                println!("round {}, {name}, {}: {:.0} msg/s", round + 1, system.name(), rates[index]);
+            }
+        }
+        for (index, system) in systems.iter().enumerate() {
+            report(&format!("{name}, {}, msg/s", system.name()), rounds.iter().map(|rates| rates[index]));
+        }
+        if systems.len() > 1 {
+            let ratios = rounds.iter().map(|rates| rates[0] / rates[1..].iter().copied().fold(0.0, f64::max));
+            print_target("2 × the better peer", report(&format!("{name}, ratio to the better peer"), ratios) >= 2.0);
+        }
+    }
+    Ok(())
+}
+
+fn measure(options: &Options, system: &System, workers: u32, batch: u32) -> Result<f64, Box<dyn Error>> {
+    let dir = tempfile::Builder::new().prefix("packhorse-bench").tempdir_in(&options.dir)?;
+    let (broker, _) = system.start_with(dir.path(), &["bench-0".into()], &[("CLASSIC_OPENWIRE", "true".into())])?;
+    // A peer has only one port.
+    let address = if system.is_peer() { broker.amqp.clone() } else { openwire_address(dir.path())? };
+    let numbers = [workers.into(), batch.into(), options.warm_up, options.seconds].map(|number| number.to_string());
+    Ok(text(Command::new(Path::new(PEERS).join("classic")).args(["load", &address]).args(numbers))?.trim().parse()?)
+}
+
+fn openwire_address(dir: &Path) -> Result<String, Box<dyn Error>> {
+    let ready: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join("ready.json"))?)?;
+    Ok(ready["openwire"][0].as_str().ok_or("the ready file has no OpenWire address")?.into())
+}

@@ -1,0 +1,175 @@
+//! Checks with the stock ActiveMQ client, each on fresh brokers. Their Java side is in `clients/java/openwire`.
+
+mod codec;
+mod spring_xa;
+mod transit;
+
+use crate::broker::{Broker, Source, pause};
+use crate::client::Recipe;
+use std::error::Error;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
+/// A check returns what it has shown, or `None` if the machine lacks a program for it.
+type Outcome = Result<Option<String>>;
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The smallest run that includes a check.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(crate) enum Size {
+    Sample,
+    Full,
+    OnRequest,
+}
+
+pub(crate) type Check = (&'static str, Size, fn(&Rig<'_>) -> Outcome);
+
+pub(crate) const CHECKS: &[Check] = &[
+    ("codec", Size::Sample, codec::compare),
+    ("conversions", Size::Sample, |rig| rig.on_fresh_broker(&["conversions"]).map(Some)),
+    ("transit-journal", Size::Sample, transit::from_journal),
+    ("spring-starter", Size::Sample, |rig| rig.on_fresh_broker(&["spring"]).map(Some)),
+    ("transit-postgres", Size::Full, transit::from_postgres),
+    ("failover-cuts", Size::Full, |rig| rig.on_fresh_broker(&["cuts"]).map(Some)),
+    ("classic-tests", Size::Full, classic_tests),
+    ("classic-drain", Size::OnRequest, classic_drain),
+    ("spring-xa", Size::OnRequest, spring_xa::survives_kills),
+];
+
+/// Starts the brokers and the Java programs of the checks.
+pub(crate) struct Rig<'a> {
+    pub(crate) source: Source,
+    pub(crate) java: Recipe,
+    pub(crate) cache: &'a Path,
+    pub(crate) kills: u32,
+}
+
+impl Rig<'_> {
+    /// Prints a line for each check, and returns whether none failed.
+    pub(crate) fn run(&self, checks: &[Check]) -> bool {
+        let (mut passed, mut failed, mut skipped) = (0, 0, 0);
+        for (name, _, check) in checks {
+            let started = Instant::now();
+            let (count, text) = match check(self) {
+                Ok(Some(text)) => (&mut passed, text),
+                Ok(None) => (&mut skipped, "skipped".into()),
+                Err(error) => (&mut failed, format!("FAILED: {error}")),
+            };
+            *count += 1;
+            println!("{name:<18}{:>6.1} s  {}", started.elapsed().as_secs_f64(), text.trim());
+        }
+        println!("{passed} passed, {failed} failed, {skipped} skipped");
+        failed == 0
+    }
+
+    fn broker(&self, settings: &[(&'static str, String)]) -> Result<Broker> {
+        let listeners =
+            ["PACKHORSE_OPENWIRE__LISTEN", "PACKHORSE_STOMP__LISTEN"].map(|name| (name, "127.0.0.1:0".into()));
+        Ok(Broker::start_with(&self.source, [&listeners, settings].concat())?)
+    }
+
+    /// Runs `Checks.java` against a broker, and returns its output.
+    fn java(&self, broker: &Broker, arguments: &[&str]) -> Result<String> {
+        let mut java = self.java.clone();
+        for protocol in ["openwire", "amqp", "stomp"] {
+            java.environment.push((protocol.to_uppercase(), broker.listener(protocol)?.to_string()));
+        }
+        Ok(Jvm::start(&java, arguments)?.finish().map_err(|error| format!("{error}\n{}", broker.log_tail()))?)
+    }
+
+    fn on_fresh_broker(&self, arguments: &[&str]) -> Result<String> {
+        self.java(&self.broker(&[])?, arguments)
+    }
+}
+
+/// These tests wait for as little as a second, so they need a machine that is not overloaded.
+fn classic_tests(rig: &Rig<'_>) -> Outcome {
+    let mut passed = 0;
+    for class in [
+        "JMSMessageTest",
+        "JMSIndividualAckTest",
+        "JmsClientAckTest",
+        "JmsQueueTransactionTest",
+        "JmsTopicTransactionTest",
+        "JmsTopicSelectorTest",
+        "JmsTopicWildcardSendReceiveTest",
+    ] {
+        passed += rig.on_fresh_broker(&["classic", class])?.lines().last().unwrap_or_default().parse::<u32>()?;
+    }
+    Ok(Some(format!("all {passed} of Classic's tests pass")))
+}
+
+fn classic_drain(rig: &Rig<'_>) -> Outcome {
+    let broker = rig.broker(&[])?;
+    broker.operate(&["queue", "create", "full", "--max-messages", "10"])?;
+    rig.java(&broker, &["drain", "classic-data"]).map(Some)
+}
+
+/// A Java process in a temporary directory. Dropping it kills the process.
+struct Jvm {
+    process: Child,
+    dir: TempDir,
+}
+
+impl Jvm {
+    fn start(recipe: &Recipe, arguments: &[&str]) -> Result<Jvm> {
+        let (dir, mut command) = (tempfile::tempdir()?, Command::new(&recipe.program));
+        // These processes end before the optimizing compiler would pay off.
+        command.arg("-XX:TieredStopAtLevel=1").args(&recipe.arguments).args(arguments);
+        command.envs(recipe.environment.clone()).current_dir(&dir).stdin(Stdio::null());
+        command.stdout(File::create(dir.path().join("out"))?).stderr(File::create(dir.path().join("err"))?);
+        Ok(Jvm { process: command.spawn()?, dir })
+    }
+
+    fn finish(mut self) -> Result<String> {
+        until("the Java program to exit", || Ok(self.process.try_wait()?.is_some()))?;
+        if self.process.wait()?.success() { Ok(self.read("out")) } else { Err(self.read("err").into()) }
+    }
+
+    fn check_alive(&mut self) -> Result<()> {
+        match self.process.try_wait()? {
+            None => Ok(()),
+            Some(status) => Err(format!("{status}\n{}{}", self.read("out"), self.read("err")).into()),
+        }
+    }
+
+    fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir.path().join(name)).unwrap_or_default()).into()
+    }
+}
+
+impl Drop for Jvm {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+fn until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition()? {
+        if Instant::now() > deadline {
+            return Err(format!("waited {} s for {what}", TIMEOUT.as_secs()).into());
+        }
+        pause(Duration::from_millis(200));
+    }
+    Ok(())
+}
+
+/// Returns a queue's messages, as `packhorse queue export` writes them.
+fn export(broker: &Broker, queue: &str) -> Result<Vec<serde_json::Value>> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("messages.jsonl");
+    broker.operate(&["queue", "export", queue, &file.to_string_lossy()])?;
+    Ok(fs::read_to_string(file)?.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
+}
+
+fn import(broker: &Broker, queue: &str, messages: &[serde_json::Value]) -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, messages.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
+    Ok(broker.operate(&["queue", "import", queue, &file.path().to_string_lossy()])?)
+}

@@ -1,0 +1,88 @@
+//! Runs `docs/examples/spring-xa` while the application and the broker are killed. Each order must end as exactly one
+//! row and one message, with no branch left in doubt.
+
+use super::{Jvm, Outcome, Result, Rig, export, import, until};
+use crate::broker::Broker;
+use crate::client::Recipe;
+use crate::install;
+use packhorse_postgres::{PASSWORD, Postgres, ReservedPort};
+use serde_json::json;
+
+/// Orders that wait at the start of a round, so that the kill finds the application at work.
+const BACKLOG: usize = 400;
+
+pub(super) fn survives_kills(rig: &Rig<'_>) -> Outcome {
+    let Some(database) = Postgres::start_with(&["max_prepared_transactions=100"]) else { return Ok(None) };
+    let (port, log) = (ReservedPort::any(), tempfile::tempdir()?);
+    let mut broker = rig.broker(&[("PACKHORSE_OPENWIRE__LISTEN", port.address().to_string())])?;
+    broker.operate(&["queue", "create", "orders", "--max-deliveries", "0"])?;
+    // Many kills in a row must not turn an order into a dead letter.
+    let options = "jms.prefetchPolicy.all=1&jms.redeliveryPolicy.maximumRedeliveries=-1";
+    let mut example = install::xa_example(rig.cache)?;
+    example.arguments.extend([
+        format!("--spring.activemq.broker-url=tcp://{}?{options}", port.address()),
+        format!("--spring.datasource.url=jdbc:postgresql://127.0.0.1:{}/packhorse", database.port()),
+        "--spring.datasource.username=packhorse".into(),
+        format!("--spring.datasource.password={PASSWORD}"),
+        format!("--narayana.log-dir={}", log.path().display()),
+    ]);
+    let (orders, in_doubt) = work(&example, &mut broker, &database, rig.kills)?;
+    let shipments = export(&broker, "shipments")?.into_iter().map(|message| message["body"].as_str().map(String::from));
+    check_each_once("rows", database.query("SELECT item FROM orders"), orders)?;
+    check_each_once("shipments", shipments.map(Option::unwrap_or_default).collect(), orders)?;
+    Ok(Some(format!(
+        "{} kills, {in_doubt} with branches in doubt: {orders} orders, rows and messages agree",
+        rig.kills
+    )))
+}
+
+/// Kills the application, the broker and both in turn, and then lets the application finish. Returns the number of
+/// orders, and of kills after which the broker had prepared branches.
+fn work(example: &Recipe, broker: &mut Broker, database: &Postgres, kills: u32) -> Result<(usize, u32)> {
+    let count = |rows: &str| database.query(&format!("SELECT count(*) FROM {rows}")).concat().parse::<usize>();
+    let (mut application, mut orders, mut in_doubt) = (Jvm::start(example, &[])?, 0, 0);
+    until("the table", || application.check_alive().and(Ok(count("pg_tables WHERE tablename = 'orders'")? > 0)))?;
+    for kill in 0..kills {
+        let done = count("orders")?;
+        let new: Vec<_> = (orders..done + BACKLOG).map(|order| json!({ "body": order.to_string() })).collect();
+        import(broker, "orders", &new)?;
+        orders += new.len();
+        let target = done + fastrand::usize(20..BACKLOG / 4);
+        until("progress", || application.check_alive().and(Ok(count("orders")? >= target)))?;
+        let (kills_application, kills_broker) = (kill % 3 != 1, kill % 3 != 0);
+        if kills_application {
+            application.process.kill()?;
+        }
+        if kills_broker {
+            broker.kill_and_restart()?;
+        }
+        in_doubt += u32::from(has_prepared(broker)?);
+        if kills_application {
+            drop(application);
+            application = Jvm::start(example, &[])?;
+        }
+    }
+    until("the last order and for recovery", || {
+        application.check_alive()?;
+        let (_, queue) = broker.get("/api/v1/queues/orders")?.unwrap_or_default();
+        Ok(queue["depth"] == 0 && !has_prepared(broker)? && count("pg_prepared_xacts")? == 0)
+    })?;
+    Ok((orders, in_doubt))
+}
+
+fn has_prepared(broker: &Broker) -> Result<bool> {
+    let (_, page) = broker.get("/api/v1/transactions")?.unwrap_or_default();
+    let branches = page["transactions"].as_array().ok_or_else(|| format!("unexpected transactions {page}"))?;
+    Ok(branches.iter().any(|branch| branch["state"] == "prepared"))
+}
+
+fn check_each_once(what: &str, items: Vec<String>, orders: usize) -> Result<()> {
+    let mut counts = vec![0; orders];
+    for item in items {
+        *counts.get_mut(item.parse::<usize>()?).ok_or_else(|| format!("order {item} was never sent"))? += 1;
+    }
+    match counts.iter().position(|count| *count != 1) {
+        Some(order) => Err(format!("order {order} of {orders} has {} {what}", counts[order]).into()),
+        None => Ok(()),
+    }
+}
