@@ -1,0 +1,78 @@
+//! Writes frames. No header can end its line or its frame early, whatever text it has.
+
+use crate::{Command, Version};
+use std::fmt::{self, Display, Write};
+
+/// What follows the body of a frame.
+pub const FRAME_END: &[u8] = b"\0";
+/// What may be sent between frames as a sign of life.
+pub const HEART_BEAT: &[u8] = b"\n";
+
+/// Appends one frame to a buffer.
+pub struct FrameWriter<'a> {
+    out: &'a mut Vec<u8>,
+    version: Version,
+}
+
+impl<'a> FrameWriter<'a> {
+    /// Writes the command.
+    pub fn new(out: &'a mut Vec<u8>, version: Version, command: Command) -> FrameWriter<'a> {
+        out.extend_from_slice(command.name().as_bytes());
+        out.push(b'\n');
+        FrameWriter { out, version: command.syntax(version) }
+    }
+
+    /// Writes a header. NUL becomes U+FFFD, and in version 1.0 a line break stays visible as its escape sequence.
+    pub fn header(&mut self, name: &str, value: impl Display) -> &mut Self {
+        // Writing to memory cannot fail.
+        let _ = Escaped { out: self.out, version: self.version, is_name: true }.write_str(name);
+        self.out.push(b':');
+        let _ = write!(Escaped { out: self.out, version: self.version, is_name: false }, "{value}");
+        self.out.push(b'\n');
+        self
+    }
+
+    /// Writes a header if it has a value.
+    pub fn optional(&mut self, name: &str, value: Option<impl Display>) -> &mut Self {
+        match value {
+            Some(value) => self.header(name, value),
+            None => self,
+        }
+    }
+
+    /// Ends the headers and writes the start of the body. The caller must append the rest and [`FRAME_END`].
+    pub fn begin_body(&mut self, start: &[u8]) {
+        self.out.reserve(start.len() + 2);
+        self.out.push(b'\n');
+        self.out.extend_from_slice(start);
+    }
+
+    /// Completes the frame. A body that contains NUL needs a `content-length` header.
+    pub fn finish(&mut self, body: &[u8]) {
+        self.begin_body(body);
+        self.out.extend_from_slice(FRAME_END);
+    }
+}
+
+struct Escaped<'a> {
+    out: &'a mut Vec<u8>,
+    version: Version,
+    is_name: bool,
+}
+
+impl Write for Escaped<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let has_escapes = self.version > Version::V1_0;
+        for byte in text.bytes() {
+            match byte {
+                0 => self.out.extend_from_slice("\u{fffd}".as_bytes()),
+                b'\n' => self.out.extend_from_slice(br"\n"),
+                b'\r' if self.version != Version::V1_1 => self.out.extend_from_slice(br"\r"),
+                b':' if has_escapes || self.is_name => self.out.extend_from_slice(br"\c"),
+                b'\\' if has_escapes => self.out.extend_from_slice(br"\\"),
+                _ => self.out.push(byte),
+            }
+        }
+        Ok(())
+    }
+}

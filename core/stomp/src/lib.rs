@@ -1,0 +1,15 @@
+//! A codec for STOMP 1.0 to 1.2, for either role and without I/O.
+//!
+//! The [`Decoder`] buffers only a frame's headers and passes its body through, so a frame may be larger than memory.
+
+mod decode;
+mod encode;
+mod frame;
+mod fuzz;
+mod negotiation;
+
+pub use decode::{Decoder, Error, Event, Limits};
+pub use encode::{FRAME_END, FrameWriter, HEART_BEAT};
+pub use frame::{Command, Frame};
+pub use fuzz::fuzz;
+pub use negotiation::{HeartBeat, Version};
