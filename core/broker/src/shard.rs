@@ -144,6 +144,7 @@ impl<S: Store> Shard<S> {
                 Recovered::Meta(meta) => peers.recover(cx, &meta),
                 Recovered::Lane(lane) => lanes.recover(cx, queues, &lane),
                 Recovered::Entry(_)
+                | Recovered::Page(_)
                 | Recovered::BranchOp(_)
                 | Recovered::Origins { .. }
                 | Recovered::Producer(_)

@@ -106,7 +106,7 @@ macro_rules! contract_tests {
             ids_in_transactions_count_with_them,
             floors_outlive_messages_and_queues, an_arrival_and_its_floor_are_atomic, an_origin_lasts_as_long_as_its_entry,
             handovers_last_until_they_are_released, a_message_comes_home_to_its_sequence_number,
-            keyed_values_are_set_and_deleted
+            keyed_values_are_set_and_deleted, entries_are_loaded_by_range_and_level
         }
     };
     (@ list $store:ty; $($rule:ident),+) => {
@@ -740,7 +740,8 @@ mod found;
 mod histories;
 pub(crate) mod ids;
 mod lanes;
-pub(crate) mod producers;
+pub(crate) mod paging;
+mod producers;
 mod remembered;
 mod sharing;
 mod suspects;
@@ -748,6 +749,7 @@ mod transactions;
 pub use histories::any_history_folds_to_the_same_facts;
 pub use ids::{ids_come_with_their_messages, ids_in_transactions_count_with_them, the_last_ids_are_known};
 pub use lanes::*;
+pub use paging::entries_are_loaded_by_range_and_level;
 pub use producers::{
     a_number_comes_with_its_message, a_producer_has_so_many_gaps, numbers_count_with_their_commit,
     numbers_of_branches_count_with_their_decision, numbers_of_producers_are_known, producers_are_forgotten_in_time,

@@ -1,7 +1,8 @@
 //! What the store answers.
 
 use crate::{
-    Blame, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane, RecoveredOp, RecoveredSession, Ticket,
+    Blame, LoadedEntries, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane, RecoveredOp, RecoveredPage,
+    RecoveredSession, Ticket,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -110,6 +111,8 @@ pub enum Event {
     Failed(Failure),
     /// News about an address in the store's outbox. Shard 0 only.
     Outbox(Box<(Arc<str>, OutboxEvent)>),
+    /// Entries asked for.
+    EntriesLoaded(Box<LoadedEntries>),
 }
 
 /// How much more a store can take and still record the operations that free space.
@@ -190,10 +193,12 @@ pub enum Recovered {
     Lane(Box<RecoveredLane>),
     /// A keyed value. Every shard gets all of them.
     Meta(Box<Meta>),
+    /// Entries of this shard that stay in a [paged](crate::Store::is_paged) store. Pages come among the entries, in any order.
+    Page(Box<RecoveredPage>),
 }
 
 /// A recovered entry. It is not in memory: its content has buffer 0.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredEntry {
     /// The entry.
     pub key: EntryKey,

@@ -6,6 +6,7 @@
 mod branches;
 mod ids;
 mod lanes;
+mod pages;
 mod producers;
 mod remembered;
 
@@ -106,6 +107,18 @@ impl Entry {
             suspect: None,
             held: false,
             origin: None,
+        }
+    }
+
+    fn recovered(&self, key: EntryKey) -> RecoveredEntry {
+        RecoveredEntry {
+            key,
+            head: self.head,
+            content: self.content.recovered(),
+            deliveries: self.deliveries,
+            attempts: self.attempts,
+            suspect: self.suspect.map(|s| s.blame),
+            overlay: self.overlay.clone(),
         }
     }
 
@@ -397,15 +410,7 @@ impl Image {
             let below = if *id == from { below.take() } else { None };
             let next = q.entries.range((below.map_or(Unbounded, Excluded), Unbounded)).next();
             if let Some((sequence, e)) = next {
-                return Some(RecoveredEntry {
-                    key: EntryKey { queue: *id, sequence: *sequence },
-                    head: e.head,
-                    content: e.content.recovered(),
-                    deliveries: e.deliveries,
-                    attempts: e.attempts,
-                    suspect: e.suspect.map(|s| s.blame),
-                    overlay: e.overlay.clone(),
-                });
+                return Some(e.recovered(EntryKey { queue: *id, sequence: *sequence }));
             }
         }
         None

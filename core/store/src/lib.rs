@@ -21,6 +21,7 @@ mod meta;
 mod migration;
 mod op;
 mod outbox;
+mod page;
 mod runs;
 mod transaction;
 
@@ -36,6 +37,7 @@ pub use meta::Meta;
 pub use migration::{Migration, Phase, Predecessor};
 pub use op::{Body, LargeOp, Op, Stored};
 pub use outbox::{OutboxEvent, OutboxRequest, OutboxRow};
+pub use page::{LoadEntries, LoadedEntries, RecoveredPage, Summary};
 pub use runs::{Run, Runs};
 pub use transaction::{
     Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, RecoveredBranch,
@@ -62,6 +64,15 @@ pub trait Store {
 
     /// Asks for bodies; answered by [`Event::Loaded`]. An entry whose batch is not durable yet may be missing from the answer.
     fn load(&mut self, load: Load);
+
+    /// Returns whether the store answers [`Store::load_entries`] and may recover [`Recovered::Page`]s.
+    /// Whoever opens a store chooses that. Without it, queues keep all their entries in memory.
+    fn is_paged(&self) -> bool {
+        false
+    }
+
+    /// Asks a [paged](Store::is_paged) store for entries; answered by [`Event::EntriesLoaded`].
+    fn load_entries(&mut self, _load: LoadEntries) {}
 
     /// Asks for a part of a large message; answered by [`Event::LargeLoaded`].
     fn load_large(&mut self, load: LoadLarge);

@@ -6,7 +6,8 @@
 
 use crate::image::Image;
 use crate::{
-    Batch, Capacity, Event, Failure, LargeOp, Load, LoadLarge, Op, Recovered, Remember, Store, StoreStatus, Ticket,
+    Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Remember, Store,
+    StoreStatus, Ticket,
 };
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -60,6 +61,7 @@ struct World {
     hold_parts: bool,
     hold_files: bool,
     failed: bool,
+    page_entries: Option<usize>,
     capacity: Capacity,
     broker: BrokerId,
     run: u64,
@@ -105,6 +107,7 @@ impl Memory {
             hold_parts: false,
             hold_files: false,
             failed: false,
+            page_entries: None,
             capacity: Capacity::UNLIMITED,
             broker: BrokerId(*b"memory of broker"),
             run,
@@ -183,6 +186,11 @@ impl Memory {
         self.world.borrow_mut().broker = broker;
     }
 
+    /// Makes the store [paged](Store::is_paged), in this run and all later ones. Call it before recovery.
+    pub fn set_paged(&self, page_entries: usize) {
+        self.world.borrow_mut().page_entries = Some(page_entries);
+    }
+
     /// Sets what [`Store::capacity`] returns.
     pub fn set_capacity(&self, capacity: Capacity) {
         self.world.borrow_mut().capacity = capacity;
@@ -230,6 +238,7 @@ impl Memory {
         image.start(crashed_ms, world.now_ms);
         let next = Memory::over(image, shards, world.auto, world.run + 1, world.now_ms);
         next.set_broker(world.broker);
+        next.world.borrow_mut().page_entries = world.page_entries;
         next
     }
 
@@ -323,6 +332,16 @@ impl Store for MemoryStore {
         world.shards[self.shard].events.push(Event::Loaded(Box::new(loaded)));
     }
 
+    fn is_paged(&self) -> bool {
+        self.world.borrow().page_entries.is_some()
+    }
+
+    fn load_entries(&mut self, load: LoadEntries) {
+        let mut world = self.world.borrow_mut();
+        let loaded = world.image.load_entries(load);
+        world.shards[self.shard].events.push(Event::EntriesLoaded(Box::new(loaded)));
+    }
+
     fn load_large(&mut self, load: LoadLarge) {
         let mut world = self.world.borrow_mut();
         let bytes = world.image.read_large(load.id, load.offset, load.length);
@@ -353,8 +372,15 @@ impl Store for MemoryStore {
                 }
                 Cursor::Entries(after) => match world.image.recover_after(after, owned) {
                     Some(entry) => {
-                        let key = entry.key;
-                        out.push(Recovered::Entry(Box::new(entry)));
+                        let mut key = entry.key;
+                        if let Some(page) = world.page_entries.map(|limit| world.image.recover_page(key, limit))
+                            && let Some(last) = page.sequences.last()
+                        {
+                            key.sequence = last.end - 1;
+                            out.push(Recovered::Page(Box::new(page)));
+                        } else {
+                            out.push(Recovered::Entry(Box::new(entry)));
+                        }
                         Cursor::Entries(Some(key))
                     }
                     None => {

@@ -57,6 +57,15 @@ mod durable_at_once {
     packhorse_store::contract_tests!(|shards| UnderTest::over(Memory::remembering(shards, true, FEW), shards));
 }
 
+mod paged {
+    use super::*;
+    packhorse_store::contract_tests!(|shards| {
+        let memory = Memory::remembering(shards, false, FEW);
+        memory.set_paged(3);
+        UnderTest::over(memory, shards)
+    });
+}
+
 /// With the bounds of a store of which nobody wants others.
 mod with_the_usual_memory {
     use super::*;

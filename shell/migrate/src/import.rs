@@ -177,6 +177,7 @@ impl Importer {
                 self.extend([Op::Commit(Box::new(commit))])
             }),
             Recovered::Origins { queue, run } => self.add_origins(queue, run),
+            Recovered::Page(_) => unreachable!("a migration opens its stores unpaged"),
             Recovered::Lane(lane) => self.add_lane(*lane),
             Recovered::Meta(meta) => self.extend([Op::Meta(meta)]),
             Recovered::Queue { .. } | Recovered::NextQueueId(_) | Recovered::Entry(_) | Recovered::BranchOp(_) => {

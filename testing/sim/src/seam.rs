@@ -3,7 +3,9 @@
 
 use packhorse_journal::sim::{CrashMode, SimStore};
 use packhorse_model::BrokerId;
-use packhorse_store::{Batch, Event, LaneOp, LargeOp, Load, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket};
+use packhorse_store::{
+    Batch, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket,
+};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -232,6 +234,14 @@ impl Store for SeamStore {
 
     fn load(&mut self, load: Load) {
         self.inner.load(load);
+    }
+
+    fn is_paged(&self) -> bool {
+        self.inner.is_paged()
+    }
+
+    fn load_entries(&mut self, load: LoadEntries) {
+        self.inner.load_entries(load);
     }
 
     fn load_large(&mut self, load: LoadLarge) {

@@ -382,7 +382,7 @@ impl Player {
                 match event {
                     Event::Durable { up_to } => self.durable[shard] = up_to,
                     Event::LargeSynced { id, length } => self.synced.push((id.0, length)),
-                    Event::Loaded(_) | Event::LargeLoaded { .. } => self.answers.push(event),
+                    Event::Loaded(_) | Event::EntriesLoaded(_) | Event::LargeLoaded { .. } => self.answers.push(event),
                     Event::LargeWritten { .. } | Event::Space { .. } | Event::LowSpace { .. } | Event::Outbox(_) => {}
                     Event::Failed(failure) => panic!("no fault was injected: {}", failure.what),
                 }

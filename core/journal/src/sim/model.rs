@@ -302,6 +302,7 @@ impl Model {
                     | Recovered::Branch(_)
                     | Recovered::Completed { .. }
                     | Recovered::Session(_)
+                    | Recovered::Page(_)
                     | Recovered::Origins { .. }
                     | Recovered::Lane(_)
                     | Recovered::Meta(_) => {}

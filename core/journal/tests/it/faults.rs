@@ -50,6 +50,7 @@ impl Told {
                     Event::LargeWritten { .. }
                     | Event::LargeLoaded { .. }
                     | Event::LowSpace { .. }
+                    | Event::EntriesLoaded(_)
                     | Event::Outbox(_) => {}
                 }
             }

@@ -50,6 +50,7 @@ impl Found {
                 let same = self.entries.insert(entry.key, *entry);
                 assert!(same.is_none(), "an entry comes once");
             }
+            Recovered::Page(_) => unreachable!("a page is added as its entries"),
             Recovered::BranchOp(op) => self.parts.entry((op.txn, op.queue)).or_default().push(op.op),
             Recovered::Branch(branch) => {
                 let same = self.branches.insert(branch.xid.clone(), *branch);
@@ -142,6 +143,7 @@ pub(super) fn kind(thing: &Recovered) -> (u8, Option<QueueId>) {
     match thing {
         Recovered::Queue { .. } | Recovered::NextQueueId(_) => (0, None),
         Recovered::Entry(entry) => (1, Some(entry.key.queue)),
+        Recovered::Page(page) => (1, Some(page.queue)),
         Recovered::BranchOp(op) => (2, Some(op.queue)),
         Recovered::Producer(producer) => (3, Some(producer.queue)),
         Recovered::DuplicateId { queue, .. } => (4, Some(*queue)),
@@ -172,7 +174,13 @@ pub(super) fn recover<S: StoreUnderTest>(store: &mut S, shards: u16) -> Found {
                 (0 | 10, None) => {}
                 (_, None) => assert_eq!(shard, 0, "what is of the whole store is told to shard 0"),
             }
-            found.add(thing);
+            if let Recovered::Page(page) = &thing {
+                super::paging::entries_of(store, shard, page)
+                    .into_iter()
+                    .for_each(|entry| found.add(Recovered::Entry(entry.into())));
+            } else {
+                found.add(thing);
+            }
         }
         assert!(shard == 0 || found.queues.len() == queues, "every shard has each queue");
         assert!(shard == 0 || found.meta == meta, "every shard has each keyed value");

@@ -97,7 +97,7 @@ impl Open {
                 Recovered::Queue { id, .. } => queues.push(id),
                 Recovered::Entry(entry) => entries.push(*entry),
                 Recovered::NextQueueId(_) | Recovered::Producer(_) | Recovered::DuplicateId { .. } => {}
-                Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
+                Recovered::Page(_) | Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
                 Recovered::BranchOp(_) | Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
                     unreachable!("no transactions here")
                 }

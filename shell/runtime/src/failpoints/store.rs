@@ -3,7 +3,7 @@
 use super::pass;
 use packhorse_model::{BrokerId, LaneRole};
 use packhorse_store::{
-    Batch, Capacity, Event, LaneOp, LargeOp, Load, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket,
+    Batch, Capacity, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket,
 };
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -169,6 +169,14 @@ impl<S: Store> Store for WatchedStore<S> {
 
     fn load(&mut self, load: Load) {
         self.inner.load(load);
+    }
+
+    fn is_paged(&self) -> bool {
+        self.inner.is_paged()
+    }
+
+    fn load_entries(&mut self, load: LoadEntries) {
+        self.inner.load_entries(load);
     }
 
     fn load_large(&mut self, load: LoadLarge) {

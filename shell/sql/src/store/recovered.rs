@@ -104,6 +104,10 @@ impl Recovery {
                 Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
                     self.shards[0].rest.push_back(item);
                 }
+                Recovered::Page(ref page) => {
+                    self.messages += page.count();
+                    self.owner(page.queue).rest.push_back(item);
+                }
                 Recovered::BranchOp(ref op) => self.owner(op.queue).rest.push_back(item),
                 Recovered::Producer(ref producer) => self.owner(producer.queue).rest.push_back(item),
                 Recovered::Lane(ref lane) => self.owner(lane.id.queue).rest.push_back(item),

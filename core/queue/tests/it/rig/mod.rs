@@ -139,7 +139,11 @@ impl Rig {
                 Recovered::Queue { id, name, settings, next, reserved } => {
                     rig.queues.insert(id, Queue::new(id, name, settings, next, reserved, id == DLQ));
                 }
-                Recovered::NextQueueId(_) | Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
+                Recovered::NextQueueId(_)
+                | Recovered::Page(_)
+                | Recovered::Origins { .. }
+                | Recovered::Lane(_)
+                | Recovered::Meta(_) => {}
                 Recovered::Producer(told) => drop(rig.handle(told.queue, Input::RecoveredProducer(told))),
                 Recovered::DuplicateId { queue, id, at_ms } => drop(rig.handle(queue, Input::RecoveredId(id, at_ms))),
                 Recovered::BranchOp(_) | Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
