@@ -693,7 +693,11 @@ pub fn recovery_comes_in_pages_queues_first<S: StoreUnderTest>(make: Make<'_, S>
     }
     let kinds: Vec<u8> = all.iter().map(|thing| kind(thing).0).collect();
     assert!(kinds.is_sorted(), "queues come first");
-    assert_eq!(kinds.iter().filter(|k| **k == 1).count(), 25);
+    let entries = all.iter().map(|thing| match thing {
+        crate::Recovered::Page(page) => page.count(),
+        other => u64::from(kind(other).0 == 1),
+    });
+    assert_eq!(entries.sum::<u64>(), 25);
     assert!(!store.handle(ShardId(0)).recover(4, &mut all), "nothing comes after the end");
 }
 
@@ -740,8 +744,8 @@ mod found;
 mod histories;
 pub(crate) mod ids;
 mod lanes;
-pub(crate) mod paging;
-mod producers;
+mod paging;
+pub(crate) mod producers;
 mod remembered;
 mod sharing;
 mod suspects;
