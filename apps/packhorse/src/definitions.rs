@@ -1,9 +1,9 @@
 //! `packhorse definitions`.
 
 use crate::cli::Online;
-use crate::http::{Method, download, request, text};
+use crate::http::{Method, download, text};
 use crate::output::Destination;
-use crate::{End, input};
+use crate::{End, input, operation};
 use clap::Subcommand;
 use std::io::read_to_string;
 use std::path::PathBuf;
@@ -43,14 +43,21 @@ pub(crate) fn run(verb: &Verb) -> Result<End, End> {
         }
         Verb::Import { file, dry_run, online } => {
             let document = input::read_text(file)?;
-            Ok(request(online, Method::POST, &format!("{PATH}?dry_run={dry_run}"), &document, |_, summary| {
-                for action in ["created", "updated"] {
-                    for name in summary[action].as_array().into_iter().flatten() {
-                        outln!("{} {}{action}", text(name), if *dry_run { "would be " } else { "" });
-                    }
+            let mut summary = operation::begin(online, Method::POST, &format!("{PATH}?dry_run={dry_run}"), &document)?;
+            if let Some(id) = summary.as_object_mut().and_then(|summary| summary.remove("operation")) {
+                operation::complete(online, &id)?;
+            }
+            if online.json {
+                outln!("{summary}");
+                return Ok(End::Done);
+            }
+            for action in ["created", "updated"] {
+                for name in summary[action].as_array().into_iter().flatten() {
+                    outln!("{} {}{action}", text(name), if *dry_run { "would be " } else { "" });
                 }
-                outln!("{} unchanged", summary["unchanged"]);
-            }))
+            }
+            outln!("{} unchanged", summary["unchanged"]);
+            Ok(End::Done)
         }
     }
 }

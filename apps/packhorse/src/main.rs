@@ -111,7 +111,7 @@ fn run(verb: Verb) -> End {
             online::queue_delete(&name, force, reason.as_deref(), who, &online)
         }
         Verb::Queue(Queue::Purge { name, force, reason, who, online }) => {
-            online::queue_purge(&name, force, reason.as_deref(), who, &online)
+            online::queue_purge(&name, force, reason.as_deref(), who, &online).unwrap_or_else(|end| end)
         }
         Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb).unwrap_or_else(|end| end),
         Verb::Message(verb) => messages::run(verb).unwrap_or_else(|end| end),

@@ -1,10 +1,10 @@
 //! Verbs that speak HTTP to a running broker, and the screens they show.
 
-use crate::End;
 use crate::cli::Online;
 use crate::http::{Method, encode, get, get_pages, query, request, text};
 use crate::table::Table;
-use serde_json::Value;
+use crate::{End, operation};
+use serde_json::{Value, json};
 
 pub(crate) fn status(online: &Online) -> End {
     get(online, "/api/v1/status", |status| {
@@ -37,15 +37,10 @@ pub(crate) fn status(online: &Online) -> End {
             table.row([name.to_string(), text(&status["totals"][name])]);
         }
         table.row(["memory_bytes".into(), text(&status["memory_bytes"])]);
-        for (name, value) in status["transactions"].as_object().into_iter().flatten() {
-            table.row([format!("transactions.{name}"), text(value)]);
-        }
-        for (name, value) in status["store"].as_object().into_iter().flatten() {
-            table.row([format!("store.{name}"), text(value)]);
-        }
-        for (name, value) in status["database"].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null())
-        {
-            table.row([format!("database.{name}"), text(value)]);
+        for part in ["transactions", "store", "disk", "scrub", "database"] {
+            for (name, value) in status[part].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+                table.row([format!("{part}.{name}"), text(value)]);
+            }
         }
         for alarm in status["alarms"].as_array().into_iter().flatten() {
             table.row([format!("ALARM {}", text(&alarm["code"])), text(&alarm["text"])]);
@@ -97,12 +92,25 @@ pub(crate) fn queue_delete(name: &str, force: bool, reason: Option<&str>, who: O
     })
 }
 
-pub(crate) fn queue_purge(name: &str, force: bool, reason: Option<&str>, who: Option<String>, online: &Online) -> End {
+pub(crate) fn queue_purge(
+    name: &str,
+    force: bool,
+    reason: Option<&str>,
+    who: Option<String>,
+    online: &Online,
+) -> Result<End, End> {
     let path = queue_path(name) + "/messages" + &forced(force, reason, who);
-    request(online, Method::DELETE, &path, "", |_, answer| {
-        let name = text(&answer["name"]);
-        outln!("{} messages of queue {name} removed", answer["messages"]);
-    })
+    let mut answer = operation::begin(online, Method::DELETE, &path, "")?;
+    if let Some(id) = answer.get("id") {
+        let done = operation::complete(online, id)?;
+        answer = json!({ "name": done["queue"], "messages": done["messages"] });
+    }
+    if online.json {
+        outln!("{answer}");
+    } else {
+        outln!("{} messages of queue {} removed", answer["messages"], text(&answer["name"]));
+    }
+    Ok(End::Done)
 }
 
 /// A query: whether it is forced, why, and by whom.

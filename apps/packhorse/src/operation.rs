@@ -74,7 +74,27 @@ fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Res
 }
 
 pub(crate) fn start(online: &Online, path: &str, body: &str) -> Result<Value, End> {
-    call_shielded(online, Method::POST, &format!("{path}?wait=100"), body)
+    begin(online, Method::POST, path, body)
+}
+
+/// Sends a request that is answered soon, even if its work continues.
+pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> Result<Value, End> {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    call_shielded(online, method, &format!("{path}{separator}wait=100"), body)
+}
+
+/// Follows an operation, and fails unless it does all its work.
+pub(crate) fn complete(online: &Online, id: &Value) -> Result<Value, End> {
+    let operation = call_shielded(online, Method::GET, &format!("/api/v1/operations/{}", text(id)), "")?;
+    let operation = follow(online, operation, &mut Meter::new())?;
+    if operation["state"] == "done" {
+        return Ok(operation);
+    }
+    if online.json {
+        outln!("{operation}");
+    }
+    let canceled = || format!("operation {} was canceled: {}", text(id), summary(&operation));
+    Err(End::Refused(operation["detail"].as_str().map_or_else(canceled, Into::into)))
 }
 
 /// Waits for the end of an operation, and cancels it on Ctrl-C.
@@ -118,6 +138,8 @@ fn summary(operation: &Value) -> String {
     let action = match operation["kind"].as_str() {
         Some("move") => "moved from",
         Some("retry") => "retried from",
+        Some("definitions") => return format!("{} definitions imported", operation["messages"]),
+        Some("purge") if operation["state"] == "running" => return format!("purging {}", text(&operation["queue"])),
         Some("import") => "imported into",
         _ => "deleted from",
     };

@@ -41,4 +41,4 @@ pub use io::{
 pub use log::{Log, Options};
 pub use record::Encoded;
 pub use recover::{Recovery, Report, Safeguards, recover, recover_after, recover_with};
-pub use space::check_segment_bytes;
+pub use space::{Space, check_segment_bytes};

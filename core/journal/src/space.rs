@@ -48,6 +48,18 @@ pub(crate) fn fit_to_volume(options: &Options, volume: Volume) -> Options {
     fitted
 }
 
+/// Disk space as the journal accounts for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Space {
+    /// Bytes for new data, outside the reserve.
+    pub free_bytes: u64,
+    /// Producers stop when `free_bytes` falls below this.
+    pub watermark_bytes: u64,
+    /// Bytes of the spare segments.
+    pub reserve_bytes: u64,
+}
+
 /// Tracks the space left for new messages between measurements.
 #[derive(Debug)]
 pub(crate) struct SpaceMonitor {
@@ -88,6 +100,14 @@ impl SpaceMonitor {
     /// Returns whether the watermark is near, so that unused space should be reclaimed without delay.
     pub(crate) fn is_tight(&self) -> bool {
         self.available / 2 < self.watermark
+    }
+
+    pub(crate) fn space(&self, spares: u64) -> Space {
+        Space {
+            free_bytes: self.available,
+            watermark_bytes: self.watermark,
+            reserve_bytes: spares * self.segment_bytes,
+        }
     }
 
     pub(crate) fn capacity(&self) -> Capacity {

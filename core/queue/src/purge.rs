@@ -28,6 +28,15 @@ impl Queue {
         self.errands = true;
     }
 
+    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
+    pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
+        let purge = self.purges.iter_mut().find(|purge| purge.token == token)?;
+        if stop {
+            purge.below = 0;
+        }
+        Some(purge.count)
+    }
+
     /// Goes on with purges as far as `work` goes.
     pub(crate) fn purge(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Taken {
         while let Some(&purge) = self.purges.front() {

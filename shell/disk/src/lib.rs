@@ -16,4 +16,4 @@ pub use files::{Probe, watch};
 pub use lock::Lock;
 pub use migration::OfflineDirectory;
 pub use packhorse_journal::{Checkpoints, JournalError as OpenError, Safeguards, check_segment_bytes};
-pub use store::{DiskStore, OpenOptions, OpenReport, ShardStore};
+pub use store::{DiskStore, Maintenance, OpenOptions, OpenReport, ShardStore};

@@ -3,6 +3,10 @@
 //! Two flushers, one thread for everything else that writes, one for reads. Each takes an operation under the lock, runs it
 //! without, and reports under the lock again: the lock is held for microseconds, never over a system call on a file.
 
+mod maintenance;
+
+pub use maintenance::Maintenance;
+
 use crate::files::Files;
 use crate::lock::Lock;
 use packhorse_journal::{

@@ -159,6 +159,7 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         totals: report.totals,
         memory_bytes: report.memory_bytes,
         store: report.store.into(),
+        disk: node.directory().and_then(|directory| directory.disk()),
         database: node.database(),
         transactions: report.transactions.into(),
         alarms: report.alarms.into_iter().map(Into::into).collect(),
@@ -176,14 +177,19 @@ fn uptime_ms(node: &Node) -> u64 {
     responses((status = 200, body = String, description = "Prometheus text format 0.0.4"))
 )]
 pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
-    ready(&app)?;
-    let report = gathered(&app).await?;
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE))];
     let about = About {
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         certificate_expiry: app.node.certificate_expiry(),
+        disk: app.node.directory().and_then(|directory| directory.disk()),
     };
+    if app.node.phase() == Phase::Standby {
+        return Ok((headers, metrics::render_standby(about)).into_response());
+    }
+    ready(&app)?;
+    let report = gathered(&app).await?;
     // The other metrics are useful even if these are unavailable.
     let network = tokio::try_join!(network::bridges(&app), network::cluster(&app, NetworkCommand::ClusterStatus));
     let network = network.ok().map(|(bridges, cluster)| metrics::Network { bridges, cluster });
@@ -192,8 +198,7 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
         Some(limit) => Some(survey(&app, SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit)).await?),
         None => None,
     };
-    let kind = HeaderValue::from_static(metrics::CONTENT_TYPE);
-    Ok(([(header::CONTENT_TYPE, kind)], metrics::render(about, report, network, topics, survey)).into_response())
+    Ok((headers, metrics::render(about, report, network, topics, survey)).into_response())
 }
 
 pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {

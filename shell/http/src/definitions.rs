@@ -6,11 +6,13 @@ mod parse;
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, parameters, ready};
+use crate::messages::QueueHandle;
+use crate::operations::{self, OperationKind, Progress, Wait};
 use crate::problem::Problem;
 use crate::upload;
 use axum::body::Body;
 use axum::extract::{Query, State};
-use axum::http::header;
+use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -89,16 +91,23 @@ async fn export_definitions(State(app): Shared, Query(query): Parameters) -> Res
 /// Checks the whole document first. Creates what is missing, updates what differs, and deletes nothing.
 #[utoipa::path(
     post, path = "/api/v1/definitions",
-    params(("dry_run" = Option<bool>, Query, description = "Only report what would change")),
+    params(
+        ("dry_run" = Option<bool>, Query, description = "Only report what would change"),
+        ("wait" = Option<u64>, Query, description = "Answer 202 if the import takes longer than this many milliseconds"),
+    ),
     request_body(content = String, content_type = "application/toml"),
-    responses((status = 200, body = Imported, description = "The changes are durable"))
+    responses(
+        (status = 200, body = Imported, description = "The changes are durable"),
+        (status = 202, body = Imported, description = "The import continues as `operation`"),
+    )
 )]
 async fn import_definitions(
     State(app): Shared,
     caller: Caller,
-    Query(query): Parameters,
+    Query(mut query): Parameters,
     body: Body,
-) -> Result<Json<Imported>, Problem> {
+) -> Result<(StatusCode, Json<Imported>), Problem> {
+    let wait = Wait::take(&mut query)?;
     parameters(&query, &["dry_run"])?;
     let dry_run = match query.get("dry_run").map(String::as_str) {
         None | Some("false") => false,
@@ -107,17 +116,25 @@ async fn import_definitions(
             return Err(Problem::bad("invalid-parameter", format!("dry_run={other}: must be true or false")));
         }
     };
-    let (bytes, _permit) = upload::read(&app, body, MAX_BYTES).await?;
+    let (bytes, permit) = upload::read(&app, body, MAX_BYTES).await?;
     let parsed =
         tokio::task::spawn_blocking(move || parse::document(&bytes)).await.map_err(|_| Problem::unexpected_reply())?;
     let wanted =
         parsed.map_err(|problem| Problem::bad("invalid-definitions", format!("{problem}; nothing was imported")))?;
     ready(&app)?;
-    let (changes, summary) = import::plan(wanted, export::current(&app).await?)?;
-    if !dry_run {
-        caller.check_unchanged(&app.node.access())?;
-        caller.record_change(format!("{:.1000}", format!("{summary:?}")));
-        import::apply(&app, changes).await?;
+    let (changes, mut summary) = import::plan(wanted, export::current(&app).await?)?;
+    if dry_run {
+        return Ok((StatusCode::OK, Json(summary)));
     }
-    Ok(Json(summary))
+    caller.check_unchanged(&app.node.access())?;
+    let no_queue = QueueHandle::new(app.clone(), &caller, String::new());
+    let progress = Progress::begin(&no_queue, OperationKind::Definitions, None, changes.len() as u64)?;
+    caller.record_change(format!("{:.1000}", format!("{summary:?}")));
+    let (status, Json(operation)) = operations::complete(progress.clone(), wait, async move {
+        let _permit = permit;
+        import::apply(&app, changes, &progress).await
+    })
+    .await?;
+    summary.operation = (status == StatusCode::ACCEPTED).then_some(operation.id);
+    Ok((status, Json(summary)))
 }

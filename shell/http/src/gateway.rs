@@ -3,13 +3,15 @@
 use packhorse_broker::{Command, Reply};
 use packhorse_model::ShardId;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Puts a command into a shard's mailbox and wakes the shard: `(shard, id, command)`.
 type Post = dyn Fn(ShardId, u64, Command) + Send + Sync;
+
+type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>>;
 
 /// A shard did not answer in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +26,7 @@ pub struct Gateway {
     post: Box<Post>,
     patience: Duration,
     next: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
+    waiting: Pending,
 }
 
 impl Gateway {
@@ -34,7 +36,7 @@ impl Gateway {
         patience: Duration,
         post: impl Fn(ShardId, u64, Command) + Send + Sync + 'static,
     ) -> Gateway {
-        Gateway { shards, post: Box::new(post), patience, next: AtomicU64::new(1), waiting: Mutex::default() }
+        Gateway { shards, post: Box::new(post), patience, next: AtomicU64::new(1), waiting: Pending::default() }
     }
 
     /// Number of shards.
@@ -44,8 +46,7 @@ impl Gateway {
 
     /// Asks one shard.
     pub async fn ask(&self, shard: ShardId, command: Command) -> Result<Reply, NoAnswer> {
-        let waiting = self.begin(shard, command);
-        waiting.finish(self.patience).await
+        self.begin(shard, command).finish(self.patience).await
     }
 
     /// Asks every shard the same; the replies in the order of shards.
@@ -53,7 +54,7 @@ impl Gateway {
         // All are asked before the first is waited for.
         let asked: Vec<_> = (0..self.shards).map(|shard| self.begin(ShardId(shard), command.clone())).collect();
         let mut replies = Vec::with_capacity(asked.len());
-        for waiting in asked {
+        for mut waiting in asked {
             replies.push(waiting.finish(self.patience).await?);
         }
         Ok(replies)
@@ -67,12 +68,12 @@ impl Gateway {
         }
     }
 
-    fn begin(&self, shard: ShardId, command: Command) -> Waiting<'_> {
+    pub(crate) fn begin(&self, shard: ShardId, command: Command) -> Waiting {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.lock().insert(id, sender);
         (self.post)(shard, id, command);
-        Waiting { gateway: self, id, receiver }
+        Waiting { pending: Arc::clone(&self.waiting), id, receiver }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Reply>>> {
@@ -81,14 +82,15 @@ impl Gateway {
 }
 
 /// A command under way. Dropping it forgets the number, so that a request given up holds nothing.
-struct Waiting<'g> {
-    gateway: &'g Gateway,
-    id: u64,
+pub(crate) struct Waiting {
+    pending: Pending,
+    pub(crate) id: u64,
     receiver: oneshot::Receiver<Reply>,
 }
 
-impl Waiting<'_> {
-    async fn finish(mut self, patience: Duration) -> Result<Reply, NoAnswer> {
+impl Waiting {
+    /// Waits for the reply. After a timeout it may be called again.
+    pub(crate) async fn finish(&mut self, patience: Duration) -> Result<Reply, NoAnswer> {
         match tokio::time::timeout(patience, &mut self.receiver).await {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) | Err(_) => Err(NoAnswer { waited: patience }),
@@ -96,9 +98,9 @@ impl Waiting<'_> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Waiting {
     fn drop(&mut self) {
-        self.gateway.lock().remove(&self.id);
+        self.pending.lock().expect("a panic ends the process").remove(&self.id);
     }
 }
 

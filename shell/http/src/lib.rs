@@ -11,6 +11,7 @@ mod clients;
 mod console;
 mod database;
 mod definitions;
+mod directory;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod gateway;
@@ -23,6 +24,7 @@ mod openapi;
 mod operations;
 mod patient;
 mod problem;
+mod purge;
 mod queues;
 mod reload;
 mod render;
@@ -36,6 +38,7 @@ mod upload;
 mod users;
 
 pub use database::{DatabaseStatus, LeaseHolder, NodeAnswers};
+pub use directory::{DataDirectory, DiskStatus};
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};

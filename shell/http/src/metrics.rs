@@ -6,6 +6,7 @@ mod network;
 mod queues;
 mod topics;
 
+use crate::DiskStatus;
 pub(crate) use network::Network;
 use packhorse_broker::{QueueInDoubt, ShardReport, Survey};
 use prometheus_client::collector::Collector;
@@ -20,13 +21,14 @@ use std::fmt;
 pub(crate) use topics::Topics;
 
 /// Facts about the process that no shard reports.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct About {
     pub(crate) version: &'static str,
     pub(crate) uptime_ms: u64,
     pub(crate) shards: u16,
     /// In seconds since the Unix epoch.
     pub(crate) certificate_expiry: Option<u64>,
+    pub(crate) disk: Option<DiskStatus>,
 }
 
 pub(crate) fn render(
@@ -38,7 +40,7 @@ pub(crate) fn render(
 ) -> String {
     let mut registry = Registry::with_prefix("packhorse");
     report.totals.add(&survey.as_ref().map(|survey| survey.deleted).unwrap_or_default());
-    registry.register_collector(Box::new(Snapshot { about, report }));
+    registry.register_collector(Box::new(Snapshot { about, report: Some(report) }));
     if let Some(survey) = survey {
         registry.register_collector(Box::new(queues::Queues(survey)));
     }
@@ -48,14 +50,31 @@ pub(crate) fn render(
     if let Some(topics) = topics {
         registry.register_collector(Box::new(topics));
     }
+    encode(&registry)
+}
+
+/// A standby has no shards to ask, and reports only on its process.
+pub(crate) fn render_standby(about: About) -> String {
+    let mut registry = Registry::with_prefix("packhorse");
+    registry.register_collector(Box::new(Snapshot { about, report: None }));
+    encode(&registry)
+}
+
+fn encode(registry: &Registry) -> String {
     let mut text = String::new();
-    prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
+    prometheus_text::encode(&mut text, registry).expect("writing to a string cannot fail");
     text
 }
 
 /// Returns a scrape of an empty broker, which has the `HELP` and `TYPE` lines of every metric.
 pub fn describe_metrics() -> String {
-    let about = About { version: env!("CARGO_PKG_VERSION"), uptime_ms: 0, shards: 0, certificate_expiry: Some(0) };
+    let about = About {
+        version: env!("CARGO_PKG_VERSION"),
+        uptime_ms: 0,
+        shards: 0,
+        certificate_expiry: Some(0),
+        disk: Some(DiskStatus::default()),
+    };
     render(about, ShardReport::default(), Some(Network::default()), Some(Topics::default()), Some(Survey::default()))
 }
 
@@ -63,7 +82,7 @@ pub fn describe_metrics() -> String {
 #[derive(Debug)]
 struct Snapshot {
     about: About,
-    report: ShardReport,
+    report: Option<ShardReport>,
 }
 
 impl Collector for Snapshot {
@@ -72,19 +91,27 @@ impl Collector for Snapshot {
         let out = &mut encoder;
         flags(out, "info", "Broker version as a label; the value is always 1", "version", [about.version])?;
         metric(out, "uptime_seconds", "Time since the broker started, in seconds", about.uptime_ms as f64 / 1e3)?;
+        metric(
+            out,
+            "standby",
+            "1 while this process is a standby, which has no broker metrics",
+            u64::from(report.is_none()),
+        )?;
+        if let Some(expiry) = about.certificate_expiry {
+            let help = "When the TLS certificate expires, in seconds since the Unix epoch";
+            metric(out, "tls_certificate_expiry_timestamp_seconds", help, expiry)?;
+        }
+        let Some(report) = report else { return Ok(()) };
         metric(out, "shards", "Number of shard threads", u64::from(about.shards))?;
         metric(out, "connections", "Number of open AMQP connections", report.connections)?;
         metric(out, "sessions", "Number of open AMQP sessions", report.sessions)?;
         metric(out, "links", "Number of attached AMQP links", report.links)?;
         metric(out, "queues", "Number of queues", report.queues)?;
         metric(out, "memory_bytes", "Size of the message bodies held in memory, in bytes", report.memory_bytes)?;
-        if let Some(expiry) = about.certificate_expiry {
-            let help = "When the TLS certificate expires, in seconds since the Unix epoch";
-            metric(out, "tls_certificate_expiry_timestamp_seconds", help, expiry)?;
-        }
         queues(out, report)?;
         transactions(out, report)?;
         store(out, report)?;
+        directory(out, about)?;
         let codes: BTreeSet<_> = report.alarms.iter().map(|alarm| alarm.code).collect();
         flags(out, "alarm", "1 for each active alarm code; absent when the alarm is inactive", "code", codes)
     }
@@ -179,6 +206,15 @@ fn store(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     metric(out, "store_content_bytes_total", "Bytes of message content written to the journal", store.content_bytes)
 }
 
+fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
+    if let Some(disk) = about.disk {
+        metric(out, "disk_free_bytes", "Disk space for new data, not counting the reserve", disk.free_bytes)?;
+        metric(out, "disk_watermark_bytes", "Free disk space below which producers are paused", disk.watermark_bytes)?;
+        metric(out, "disk_reserve_bytes", "Preallocated space for consuming on a full disk", disk.reserve_bytes)?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,7 +232,7 @@ mod tests {
             ..ShardReport::default()
         };
         let text = render(
-            About { version: "0.1.0", uptime_ms: 1_500, shards: 2, certificate_expiry: None },
+            About { version: "0.1.0", uptime_ms: 1_500, shards: 2, ..About::default() },
             report,
             Some(Network::default()),
             Some(Topics::default()),

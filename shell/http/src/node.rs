@@ -1,7 +1,7 @@
 //! What the process knows of itself beside its shards: version, age, phase, configuration.
 
 use crate::operations::Operations;
-use crate::{DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest};
+use crate::{DataDirectory, DatabaseStatus, LeaseHolder, Monitoring, ReloadRequest};
 use packhorse_access::Access;
 use packhorse_auth::{Accounts, Checker};
 use packhorse_tls::SharedServerTls;
@@ -41,6 +41,7 @@ pub struct Node {
     users: OnceLock<(Arc<Accounts>, Checker)>,
     phase: Mutex<Phase>,
     database: OnceLock<DatabaseStatus>,
+    directory: OnceLock<Arc<dyn DataDirectory>>,
     holder: OnceLock<Arc<dyn LeaseHolder>>,
     pub(crate) operations: Operations,
     pub(crate) uploads: Arc<Semaphore>,
@@ -64,6 +65,7 @@ impl Node {
             users: OnceLock::new(),
             phase: Mutex::new(Phase::Recovering),
             database: OnceLock::new(),
+            directory: OnceLock::new(),
             holder: OnceLock::new(),
             operations: Operations::default(),
             deep_scans: Arc::new(Semaphore::new(crate::messages::DEEP_SCANS)),
@@ -146,6 +148,15 @@ impl Node {
 
     pub(crate) fn database(&self) -> Option<DatabaseStatus> {
         self.database.get().cloned()
+    }
+
+    /// Sets the data directory that is the store. Only the first call has an effect.
+    pub fn set_directory(&self, directory: Arc<dyn DataDirectory>) {
+        self.directory.get_or_init(|| directory);
+    }
+
+    pub(crate) fn directory(&self) -> Option<&Arc<dyn DataDirectory>> {
+        self.directory.get()
     }
 
     /// Reports that this process has won its node's lease. Only the first call has an effect.

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use utoipa::{IntoParams, OpenApi, ToSchema};
 
 const MAX_RUNNING: usize = 16;
@@ -44,6 +45,9 @@ pub(crate) enum OperationKind {
     Retry,
     Delete,
     Import,
+    Purge,
+    /// An import of definitions. It has no queue, and counts definitions instead of messages.
+    Definitions,
 }
 
 /// Whether and how an operation has ended. What it has done stays done.
@@ -56,10 +60,10 @@ enum OperationState {
     Failed,
 }
 
-/// A move, retry, deletion or import of many messages.
+/// A move, retry, deletion, purge or import.
 #[derive(Clone, Serialize, ToSchema)]
 pub(crate) struct Operation {
-    id: String,
+    pub(crate) id: String,
     kind: OperationKind,
     queue: String,
     /// The destination, if the request named one.
@@ -68,7 +72,7 @@ pub(crate) struct Operation {
     user: String,
     state: OperationState,
     /// Messages in the queue or in the import when it began.
-    total: u64,
+    pub(crate) total: u64,
     /// Messages looked at so far.
     pub(crate) scanned: u64,
     /// Messages moved, retried, deleted or imported so far. These changes are durable.
@@ -111,7 +115,7 @@ impl Operations {
 }
 
 impl Progress {
-    /// Registers an operation, which must be passed to [`run`] next.
+    /// Registers an operation, which must be passed to [`run`] or [`complete`] next.
     pub(crate) fn begin(
         queue: &QueueHandle,
         kind: OperationKind,
@@ -222,6 +226,11 @@ impl Wait {
         Ok(Wait { wait: whole_number(query, "wait")? })
     }
 
+    /// Removes the parameter from a query that has others too.
+    pub(crate) fn take(query: &mut BTreeMap<String, String>) -> Result<Wait, Problem> {
+        Wait::parse(&query.remove_entry("wait").into_iter().collect())
+    }
+
     fn or(&self, default_ms: u64) -> Duration {
         Duration::from_millis(self.wait.unwrap_or(default_ms).min(MAX_WAIT_MS))
     }
@@ -235,17 +244,41 @@ pub(crate) async fn run(
     wait: Wait,
     work: impl Future<Output = Result<(), Problem>> + Send + 'static,
 ) -> Started {
-    let own = progress.clone();
-    let task = tokio::spawn(async move {
-        let result = work.await;
-        own.finish(&result);
-        result
-    });
-    match (tokio::time::timeout(wait.or(MAX_WAIT_MS), task).await, progress.report()) {
+    match (tokio::time::timeout(wait.or(MAX_WAIT_MS), spawn(progress.clone(), work)).await, progress.report()) {
         (Ok(Ok(Err(problem))), Operation { messages: 0, .. }) => Err(problem),
         (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
         (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
     }
+}
+
+/// Like [`run`], but answers 200 only if all the work is done, and 202 only if the request has limited the wait.
+pub(crate) async fn complete(
+    progress: Progress,
+    wait: Wait,
+    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
+) -> Started {
+    let limit = wait.wait.map_or(Duration::MAX, |_| wait.or(0));
+    match (tokio::time::timeout(limit, spawn(progress.clone(), work)).await, progress.report()) {
+        (Ok(Ok(Err(problem))), _) => Err(problem),
+        (Ok(_), Operation { state: OperationState::Canceled, id, messages, .. }) => Err(Problem::new(
+            StatusCode::CONFLICT,
+            "canceled",
+            format!("operation {id} was canceled after {messages} changes"),
+        )),
+        (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
+        (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
+    }
+}
+
+fn spawn(
+    progress: Progress,
+    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
+) -> JoinHandle<Result<(), Problem>> {
+    tokio::spawn(async move {
+        let result = work.await;
+        progress.finish(&result);
+        result
+    })
 }
 
 /// List running and recent operations

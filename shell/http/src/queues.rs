@@ -21,7 +21,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/queues", get(list_queues))
         .route("/queues/{name}", get(get_queue).put(put_queue).delete(delete_queue))
-        .route("/queues/{name}/messages", delete(purge_queue))
+        .route("/queues/{name}/messages", delete(crate::purge::purge_queue))
 }
 
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.
@@ -169,35 +169,6 @@ pub(crate) async fn delete_queue(
     let resolved = resolve(&app, &name).await?;
     match app.gateway.ask(ShardId(0), caller.command(Command::QueueDelete { name, force, by })).await? {
         Reply::Deleted { messages } => Ok(Json(Removed { name: resolved, messages })),
-        other => Err(refusal(other)),
-    }
-}
-
-/// Purge a queue
-///
-/// Removes all messages that no consumer or transaction holds.
-#[utoipa::path(
-    delete, path = "/api/v1/queues/{name}/messages",
-    params(
-        ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
-        ("force" = Option<bool>, Query, description = "Also roll back the work of in-doubt branches in the queue"),
-        ("reason" = Option<String>, Query, description = "Required with `force` to roll back in-doubt work"),
-        ("who" = Option<String>, Query, description = "Name of the operator, for the audit record"),
-    ),
-    responses((status = 200, body = Removed, description = "The purge is durable"))
-)]
-pub(crate) async fn purge_queue(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Result<Json<Removed>, Problem> {
-    let name = name(path)?;
-    let (force, by) = forced(&query, &caller)?;
-    ready(&app)?;
-    let resolved = resolve(&app, &name).await?;
-    match app.gateway.ask(ShardId(0), caller.command(Command::QueuePurge { name, by: by.filter(|_| force) })).await? {
-        Reply::Purged { messages } => Ok(Json(Removed { name: resolved, messages })),
         other => Err(refusal(other)),
     }
 }

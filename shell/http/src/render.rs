@@ -160,6 +160,8 @@ pub(crate) struct Status {
     /// Size of the message bodies held in memory.
     pub(crate) memory_bytes: u64,
     pub(crate) store: Store,
+    /// Null if the store is a database.
+    pub(crate) disk: Option<crate::DiskStatus>,
     pub(crate) transactions: Figures,
     /// Null if the store is the journal.
     pub(crate) database: Option<crate::DatabaseStatus>,

@@ -1,12 +1,16 @@
 //! The backend that stores everything in a journal in the data directory.
 
+mod directory;
+
 use crate::backend::{Backend, OpenContext, Opened};
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::exit_marker::{ExitMarker, LastExit};
+use directory::Directory;
 use packhorse_disk::{DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore};
 use packhorse_model::BrokerId;
 use packhorse_store::{Failure, UncleanExit};
+use std::sync::Arc;
 
 /// Both fields are `None` until the backend is open.
 #[derive(Default)]
@@ -34,6 +38,7 @@ impl Backend for JournalBackend {
         let (store, handles, report) =
             DiskStore::open_with(&options(config), safeguards(config), context.waker(), exit)
                 .map_err(|error| exit_reason(&error, &dir))?;
+        context.services.node.set_directory(Arc::new(Directory { store: store.maintenance() }));
         self.store = Some(store);
         self.marker = ExitMarker::create(&config.data)
             .inspect_err(|error| {

@@ -4,7 +4,7 @@
 
 use crate::bridges::{self, BridgeTable};
 use crate::secret::redact;
-use crate::settings::{self, NOT_YET, SETTINGS, Setting};
+use crate::settings::{self, SETTINGS, Setting};
 use crate::value::Value;
 use crate::{addresses, logging, paths};
 use packhorse_model::AddressRule;
@@ -347,9 +347,6 @@ fn known(name: &str, origin: &Origin) -> Result<&'static Setting, Mistake> {
     if let Some(setting) = settings::find(name) {
         return Ok(setting);
     }
-    if NOT_YET.contains(&name) {
-        return Err(Mistake(format!("{origin}: {name} is not implemented yet; remove it")));
-    }
     let hint = match settings::near(&name.to_lowercase()) {
         Some(near) => format!("did you mean {near}?"),
         None => "`packhorse config show` lists all settings".into(),
@@ -472,7 +469,7 @@ mod tests {
         );
         assert_eq!(
             refused("[disk]\nwatermark_bytes = 1\n"),
-            "p.toml:2: disk.watermark_bytes is not implemented yet; remove it"
+            "p.toml:2: unknown setting disk.watermark_bytes; did you mean data.min_free_bytes?"
         );
         assert_eq!(refused("shards = 2"), "p.toml:1: shards is outside of a [section]");
         assert_eq!(refused("[nothing]\n"), "p.toml:1: there is no section [nothing]");

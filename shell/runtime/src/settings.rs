@@ -159,8 +159,8 @@ pub const SETTINGS: &[Setting] = settings! {
     "lanes.reclaim_after_ms", Kind::Millis(0, YEAR_MS), Value::Number(LaneOptions::default().reclaim_after_ms), "Time before messages that an absent peer has not confirmed are delivered here, possibly twice; 0 waits for an operator";
 };
 
-/// Names that the documentation has and this version has not. They are refused with a sentence of their own.
-pub(crate) const NOT_YET: &[&str] = &["disk.watermark_bytes", "cluster.peers"];
+/// Names that people try, and the settings that they mean.
+const SYNONYMS: &[(&str, &str)] = &[("disk.watermark_bytes", "data.min_free_bytes"), ("cluster.peers", "cluster.join")];
 
 /// The setting of this name.
 pub(crate) fn find(name: &str) -> Option<&'static Setting> {
@@ -169,6 +169,9 @@ pub(crate) fn find(name: &str) -> Option<&'static Setting> {
 
 /// The known name that looks most like `name`, if any looks like it at all.
 pub(crate) fn near(name: &str) -> Option<&'static str> {
+    if let Some((_, meant)) = SYNONYMS.iter().find(|(synonym, _)| *synonym == name) {
+        return Some(meant);
+    }
     let key = |full: &'static str| full.split_once('.').map_or(full, |(_, key)| key);
     let typed = name.rsplit('.').next().unwrap_or(name);
     let best = SETTINGS.iter().map(|s| (distance(name, s.name).min(distance(typed, key(s.name)) + 1), s.name)).min()?;
@@ -201,7 +204,7 @@ mod tests {
             assert_eq!(setting.name.split('.').count(), 2, "{}", setting.name);
             assert_eq!(setting.name, setting.name.to_lowercase());
             assert_eq!(SETTINGS.iter().filter(|s| s.name == setting.name).count(), 1, "{} twice", setting.name);
-            assert!(!NOT_YET.contains(&setting.name), "{} is there", setting.name);
+            assert!(SYNONYMS.iter().all(|(synonym, _)| *synonym != setting.name), "{} is there", setting.name);
         }
     }
 

@@ -63,6 +63,10 @@ impl Executor<'_> {
                 messages.iter().try_for_each(|message| check_size(message, self.cx.config.max_message_bytes))?;
                 self.insert(id, Insertion { queue, messages: messages.into(), inserted: 0 }, None)
             }
+            MessageCommand::PurgeProgress { command, stop } => {
+                let purged = self.queues.lend(self.cx, queue, |queue, _, _| queue.purge_progress(command, stop));
+                Ok(Some(Reply::Messages(MessageReply::Purging(purged.flatten()))))
+            }
             MessageCommand::Pause(paused) => {
                 self.queues.set_paused(self.cx, queue, paused);
                 self.log(format!("{} {}", self.describe(queue), if paused { "paused" } else { "resumed" }));
@@ -88,7 +92,9 @@ impl Executor<'_> {
             }
             MessageCommand::Scan(scan) if scan.content_bytes == 0 => need(Right::Manage).or(need(Right::Browse)),
             MessageCommand::Scan(_) | MessageCommand::Explain(_) => need(Right::Browse),
-            MessageCommand::Pause(_) | MessageCommand::Remove { removal: Removal::Delete, .. } => need(Right::Manage),
+            MessageCommand::Pause(_)
+            | MessageCommand::PurgeProgress { .. }
+            | MessageCommand::Remove { removal: Removal::Delete, .. } => need(Right::Manage),
             MessageCommand::Remove { removal: Removal::Move(to), .. } => {
                 need(Right::Manage).and(self.need_target(user, to))
             }

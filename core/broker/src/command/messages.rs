@@ -27,6 +27,13 @@ pub enum MessageCommand {
     Insert(Vec<NewMessage>),
     /// Pauses (`true`) or resumes delivery. Answered by [`MessageReply::Done`] when durable.
     Pause(bool),
+    /// Asks how far a purge is. Answered by [`MessageReply::Purging`].
+    PurgeProgress {
+        /// The id of the command that began the purge.
+        command: u64,
+        /// Ends the purge early. Its command is still answered.
+        stop: bool,
+    },
 }
 
 /// What becomes of removed messages. After a crash, a moved or retried message is in exactly one of the two queues.
@@ -88,6 +95,8 @@ pub enum MessageReply {
     Slice(Box<Slice>),
     /// Why messages do not move.
     Diagnosis(Box<Diagnosis>),
+    /// The messages that a purge has removed so far, or `None` if it is not running.
+    Purging(Option<u64>),
     /// The change is durable.
     Done {
         /// Messages that were removed or inserted.

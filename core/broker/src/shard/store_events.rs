@@ -6,13 +6,15 @@ use crate::command::Alarm;
 use crate::context::Context;
 use crate::io::{Effect, Level};
 use crate::mail::{AdminMail, Body, HomeInput, REGISTRY};
-use packhorse_store::{Event, Store};
+use packhorse_store::{Capacity, Event, Store};
 
 const LOW_SPACE: &str = "the disk of the data directory is full: producers are paused and will resume when space is \
                          freed; consumers, purges and deletions still work";
 const NO_SPACE: &str = "the disk of the data directory is full and the reserve is used up: confirms and \
                         acknowledgements are paused and will resume when space is freed";
-const SPACE_AGAIN: &str = "there is room again on the disk of the data directory";
+const STORE_FULL: &str = "the store's disk is full: confirms and acknowledgements are paused and will resume when \
+                          space is added";
+const SPACE_AGAIN: &str = "there is room again on the store's disk";
 
 #[derive(Default)]
 pub(super) struct StoreEvents {
@@ -20,6 +22,8 @@ pub(super) struct StoreEvents {
     events: Vec<Event>,
     /// The store cannot write at all until space is freed.
     no_space: bool,
+    /// False for a database, which manages its own space.
+    has_reserve: bool,
     failed: bool,
 }
 
@@ -29,6 +33,9 @@ impl StoreEvents {
         let mut events = std::mem::take(&mut self.events);
         store.poll(&mut events);
         for event in events.drain(..) {
+            if let Event::Space { .. } = event {
+                self.has_reserve = store.capacity() != Capacity::UNLIMITED;
+            }
             self.handle(event, owners, connections);
             owners.deliver_events(connections);
         }
@@ -89,7 +96,8 @@ impl StoreEvents {
 
     /// Describes a lack of disk space. All shards share the disk, so only one of them reports it.
     fn shortage(&self, cx: &Context) -> Option<&'static str> {
-        let text = if self.no_space { Some(NO_SPACE) } else { cx.storage.pressure().low_space.then_some(LOW_SPACE) };
+        let full = if self.has_reserve { NO_SPACE } else { STORE_FULL };
+        let text = if self.no_space { Some(full) } else { cx.storage.pressure().low_space.then_some(LOW_SPACE) };
         text.filter(|_| cx.shard() == REGISTRY)
     }
 

@@ -2,7 +2,7 @@
 
 use super::Log;
 use crate::io::Volume;
-use crate::space::SpaceMonitor;
+use crate::space::{Space, SpaceMonitor};
 use packhorse_store::{Capacity, Event};
 
 /// Longest delay of a batch that nobody waits for.
@@ -14,6 +14,11 @@ impl Log {
     /// How much more the log can take.
     pub fn capacity(&self) -> Capacity {
         self.monitor.as_ref().map_or(Capacity::UNLIMITED, SpaceMonitor::capacity)
+    }
+
+    /// Returns the free space, if the disk reports it.
+    pub fn disk_space(&self) -> Option<Space> {
+        self.monitor.as_ref().map(|monitor| monitor.space(self.supply.spare_count()))
     }
 
     fn is_space_low(&self) -> bool {

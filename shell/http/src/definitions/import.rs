@@ -3,6 +3,7 @@
 use super::export::address;
 use super::{CONCURRENT, Definition, QueueState, ask};
 use crate::api::App;
+use crate::operations::Progress;
 use crate::problem::Problem;
 use axum::http::StatusCode;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -19,6 +20,9 @@ pub(super) struct Imported {
     created: Vec<String>,
     updated: Vec<String>,
     unchanged: u64,
+    /// The id of the operation that is still making these changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) operation: Option<String>,
 }
 
 pub(super) struct Change {
@@ -64,16 +68,24 @@ fn conflict(existing: &Definition, wanted: &Definition) -> Option<&'static str> 
 }
 
 /// Bridges come last, because they would create queues with default settings and empty those that are to be paused.
-pub(super) async fn apply(app: &App, changes: Vec<Change>) -> Result<(), Problem> {
+pub(super) async fn apply(app: &App, changes: Vec<Change>, progress: &Progress) -> Result<(), Problem> {
     let (bridges, others): (Vec<_>, _) =
         changes.into_iter().partition(|change| matches!(change.definition, Definition::Bridge(_)));
     for changes in [others, bridges] {
         let run = |change: Change| async move {
+            if !progress.may_continue() {
+                return Ok::<_, Problem>(());
+            }
             let line = change.line;
             change.apply(app).await.map_err(|problem| {
                 let advice = "other definitions may have been imported, and importing again is safe";
                 Problem { detail: format!("line {line}: {}; {advice}", problem.detail), ..problem }
-            })
+            })?;
+            progress.update(|operation| {
+                operation.scanned += 1;
+                operation.messages += 1;
+            });
+            Ok(())
         };
         stream::iter(changes).map(Ok).try_for_each_concurrent(CONCURRENT, run).await?;
     }

@@ -82,3 +82,30 @@ fn a_move_shows_progress_lets_other_commands_through_and_can_be_canceled() {
     assert_eq!(shard.serve(1, || broker.ask("GET", "/api/v1/queues/q", "")).1["ready"], 952);
     broker.server.stop();
 }
+
+#[test]
+fn a_slow_purge_becomes_an_operation_and_can_be_canceled() {
+    let (broker, mut shard) = SteppedShard::start();
+    shard.serve(1, || broker.ask("POST", "/api/v1/queues/q/messages/import", &"{\"body\": 1}\n".repeat(10)));
+    let (status, operation) = broker.ask("DELETE", "/api/v1/queues/q/messages?wait=0", "");
+    assert_eq!((status, &operation["kind"]), (202, &json!("purge")));
+    let ((id, command), first_poll) = (shard.next(), shard.next());
+    broker.ask("DELETE", "/api/v1/operations/2?wait=0", "");
+    shard.answer(first_poll);
+    // The cancellation reaches the shard before the first slice.
+    shard.shard.handle(Input::Admin { id, command }, Now::default(), &mut Vec::new());
+    (0..2).for_each(|_| shard.answer(shard.next()));
+    let (_, operation) = broker.ask("GET", "/api/v1/operations/2?wait=20000", "");
+    assert_eq!(json!([operation["state"], operation["messages"], operation["total"]]), json!(["canceled", 0, 10]));
+    broker.server.stop();
+}
+
+#[test]
+fn a_standby_is_scraped_without_asking_a_shard() {
+    let (broker, _shard) = SteppedShard::start();
+    broker.node.enter(Phase::Standby);
+    let text = broker.text("GET", "/metrics");
+    assert!(text.starts_with("HTTP/1.1 200") && text.contains("\npackhorse_standby 1\n"), "{text}");
+    assert!(!text.contains("packhorse_queue"), "{text}");
+    broker.server.stop();
+}

@@ -109,6 +109,7 @@ fn pg_14_confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume() {
         broker.command(&["bench", "--count", "4000", "--size", "1024", "--window", "100", "--quiet", "--history"]);
     let mut load = load.arg(site.dir.path()).stdout(Stdio::null()).spawn().unwrap();
     until_alarm(&broker, "disk-full", true);
+    assert!(!broker.done(&["status"]).contains("data directory"));
     assert!(load.try_wait().unwrap().is_none(), "the producer must still be waiting");
 
     drop(snapshot);

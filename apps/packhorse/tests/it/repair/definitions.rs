@@ -53,3 +53,16 @@ fn a_bad_line_is_named_before_any_change() {
     }
     assert_eq!(rig.run("definitions export"), before);
 }
+
+#[test]
+fn an_import_is_an_operation_that_can_be_canceled_and_repeated() {
+    let rig = Rig::start();
+    let document: String = (0..2000).map(|n| format!("[[queue]]\nname = 'q{n}'\n")).collect();
+    assert_eq!(rig.call("POST", "/definitions?wait=0", &document).1["created"].as_array().unwrap().len(), 2000);
+    wait_until(|| rig.call("DELETE", "/operations/1", "").1["state"] != "running");
+    let operation = rig.json("operation show 1");
+    assert_eq!(operation["state"], if operation["messages"] == 2000 { "done" } else { "canceled" });
+    rig.write("saved", document);
+    assert_eq!(rig.json("definitions import saved")["unchanged"], operation["messages"]);
+    assert_eq!(rig.json("status")["queues"], 2000);
+}

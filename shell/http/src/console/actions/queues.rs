@@ -83,7 +83,7 @@ pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
         button: "Purge",
         destructive: true,
         done: "Purged",
-        ..on_queue(&visit.query, Method::DELETE, "/messages")
+        ..on_queue(&visit.query, Method::DELETE, "/messages?wait=5000")
     })
 }
 

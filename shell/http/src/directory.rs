@@ -1,0 +1,22 @@
+//! What the API needs when the store is a data directory.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The data directory of a running broker.
+pub trait DataDirectory: Send + Sync {
+    /// Returns the free space, if the file system reports it.
+    fn disk(&self) -> Option<DiskStatus>;
+}
+
+/// Space on the volume of the data directory.
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct DiskStatus {
+    /// Space for new data, not counting the reserve.
+    pub free_bytes: u64,
+    /// Producers are paused when `free_bytes` falls below this.
+    pub watermark_bytes: u64,
+    /// Preallocated space that lets consumers continue on a full disk.
+    pub reserve_bytes: u64,
+}

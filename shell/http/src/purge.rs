@@ -1,0 +1,94 @@
+//! Purging a queue. The shard works in slices, and a purge that takes a while becomes an operation.
+
+use crate::access::Caller;
+use crate::api::{Parameters, Shared, ready, refusal};
+use crate::gateway::Waiting;
+use crate::messages::QueueHandle;
+use crate::operations::{self, Operation, OperationKind, Progress, Wait};
+use crate::problem::Problem;
+use crate::queues::{Name, forced, name, resolve};
+use crate::render::Removed;
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use packhorse_broker::{Command, MessageCommand, MessageReply, Reply};
+use packhorse_model::ShardId;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Purge a queue
+///
+/// Removes all messages that no consumer or transaction holds.
+#[utoipa::path(
+    delete, path = "/api/v1/queues/{name}/messages",
+    params(
+        ("name" = String, Path, description = "Name or address of the queue, percent-encoded"),
+        ("force" = Option<bool>, Query, description = "Also roll back the work of in-doubt branches in the queue"),
+        ("reason" = Option<String>, Query, description = "Required with `force` to roll back in-doubt work"),
+        ("who" = Option<String>, Query, description = "Name of the operator, for the audit record"),
+        ("wait" = Option<u64>, Query, description = "Answer 202 if the purge takes longer than this many milliseconds"),
+    ),
+    responses(
+        (status = 200, body = Removed, description = "The purge is durable"),
+        (status = 202, body = Operation, description = "The purge continues"),
+    )
+)]
+pub(crate) async fn purge_queue(
+    State(app): Shared,
+    caller: Caller,
+    path: Name,
+    Query(mut query): Parameters,
+) -> Result<Response, Problem> {
+    let (name, wait) = (name(path)?, Wait::take(&mut query)?);
+    let (force, by) = forced(&query, &caller)?;
+    ready(&app)?;
+    let queue = QueueHandle::new(app.clone(), &caller, resolve(&app, &name).await?);
+    let removed = |messages| Json(Removed { name: queue.name.clone(), messages }).into_response();
+    let mut purge =
+        app.gateway.begin(ShardId(0), caller.command(Command::QueuePurge { name, by: by.filter(|_| force) }));
+    let progress = loop {
+        if let Some(messages) = poll(&mut purge).await? {
+            return Ok(removed(messages));
+        }
+        // The purge has begun, so the limit on operations only delays its listing.
+        if let Ok(progress) = Progress::begin(&queue, OperationKind::Purge, None, 0) {
+            break progress;
+        }
+    };
+    Ok(match operations::complete(progress.clone(), wait, follow(queue.clone(), purge, progress)).await? {
+        (StatusCode::OK, Json(operation)) => removed(operation.messages),
+        running => running.into_response(),
+    })
+}
+
+/// Returns the number of removed messages if the purge ends within one interval.
+async fn poll(purge: &mut Waiting) -> Result<Option<u64>, Problem> {
+    match purge.finish(POLL_INTERVAL).await {
+        Ok(Reply::Purged { messages }) => Ok(Some(messages)),
+        Ok(other) => Err(refusal(other)),
+        Err(_) => Ok(None),
+    }
+}
+
+async fn follow(queue: QueueHandle, mut purge: Waiting, progress: Progress) -> Result<(), Problem> {
+    let ask = |command| queue.app.gateway.ask(ShardId(0), command);
+    loop {
+        let command = MessageCommand::PurgeProgress { command: purge.id, stop: !progress.may_continue() };
+        if let Reply::Messages(MessageReply::Purging(Some(purged))) =
+            ask(Command::Messages { queue: queue.name.clone(), command }).await?
+            && let Reply::Queue(report) = ask(Command::QueueGet { name: queue.name.clone() }).await?
+        {
+            progress
+                .update(|operation| (operation.scanned, operation.total) = (purged, purged + report.counters.depth));
+        }
+        if let Some(messages) = poll(&mut purge).await? {
+            progress.update(|operation| {
+                (operation.scanned, operation.messages) = (messages, messages);
+                operation.total = operation.total.max(messages);
+            });
+            return Ok(());
+        }
+    }
+}
