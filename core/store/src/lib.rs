@@ -15,6 +15,7 @@ mod blame;
 pub mod contract;
 mod event;
 mod image;
+mod import;
 mod lane;
 mod memory;
 mod meta;
@@ -31,6 +32,7 @@ pub use event::{
     Capacity, Event, Failure, Load, LoadLarge, Loaded, LoadedBody, Recovered, RecoveredEntry, RecoveredProducer,
     StoreStatus,
 };
+pub use import::{ImportTarget, Importer};
 pub use lane::{Handover, HandoverRun, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
 pub use memory::{Memory, MemoryStore};
 pub use meta::Meta;

@@ -4,19 +4,20 @@
 //! at most one of them can be served at any time, and running again finishes an interrupted migration.
 
 mod export;
-mod import;
 mod session;
 mod side;
 mod snapshot;
+mod target;
 
 pub use packhorse_sql::{Error, ErrorKind};
 pub use side::Location;
 
-use import::Importer;
-use packhorse_store::{Migration, Phase};
+use export::Item;
+use packhorse_store::{Importer, Migration, Phase};
 use session::Session;
 use side::Side;
 use snapshot::Snapshot;
+use target::Target;
 
 /// The step that a migration is at.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,12 +104,16 @@ fn copy(
     target.record(migration)?;
 
     let snapshot = Snapshot::read(&mut original);
-    let mut importer = Importer::begin(target.open(Some(original.predecessor()))?, &snapshot)?;
+    let mut importer = Importer::begin(Target::new(target.open(Some(original.predecessor()))?), &snapshot.facts)?;
     let (digest, tally) = export::walk(&mut original, &snapshot, &mut |item, tally| {
         report(Progress::Copying(tally));
-        importer.add(item)
+        match item {
+            Item::Large(op) => importer.target().add_large(op),
+            Item::Entry(entry, bytes) => importer.add_entry(entry.clone(), bytes),
+            Item::Work(txn, queue, work, bytes) => importer.add_work(txn, queue, work.clone(), bytes),
+        }
     })?;
-    importer.finish(snapshot)?;
+    importer.finish(snapshot.facts)?.close()?;
     original.close()?;
 
     if read_digest(target.open(None)?, report)? != digest {

@@ -44,12 +44,6 @@ impl Location {
     }
 }
 
-/// Nothing may expire between the copy and its verification. The broker applies its own limits when it starts.
-fn remember() -> Remember {
-    let [branches_ms, sessions_ms, producers_ms, ids_ms] = [u64::MAX; 4];
-    Remember { branches_ms, sessions_ms, producers_ms, ids_ms, branches_max: u32::MAX, ..Remember::default() }
-}
-
 fn journal_error(error: OpenError) -> Error {
     match error {
         OpenError::InUse { dir } | OpenError::InUseBy { dir, .. } => {
@@ -70,7 +64,7 @@ impl Side {
         match location {
             Location::Journal(dir) => {
                 let mut options = packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
-                (options.remember, options.spare_segments) = (remember(), 0);
+                (options.remember, options.spare_segments) = (Remember::unexpiring(), 0);
                 OfflineDirectory::lock(options).map(Side::Journal).map_err(journal_error)
             }
             Location::Postgres(database, node) => OfflineNode::acquire(database, node).map(Side::Postgres),
@@ -121,7 +115,7 @@ impl Side {
                     node.recreate(predecessor)?;
                 }
                 let mut options = packhorse_sql::OpenOptions::new(1);
-                options.remember = remember();
+                options.remember = Remember::unexpiring();
                 let (store, mut shards, _) = SqlStore::open(node.lease(), options, wake)?;
                 Ok(Backend::Postgres(store, shards.remove(0)))
             }

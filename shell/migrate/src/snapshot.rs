@@ -2,14 +2,11 @@
 
 use crate::session::Session;
 use packhorse_model::{QueueId, QueueName, TxnId};
-use packhorse_store::{Recovered, RecoveredEntry, RecoveredSession, RecoveredWork};
+use packhorse_store::{Recovered, RecoveredEntry, RecoveredWork};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
-
-/// A copy repeats each remembered commit, and a long-lived client has millions. It only asks about its latest ones.
-const COMMITS_PER_SESSION: u64 = 1024;
 
 /// A hash of a set of items. It is never stored, so it can rely on their `Debug` form.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -49,7 +46,7 @@ impl Snapshot {
                 self.entries.entry(entry.key.queue).or_default().push(RecoveredEntry { suspect: None, ..*entry });
             }
             Recovered::BranchOp(op) => self.work.entry((op.txn, op.queue)).or_default().push(op.op),
-            Recovered::Session(session) => self.facts.extend(latest_commits(session).map(Recovered::Session)),
+            Recovered::Session(session) => self.facts.extend(session.latest_commits().map(Recovered::Session)),
             fact => self.facts.push(fact),
         }
     }
@@ -76,14 +73,4 @@ impl Snapshot {
         }
         digest
     }
-}
-
-/// Raises a session's floor, below which the broker answers that the outcome is unknown.
-fn latest_commits(mut session: Box<RecoveredSession>) -> Option<Box<RecoveredSession>> {
-    let floor = session.floor.max(session.runs.last()?.1.saturating_sub(COMMITS_PER_SESSION - 1));
-    session.runs.retain(|&(_, last)| last >= floor);
-    let (first, _) = session.runs.first_mut()?;
-    *first = floor.max(*first);
-    session.floor = *first;
-    Some(session)
 }

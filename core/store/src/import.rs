@@ -1,43 +1,55 @@
-//! Rebuilds a snapshot in an empty store, using only the operations that every store has.
+//! Rebuilds what a store has recovered in an empty store, using only the operations that every store has.
 
-use crate::Error;
-use crate::export::Item;
-use crate::session::Session;
-use crate::snapshot::Snapshot;
+use crate::{
+    Ahead, Batch, Body, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LaneOp, LostPart, Op, OriginRun, Prepare,
+    Recovered, RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane, RecoveredProducer, RecoveredSession,
+    RecoveredWork, Remember, Stored, TxOps, TxnOp, TxnPart,
+};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, EntryKey, LaneId, LaneRole, QueueId, QueueName, QueueSettings, ShardId, Token, TxnId, Xid,
+    BrokerId, Content, EntryKey, LaneId, LaneRole, QueueId, QueueName, QueueSettings, ShardId, Token, TxnId, Xid,
 };
-use packhorse_store::{
-    Ahead, Batch, Body, Commit, Decide, Event, Figures, Heuristic, HeuristicOutcome, LaneOp, LargeOp, LostPart, Op,
-    OriginRun, Prepare, Recovered, RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane, RecoveredProducer,
-    RecoveredWork, Stored, Ticket, TxOps, TxnOp, TxnPart,
-};
-use std::collections::{BTreeMap, HashMap};
 
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_OPS: usize = 16_384;
+/// A copy repeats each remembered commit, and a long-lived client has millions. It only asks about its latest ones.
+const COMMITS_PER_SESSION: u64 = 1024;
 /// Exists during the import. It is transient, so it uses up no id.
 const SCRATCH_QUEUE: QueueId = QueueId(1 << 62);
 
-pub(crate) struct Importer {
-    target: Session,
+/// The empty store that an [`Importer`] fills.
+pub trait ImportTarget {
+    /// Why a write failed.
+    type Error;
+
+    /// Returns the store's identity.
+    fn broker(&mut self) -> BrokerId;
+
+    /// Submits a batch. It may block to limit the batches in flight.
+    fn write(&mut self, batch: Batch) -> Result<(), Self::Error>;
+}
+
+/// Turns recovered state back into batches.
+pub struct Importer<T> {
+    target: T,
     batch: Batch,
     /// The contents in `batch`, so that equal ones are stored once.
-    bodies: HashMap<Bytes, Body>,
-    /// The batch that the store is writing while the next one is built.
-    in_flight: Option<Ticket>,
+    bodies: BTreeMap<Bytes, Body>,
     ahead: BTreeMap<(TxnId, QueueId), Ahead>,
     transactions: u64,
 }
 
-impl Importer {
+impl<T: ImportTarget> Importer<T> {
     /// Creates the queues.
-    pub(crate) fn begin(target: Session, snapshot: &Snapshot) -> Result<Importer, Error> {
+    pub fn begin(target: T, facts: &[Recovered]) -> Result<Importer<T>, T::Error> {
         let (batch, bodies, ahead) = Default::default();
-        let mut importer = Importer { target, batch, bodies, in_flight: None, ahead, transactions: 0 };
+        let mut importer = Importer { target, batch, bodies, ahead, transactions: 0 };
         let mut by_serial = BTreeMap::new();
-        for fact in &snapshot.facts {
+        for fact in facts {
             match *fact {
                 Recovered::Queue { id, ref name, ref settings, next, .. } => {
                     let create = Op::QueueCreate { id, name: name.clone(), settings: settings.clone(), reserved: next };
@@ -55,26 +67,21 @@ impl Importer {
         Ok(importer)
     }
 
-    pub(crate) fn add(&mut self, item: Item<'_>) -> Result<(), Error> {
-        match item {
-            Item::Large(op) => self.add_large(op),
-            Item::Entry(entry, bytes) => self.add_entry(entry.clone(), bytes),
-            Item::Work(txn, queue, work, bytes) => self.add_work(txn, queue, work.clone(), bytes),
-        }
+    /// Returns the target, to which a large message's content must be written before its entry is added.
+    pub fn target(&mut self) -> &mut T {
+        &mut self.target
     }
 
-    /// Adds everything that is not a message, and closes the store.
-    pub(crate) fn finish(mut self, mut snapshot: Snapshot) -> Result<(), Error> {
+    /// Adds everything that is not a message, and writes the last batch.
+    pub fn finish(mut self, mut facts: Vec<Recovered>) -> Result<T, T::Error> {
         // A completed xid may have been prepared again.
-        snapshot.facts.sort_by_key(|fact| matches!(fact, Recovered::Branch(_)));
-        snapshot.facts.into_iter().try_for_each(|fact| self.add_fact(fact))?;
+        facts.sort_by_key(|fact| matches!(fact, Recovered::Branch(_)));
+        facts.into_iter().try_for_each(|fact| self.add_fact(fact))?;
         self.batch.push(Op::QueueDelete { id: SCRATCH_QUEUE });
-        self.submit()?;
-        self.wait_durable()?;
-        self.target.close()
+        self.submit().map(|()| self.target)
     }
 
-    fn extend(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<(), Error> {
+    fn extend(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<(), T::Error> {
         for op in ops {
             self.batch.push(op);
             if self.batch.copied_bytes() >= BATCH_BYTES || self.batch.ops().len() >= BATCH_OPS {
@@ -84,30 +91,9 @@ impl Importer {
         Ok(())
     }
 
-    fn submit(&mut self) -> Result<(), Error> {
-        self.wait_durable()?;
+    fn submit(&mut self) -> Result<(), T::Error> {
         self.bodies.clear();
-        self.in_flight = Some(self.target.store().submit(std::mem::take(&mut self.batch)));
-        Ok(())
-    }
-
-    fn wait_durable(&mut self) -> Result<(), Error> {
-        let Some(up_to) = self.in_flight.take() else { return Ok(()) };
-        self.target.wait_for(|event| (event == Event::Durable { up_to }).then_some(()))
-    }
-
-    fn add_large(&mut self, op: LargeOp) -> Result<(), Error> {
-        self.wait_durable()?;
-        let is_answer: fn(Event) -> bool = match op {
-            LargeOp::Chunk { .. } => |event| matches!(event, Event::LargeWritten { .. }),
-            LargeOp::End { .. } => |event| matches!(event, Event::LargeSynced { .. }),
-            LargeOp::Begin { .. } | LargeOp::Abort { .. } => {
-                self.target.store().large(op);
-                return Ok(());
-            }
-        };
-        self.target.store().large(op);
-        self.target.wait_for(|event| is_answer(event).then_some(()))
+        self.target.write(core::mem::take(&mut self.batch))
     }
 
     fn keep(&mut self, content: Content, bytes: Bytes) -> Stored {
@@ -122,7 +108,8 @@ impl Importer {
         }))
     }
 
-    fn add_entry(&mut self, entry: RecoveredEntry, bytes: Bytes) -> Result<(), Error> {
+    /// Adds an entry with its body, which is empty for a large message.
+    pub fn add_entry(&mut self, entry: RecoveredEntry, bytes: Bytes) -> Result<(), T::Error> {
         let RecoveredEntry {
             key: entry @ EntryKey { queue, sequence },
             head,
@@ -142,7 +129,8 @@ impl Importer {
         })))
     }
 
-    fn add_work(&mut self, txn: TxnId, queue: QueueId, work: RecoveredWork, bytes: Bytes) -> Result<(), Error> {
+    /// Adds an operation of a prepared branch, with the body that it adds, if any.
+    pub fn add_work(&mut self, txn: TxnId, queue: QueueId, work: RecoveredWork, bytes: Bytes) -> Result<(), T::Error> {
         let length = bytes.len() as u64;
         let op = match work {
             RecoveredWork::Enqueue { index, head, content } => {
@@ -160,7 +148,7 @@ impl Importer {
         self.extend([Op::TxOps(Box::new(TxOps { txn, queue, record, ops: vec![op] }))])
     }
 
-    fn add_fact(&mut self, fact: Recovered) -> Result<(), Error> {
+    fn add_fact(&mut self, fact: Recovered) -> Result<(), T::Error> {
         match fact {
             Recovered::Producer(producer) => {
                 let RecoveredProducer { queue, producer, floor, runs, used_ms: at_ms } = *producer;
@@ -171,7 +159,7 @@ impl Importer {
             Recovered::Branch(branch) => self.add_branch(*branch),
             Recovered::Completed { xid, committed, at_ms } => self.add_outcome(xid, committed, at_ms),
             Recovered::Session(session) => numbers(session.runs).try_for_each(|counter| {
-                let token = Some(Token { broker: self.target.store().broker(), session: session.session, counter });
+                let token = Some(Token { broker: self.target.broker(), session: session.session, counter });
                 let commit =
                     Commit { txn: self.unused_txn(), parts: Vec::new(), token, xid: None, at_ms: session.used_ms };
                 self.extend([Op::Commit(Box::new(commit))])
@@ -192,7 +180,7 @@ impl Importer {
         TxnId { run: 0, number: self.transactions, home: ShardId(0) }
     }
 
-    fn add_outcome(&mut self, xid: Xid, commit: bool, at_ms: u64) -> Result<(), Error> {
+    fn add_outcome(&mut self, xid: Xid, commit: bool, at_ms: u64) -> Result<(), T::Error> {
         let txn = self.unused_txn();
         let prepare = Prepare { txn, xid: xid.clone(), client: "".into(), parts: Vec::new(), wall_ms: 0, at_ms };
         self.extend([
@@ -201,7 +189,7 @@ impl Importer {
         ])
     }
 
-    fn add_branch(&mut self, branch: RecoveredBranch) -> Result<(), Error> {
+    fn add_branch(&mut self, branch: RecoveredBranch) -> Result<(), T::Error> {
         let RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided } = branch;
         // A store counts as non-persistent whatever the figures name beyond the operations.
         let parts = parts
@@ -223,7 +211,7 @@ impl Importer {
     }
 
     /// Origins outlive the lane that brought them, so they arrive over a temporary one.
-    fn add_origins(&mut self, queue: QueueId, run: OriginRun) -> Result<(), Error> {
+    fn add_origins(&mut self, queue: QueueId, run: OriginRun) -> Result<(), T::Error> {
         let lane = LaneId { role: LaneRole::Target, ..LaneId::first_of(queue) };
         let arrive = LaneOp::Arrive { epoch: 1, floor: 0, origins: vec![run] };
         self.extend(
@@ -231,7 +219,10 @@ impl Importer {
         )
     }
 
-    fn add_lane(&mut self, RecoveredLane { id, epoch: current, label, mut open }: RecoveredLane) -> Result<(), Error> {
+    fn add_lane(
+        &mut self,
+        RecoveredLane { id, epoch: current, label, mut open }: RecoveredLane,
+    ) -> Result<(), T::Error> {
         let mut ops = vec![LaneOp::Open { epoch: current, label: label.clone() }, LaneOp::Close { up_to: current }];
         open.sort_by_key(|open| open.epoch == current);
         for RecoveredEpoch { epoch, floor, handovers } in open {
@@ -252,4 +243,24 @@ fn numbers(runs: Vec<(u64, u64)>) -> impl Iterator<Item = u64> {
 fn create_placeholder(id: QueueId) -> Op {
     let name = QueueName::new("$migration").expect("the name is valid");
     Op::QueueCreate { id, name, settings: QueueSettings::default(), reserved: 0 }
+}
+
+impl RecoveredSession {
+    /// Raises a session's floor, below which the broker answers that the outcome is unknown.
+    pub fn latest_commits(mut self: Box<Self>) -> Option<Box<RecoveredSession>> {
+        let floor = self.floor.max(self.runs.last()?.1.saturating_sub(COMMITS_PER_SESSION - 1));
+        self.runs.retain(|&(_, last)| last >= floor);
+        let (first, _) = self.runs.first_mut()?;
+        *first = floor.max(*first);
+        self.floor = *first;
+        Some(self)
+    }
+}
+
+impl Remember {
+    /// The limits for copying a store, during which nothing may expire. The broker applies its own limits when it starts.
+    pub fn unexpiring() -> Remember {
+        let [branches_ms, sessions_ms, producers_ms, ids_ms] = [u64::MAX; 4];
+        Remember { branches_ms, sessions_ms, producers_ms, ids_ms, branches_max: u32::MAX, ..Remember::default() }
+    }
 }
