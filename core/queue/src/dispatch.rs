@@ -281,8 +281,12 @@ impl Queue {
         self.epoch = epoch.wrapping_add(1);
         let slot = *self.list(level).slot(place);
         let mut history = slot.packed.history;
-        // The file of a large one goes with the entry, so it stays until all of it is sent.
-        if pre_settled && !matches!(slot.packed.content(), Content::Large { .. }) {
+        // The file of a large one goes with the entry, so it stays until all of it is sent. An OpenWire message
+        // stays until it is converted.
+        if pre_settled
+            && !matches!(slot.packed.content(), Content::Large { .. })
+            && slot.packed.head().format == packhorse_model::ContentFormat::Amqp10
+        {
             let mut deliveries = 0;
             if history != NONE {
                 let past = self.histories.get_mut(history);

@@ -71,8 +71,8 @@ pub enum Input<'a> {
     Subscribe {
         /// The consumer.
         consumer: ConsumerId,
-        /// Its deliveries are acknowledged in the dispatching turn; those of large messages, which are read while they are
-        /// sent, by [`Input::Settle`] when they are sent.
+        /// Its deliveries are acknowledged in the dispatching turn; those of large messages and of OpenWire messages,
+        /// which have yet to be read or converted, by [`Input::Settle`].
         pre_settled: bool,
     },
     /// A browser comes, without credit: it gets what is ready, in order, once each, and holds nothing. What it says of a

@@ -6,7 +6,6 @@ use super::rollback::Tags;
 use super::{Connection, txn_id};
 use crate::content;
 use crate::content::amqp10::{Front, Stamp, put_front};
-use crate::error::Error;
 use crate::frontend::clip;
 use crate::io::Level;
 use crate::links::{Assembled, Broker, Consumer, DeliveryId, Window};
@@ -164,8 +163,8 @@ impl Connection {
     fn send(&mut self, broker: &mut Broker<'_>, token: u64, mut deliver: Deliver) {
         let Some((wire, outbound)) = self.links.outbound(token) else { return };
         let is_foreign = deliver.head.format != ContentFormat::Amqp10;
-        if is_foreign && let Err(why) = convert(broker, &mut deliver) {
-            return broker.reject_unconvertible(&mut outbound.consumer, deliver.key, None, &why);
+        if is_foreign && !broker.convert_to_amqp10(&mut outbound.consumer, &mut deliver) {
+            return;
         }
         let (delivery, txn) = outbound.consumer.begin_delivery(&mut self.txns, &deliver);
         let txn_id = txn.map(|(txn, handle)| txn_id::encode(txn, handle));
@@ -296,16 +295,6 @@ impl Connection {
         }
         self.resume(broker, token);
     }
-}
-
-/// Replaces an OpenWire body with its AMQP form. For a large message it only checks the size.
-#[inline(never)]
-fn convert(broker: &Broker<'_>, deliver: &mut Deliver) -> Result<(), Error> {
-    let Content::Body(place) = &mut deliver.content else { return content::check_whole(deliver.content.length()) };
-    let converted = content::to_amqp10(deliver.body.as_deref().unwrap_or_else(|| broker.body(*place)))?;
-    place.length = converted.len() as u32;
-    deliver.body = Some(converted);
-    Ok(())
 }
 
 /// Answers the peer's drain if it is complete. Returns whether it was.

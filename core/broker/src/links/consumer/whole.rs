@@ -1,11 +1,13 @@
 //! Deliveries that need all of their content at once, because it is converted or goes into a single frame.
 
 use super::{Consumer, DeliveryId};
+use crate::content;
 use crate::error::Error;
 use crate::io::Level;
 use crate::links::Broker;
+use crate::mail::Deliver;
 use bytes::Bytes;
-use packhorse_model::Outcome;
+use packhorse_model::{Content, Outcome};
 use packhorse_queue::DeliveryKey;
 
 /// The state of a large message that is read into memory.
@@ -19,6 +21,24 @@ pub(crate) enum Assembled {
 }
 
 impl Broker<'_> {
+    /// Replaces an OpenWire body with its AMQP form, before the delivery begins. Of a large message it only checks the
+    /// size. Returns false if the message was dead-lettered instead.
+    #[inline(never)]
+    pub(crate) fn convert_to_amqp10(&mut self, of: &mut Consumer, deliver: &mut Deliver) -> bool {
+        let result = match &mut deliver.content {
+            Content::Large { length, .. } => content::check_whole(*length),
+            Content::Body(place) => {
+                let converted = content::to_amqp10(deliver.body.as_deref().unwrap_or_else(|| self.body(*place)));
+                // The queue has kept even a pre-settled message, in case this fails.
+                if converted.is_ok() && of.spec.subscription.pre_settled {
+                    self.settle_key(of, deliver.key, Outcome::Acknowledge, None);
+                }
+                converted.map(|body| (place.length, deliver.body) = (body.len() as u32, Some(body)))
+            }
+        };
+        result.inspect_err(|why| self.reject_unconvertible(of, deliver.key, None, why)).is_ok()
+    }
+
     /// Handles `Answer::LargeLoaded` by collecting the chunk and requesting the next one.
     pub(crate) fn assemble_large(&mut self, of: &mut Consumer, chunk: Option<Bytes>) -> Assembled {
         let Some((chunk, download)) = self.on_large_loaded(of, chunk).zip(of.download.as_mut()) else {

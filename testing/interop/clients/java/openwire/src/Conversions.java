@@ -7,6 +7,7 @@ import jakarta.jms.JMSException;
 import jakarta.jms.Message;
 import jakarta.jms.MessageConsumer;
 import jakarta.jms.MessageProducer;
+import jakarta.jms.Queue;
 import jakarta.jms.Session;
 import jakarta.jms.Topic;
 import java.io.IOException;
@@ -36,6 +37,7 @@ final class Conversions {
       fromStomp(from.getValue(), "stomp-to-" + from.getKey());
     }
     unconvertible(sessions.get("openwire"), sessions.get("amqp"));
+    atMostOnce(sessions.get("openwire"));
     System.out.println(Samples.ALL.size() + " bodies from " + sessions.keySet() + " to each protocol; text and bytes from STOMP");
   }
 
@@ -102,10 +104,7 @@ final class Conversions {
   /** The consumer gets the next message, and the dead letter is intact for its own protocol. */
   private static void unconvertible(Session openWire, Session amqp) throws JMSException {
     for (int size : List.of(10, 2 << 20)) {
-      var damaged = new ActiveMQMapMessage();
-      damaged.setCompressed(true);
-      damaged.setContent(new ByteSequence(Samples.bytes(size)));
-      var letter = (ActiveMQMapMessage) deadLetter(openWire, damaged, amqp, "damaged-" + size);
+      var letter = (ActiveMQMapMessage) deadLetter(openWire, damaged(size), amqp, "damaged-" + size);
       assertEquals(size, letter.getContent().getLength());
       assertTrue(letter.getStringProperty("dlqDeliveryFailureCause").contains("zlib"));
 
@@ -113,6 +112,24 @@ final class Conversions {
       overlong.setJMSType("t".repeat(70_000));
       assertEquals(overlong.getJMSType(), deadLetter(amqp, overlong, openWire, "overlong-" + size).getJMSType());
     }
+  }
+
+  /** A pre-settled message is removed only if it could be converted. */
+  private static void atMostOnce(Session openWire) throws JMSException {
+    var factory = new JmsConnectionFactory("amqp://" + System.getenv("AMQP") + "?jms.presettlePolicy.presettleConsumers=true");
+    try (Session amqp = Checks.session(factory)) {
+      deadLetter(openWire, damaged(10), amqp, "settled");
+    }
+    Queue queue = openWire.createQueue("settled");
+    openWire.createProducer(queue).send(openWire.createTextMessage("end"));
+    assertEquals("end", Checks.receiveText(openWire.createConsumer(queue)));
+  }
+
+  private static Message damaged(int size) {
+    var message = new ActiveMQMapMessage();
+    message.setCompressed(true);
+    message.setContent(new ByteSequence(Samples.bytes(size)));
+    return message;
   }
 
   private static Message deadLetter(Session from, Message message, Session to, String queue) throws JMSException {

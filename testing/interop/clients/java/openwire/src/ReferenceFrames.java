@@ -101,7 +101,10 @@ final class ReferenceFrames {
   }
 
   private Object noted(String name, Object value) {
-    values.append(' ').append(name).append('=').append(value);
+    // A blob's name is not encoded, and would be compared with that of the destination.
+    if (!name.equals("name")) {
+      values.append(' ').append(name).append('=').append(value);
+    }
     return value;
   }
 }
