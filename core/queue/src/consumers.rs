@@ -18,6 +18,8 @@ pub struct ConsumerId(pub u64);
 pub(crate) struct Consumer {
     pub(crate) id: ConsumerId,
     pub(crate) pre_settled: bool,
+    /// A rollback leaves its deliveries with it.
+    pub(crate) retains: bool,
     /// Deliveries it may have been given in all, and those it was given.
     limit: u64,
     given: u64,
@@ -68,6 +70,7 @@ impl Consumers {
         let index = self.all.insert(Consumer {
             id,
             pre_settled,
+            retains: false,
             limit: 0,
             given: 0,
             chain: Chain::default(),

@@ -115,7 +115,7 @@ impl Counts {
             }
             return;
         }
-        let again = transition.to == State::Acquired && deliveries > 0;
+        let again = transition.to == State::Acquired && (deliveries > 0 || transition.deliveries > 0);
         self.states[transition.to as usize] += 1 + u64::from(again && planted(Planted::CountTwice));
         self.redelivered += u64::from(again);
     }

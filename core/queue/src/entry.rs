@@ -107,6 +107,10 @@ pub enum Event {
     Expire,
     /// It has expired in a queue that discards such messages.
     Discard,
+    /// Its consumer keeps it and redelivers it, possibly after a rollback.
+    Retain,
+    /// As `Retain`, after the rollback of a prepared branch.
+    DecideRetain,
 }
 
 /// The record that a transition of a stored entry writes.
@@ -217,6 +221,8 @@ impl Event {
         Event::Due,
         Event::Expire,
         Event::Discard,
+        Event::Retain,
+        Event::DecideRetain,
     ];
 }
 
@@ -271,6 +277,8 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Removing, E::CommitUnseen) => Transition { record: Record::Decided, ..back(state, 0, 0) },
         (S::Removing, E::CommitSeen | E::DecideRollback) => Transition { record: Record::Decided, ..back(state, 1, 1) },
         (S::Removing, E::Rollback) => back(state, 1, 1),
+        (S::Acquired | S::Removing, E::Retain) => Transition { to: S::Acquired, ..back(state, 1, 1) },
+        (S::Removing, E::DecideRetain) => Transition { to: S::Acquired, record: Record::Decided, ..back(state, 1, 1) },
         (S::Available, E::Leave) => to(state, S::Moving),
         (S::Moving, E::Left) => gone(state, Reason::Moved, Record::Acknowledge),
         (S::Moving, E::Reclaim) => to(state, S::Available),

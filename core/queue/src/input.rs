@@ -298,6 +298,21 @@ pub enum Input<'a> {
     Delete,
     /// Other settings from now on.
     Settings(QueueSettings),
+    /// From now on, a rollback leaves this consumer's deliveries with it.
+    Retain {
+        /// The consumer.
+        consumer: ConsumerId,
+    },
+    /// A consumer has redelivered a message from its own copy.
+    Redelivered {
+        /// The delivery.
+        key: DeliveryKey,
+    },
+    /// A consumer has discarded a message as expired.
+    Expire {
+        /// The delivery.
+        key: DeliveryKey,
+    },
 }
 
 /// A queue's direct answer to an input.

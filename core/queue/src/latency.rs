@@ -50,7 +50,7 @@ impl Latency {
     /// Notes a change of state. `deliveries` counts the entry's earlier deliveries.
     #[inline]
     pub(crate) fn observe(&mut self, transition: &Transition, deliveries: u32, arrived_ms: u64, now_ms: u64) {
-        if transition.to == State::Acquired && deliveries == 0 {
+        if transition.to == State::Acquired && deliveries == 0 && transition.deliveries == 0 {
             self.delivery.record(now_ms.saturating_sub(arrived_ms));
         } else if transition.reason == Some(Reason::Acknowledged) {
             self.acknowledgement.record(now_ms.saturating_sub(arrived_ms));

@@ -43,6 +43,7 @@ mod producers;
 mod purge;
 mod queue;
 pub mod relocate;
+mod retain;
 mod retries;
 mod settle;
 mod slot;

@@ -40,6 +40,8 @@ pub(crate) struct Remove {
     pub(crate) sequence: Sequence,
     /// What a commit makes of it; `None`: it is gone.
     pub(crate) then: Option<Box<Then>>,
+    /// The consumer that gets it back after a rollback.
+    pub(crate) holder: Option<ConsumerId>,
 }
 
 /// What a commit makes of an entry that was not acknowledged.

@@ -87,7 +87,7 @@ pub struct Queue {
     /// Messages in transactions that are not decided, by what tells that they are sent again: as many as these have such messages.
     pub(crate) claims: BTreeMap<IdentityKey, TxnId>,
     /// Entries that wait for their record, because they came back or are suspects: ticket, level, number. Tickets ascend.
-    held: VecDeque<(Ticket, u8, Sequence)>,
+    pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
     /// Entries on their way to other queues.
     pub(crate) doomed: BTreeMap<(u8, Sequence), Doomed>,
     /// Their bytes.
@@ -238,6 +238,9 @@ impl Queue {
                 }
             }
             Input::Settle { key, outcome } => return Answer::Settled(self.settle(key, outcome, turn, out)),
+            Input::Retain { consumer } => self.begin_retaining(consumer),
+            Input::Redelivered { key } => self.count_redelivery(key, turn),
+            Input::Expire { key } => self.expire_delivery(key, turn, out),
             Input::Unreadable { key } => return Answer::Settled(self.unreadable(key, turn, out)),
             Input::Loaded { buffer, loaded } => self.on_loaded(buffer, loaded, turn, out),
             Input::Recovered(entry) => self.on_recovered(*entry, turn),

@@ -190,7 +190,7 @@ impl Queue {
             let overlay = self.histories.get_mut(index).overlay.get_or_insert_default();
             overlay.annotations = back.annotations;
         }
-        if back.event == Event::ReturnSeen && self.is_exhausted(index) {
+        if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: String::new() };
             self.doom(key, place, cause, out);
             return;

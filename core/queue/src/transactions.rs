@@ -177,12 +177,22 @@ impl Queue {
     fn retire(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
         let ended = self.delivery(key).map(|place| {
             let then = self.intent(key, place, outcome);
+            let consumer =
+                self.consumers.get(self.histories.get(self.list(key.level).slot(place).packed.history).consumer);
+            let holder = consumer.retains.then_some(consumer.id);
             self.let_go(key.level, place);
             self.must(key.level, place, Event::Remove, turn);
             let DeliveryKey { sequence, level, .. } = key;
             let packed = self.list(level).slot(place).packed;
             let history = self.histories.get(packed.history);
             let numbers = (history.deliveries, history.attempts);
+            // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
+            if holder.is_some()
+                && numbers.0 > 0
+                && let Some(&(ticket, ..)) = self.held.back()
+            {
+                self.transactions.wait(txn, ticket);
+            }
             let told = |then: &Then| Arc::new(then.told(&self.name, sequence, numbers, history.overlay.as_deref()));
             let op = packed.persistent().then(|| TxnOp::Acknowledge {
                 sequence,
@@ -190,7 +200,7 @@ impl Queue {
                 attempts: numbers.1.saturating_add(1),
                 redelivery: then.as_deref().map(told),
             });
-            (Remove { level, sequence, then }, op)
+            (Remove { level, sequence, then, holder }, op)
         });
         let Some((remove, op)) = ended else { return false };
         self.transactions.parts.get_mut(&txn).expect("it was opened").remove(remove, op);
@@ -337,6 +347,8 @@ impl Queue {
         let commit = resolution == Resolution::Commit;
         if commit {
             self.counts.duplicates += part.duplicates.adds;
+        } else {
+            self.restore_retained(&mut part, turn);
         }
         for identity in core::mem::take(&mut part.identities) {
             self.decide_identity(&identity, commit, turn.broker_ms);
@@ -393,7 +405,7 @@ impl Queue {
                 let Some((level, place)) = self.anywhere(sequence) else { return };
                 let before = deliveries.saturating_sub(1);
                 let then = redelivery.map(|told| Box::new(Then::recovered(&told, before)));
-                part_of(&mut self.transactions, txn).removes.push(Remove { level, sequence, then });
+                part_of(&mut self.transactions, txn).removes.push(Remove { level, sequence, then, holder: None });
                 let mut index = self.list(level).slot(place).packed.history;
                 if index == NONE {
                     index = self.histories.add(level, sequence);

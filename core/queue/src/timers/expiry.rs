@@ -16,7 +16,7 @@ impl Queue {
         if self.timers.expiry_queue_full { self.timers.expired.waiting() as u64 } else { 0 }
     }
 
-    pub(super) fn expire(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+    pub(crate) fn expire(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         let place = self.find(level, sequence).expect("a ready entry is in its list");
         if self.dead_letters {
             // The entry arrived before the queue got this role.

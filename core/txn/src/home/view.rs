@@ -2,7 +2,7 @@
 
 use super::{Home, Txn};
 use crate::state::State;
-use crate::{Audit, Cause, LostPart, Part};
+use crate::{Audit, Cause, Completed, LostPart, Part};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
@@ -84,6 +84,15 @@ impl<P> Home<P> {
     #[must_use]
     pub fn branch(&self, xid: &Xid, broker_ms: u64) -> Option<View> {
         self.view(*self.names.get(xid)?, broker_ms)
+    }
+
+    /// Returns the state of a branch, and its outcome if it has completed and is still remembered.
+    #[must_use]
+    pub fn standing(&self, xid: &Xid, broker_ms: u64) -> (State, Option<Completed>) {
+        match self.names.get(xid).and_then(|id| self.txns.get(id)) {
+            Some(txn) => (txn.state, None),
+            None => (State::None, self.memory.get(xid, broker_ms)),
+        }
     }
 
     /// A transaction.

@@ -1,6 +1,7 @@
 //! Reports the outcome of a branch to a party other than the one that decides it.
 
 use super::Home;
+use crate::Cause;
 use crate::state::State;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -31,6 +32,13 @@ impl<P> Home<P> {
             self.watches.undecided.insert(id);
         }
         undecided
+    }
+
+    /// Returns whether a timeout or an operator has undone work of a transaction without its client's knowledge.
+    pub fn was_overruled(&self, id: TxnId) -> bool {
+        self.txns.get(&id).is_some_and(|txn| {
+            txn.cause == Some(Cause::Timeout) || matches!(txn.state, State::HeuristicRolledBack | State::HeuristicMixed)
+        })
     }
 
     /// Takes the watched branches that have ended, each with whether it committed.

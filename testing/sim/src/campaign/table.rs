@@ -42,7 +42,9 @@ pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, linked_
     for (state, event) in pairs().into_iter().filter(is_required) {
         let count: u64 = cells.iter().map(|cells| cells[cell(state, event)]).sum();
         // Abandoning a peer may duplicate messages and discarding loses them, so only scripted tests do that.
-        if count == 0 && !matches!(event, Event::ReclaimInDoubt | Event::Discard) {
+        // Only OpenWire consumers retain deliveries, and simulated clients speak AMQP.
+        if count == 0 && !matches!(event, Event::ReclaimInDoubt | Event::Discard | Event::Retain | Event::DecideRetain)
+        {
             gaps.push(format!("blind: no entry in state {state:?} ever took {event:?}"));
         }
     }

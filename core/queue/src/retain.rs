@@ -1,0 +1,67 @@
+//! Consumers whose clients redeliver and expire messages themselves, from their own copies.
+//!
+//! A rollback gives such a consumer its deliveries back under their old keys, and nothing is dispatched. The delivery
+//! limit applies only when an entry returns to the queue.
+
+use crate::consumers::ConsumerId;
+use crate::entry::{Event, State};
+use crate::input::{DeliveryKey, Effect, Turn};
+use crate::part::{Part, Remove};
+use crate::queue::Queue;
+use alloc::string::String;
+use alloc::vec::Vec;
+use packhorse_model::Outcome;
+
+impl Queue {
+    #[cold]
+    pub(crate) fn begin_retaining(&mut self, id: ConsumerId) {
+        if let Some(index) = self.consumers.index(id) {
+            self.consumers.get_mut(index).retains = true;
+        }
+    }
+
+    /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
+    ///
+    /// This is not sliced, because the client may settle the entries again as soon as the rollback is answered.
+    #[cold]
+    pub(crate) fn restore_retained(&mut self, part: &mut Part, turn: &mut Turn<'_>) {
+        let event = if part.prepared { Event::DecideRetain } else { Event::Retain };
+        part.removes.retain(|&Remove { level, sequence, holder, .. }| {
+            let Some(consumer) = holder.and_then(|id| self.consumers.index(id)) else { return true };
+            let place = self.find(level, sequence).expect("an entry that is being removed is in its list");
+            let history = self.list(level).slot(place).packed.history;
+            self.must(level, place, event, turn);
+            self.histories.get_mut(history).consumer = consumer;
+            self.histories.link(&mut self.consumers.get_mut(consumer).chain, history);
+            false
+        });
+    }
+
+    #[cold]
+    pub(crate) fn count_redelivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
+        if let Some(place) = self.delivery(key) {
+            self.must(key.level, place, Event::Retain, turn);
+        }
+    }
+
+    /// Returns whether a delivery has used up its attempts while its consumer retained it.
+    pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
+        self.consumers.get(consumer).retains
+            && (1..=self.histories.get(history).attempts).contains(&self.settings().delivery_limit)
+            && !self.dead_letters
+    }
+
+    /// Expires a delivery whatever the broker's clock says, because its client would only discard it again.
+    #[cold]
+    pub(crate) fn expire_delivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        let Some(place) = self.delivery(key) else { return };
+        if self.dead_letters || self.policy.expiry.is_none() {
+            self.settle(key, Outcome::Reject { detail: String::from("the consumer found it expired") }, turn, out);
+            return;
+        }
+        self.settle(key, Outcome::ReturnUnseen, turn, out);
+        if self.list(key.level).slot(place).packed.state() == State::Available {
+            self.expire(key.level, key.sequence, turn);
+        }
+    }
+}
