@@ -106,6 +106,7 @@ impl Executor<'_> {
                 Some(Question::Force { id, xid }) => (id, self.on_forced(id, xid, code)),
                 None => return,
             },
+            AdminMail::DeleteUnused { queue, receipt } => return self.delete_unused(queue, receipt),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
         };
         if let Some(reply) = step.unwrap_or_else(|refusal| Some(Reply::Refused(refusal))) {

@@ -7,7 +7,11 @@ mod access;
 mod client_ids;
 mod consumer;
 mod credit;
+mod destinations;
+mod directory;
 mod forward;
+mod implicit_xa;
+mod input_budget;
 mod login;
 mod membership;
 mod open;
@@ -17,6 +21,7 @@ mod peer;
 mod producer;
 mod relay;
 mod reports;
+mod retain;
 mod settle;
 mod subscribe;
 mod temporary;
@@ -25,12 +30,14 @@ mod txn_access;
 mod txn_work;
 
 pub(crate) use consumer::{Assembled, Consumer, DeliveryId, Window};
+pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
+pub(crate) use implicit_xa::XaMode;
 pub(crate) use login::{Login, LoginStep};
 pub(crate) use membership::NodeLogin;
 pub(crate) use open::{ConsumerSpec, Destination, ProducerSpec};
 pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published};
-pub(crate) use settle::{Settlement, Settling};
+pub(crate) use settle::{RETURN_SEEN, Settlement, Settling};
 pub(crate) use subscribe::TopicSpec;
 pub(crate) use transact::{Asker, Ended, TxnRequest, TxnResponse};
 pub(crate) use txn_work::TxnWork;
@@ -44,10 +51,12 @@ use crate::mail::{
     TransactionsMail, TxnAnswer,
 };
 use crate::queues::QueueSet;
+use crate::storage::Due;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
 use access::Grant;
 use client_ids::ClientIds;
+use directory::DirectoryWatch;
 use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
@@ -75,6 +84,7 @@ pub(crate) enum Event {
     Superseded,
     ClientId(ClientIdEvent),
     Peer(PeerEvent),
+    Directory(DirectoryEvent),
 }
 
 /// What a shard knows about links beyond the values that front ends store.
@@ -89,6 +99,8 @@ pub(crate) struct Links {
     pauses: Pauses,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: BTreeMap<LinkRef, Producer>,
+    directory: DirectoryWatch,
+    input_budget: input_budget::InputBudget,
     client_sessions: BTreeSet<(ClientSession, ConnectionId)>,
     /// Registry only.
     client_ids: ClientIds,
@@ -129,7 +141,7 @@ impl Links {
         self.producers.range(LinkRef::all_under(queue)).for_each(|(_, link)| cx.outbox.answer(*link, answer()));
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 9] {
+    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 11] {
         [
             ("opening links", self.opening.len()),
             ("authorized links", self.grants.len()),
@@ -137,6 +149,8 @@ impl Links {
             ("starved producers", self.starved.len()),
             ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
+            ("directory watches", self.directory.len()),
+            ("large frames", self.input_budget.len()),
             ("client ids", self.client_ids.len()),
             ("temporary destinations", self.temporaries.len()),
             ("client sessions", self.client_sessions.len()),
@@ -189,6 +203,11 @@ impl<'a> Broker<'a> {
         self.cx.storage.pressure().pauses_reading
     }
 
+    /// Returns whether flushes lag so far that producers would get no credit. No event tells when that ends.
+    pub(crate) fn store_lags(&self) -> bool {
+        self.cx.storage.pressure().withholds_credit
+    }
+
     pub(crate) fn log(&mut self, level: Level, connection: ConnectionId, text: String) {
         self.cx.outbox.log(level, Some(connection), text);
     }
@@ -228,7 +247,16 @@ impl<'a> Broker<'a> {
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),
             LinksMail::Resume(link, reason) => self.links.pauses.remove(self.cx, link, reason),
             LinksMail::CatchUp(link) => self.on_catch_up(link),
+            LinksMail::ImplicitXa { user, input, replays } => self.on_implicit(&user, *input, replays),
+            LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
+            LinksMail::QueueCreated(queue) => self.announce(self.on_queue_created(queue), deliver),
+            LinksMail::TemporaryCreated(queue, alias) => {
+                let event = self.on_temporary_created(queue, alias);
+                self.announce(event, deliver);
+            }
             LinksMail::QueueDeleted(queue) => {
+                let event = self.on_queue_deleted(queue);
+                self.announce(event, deliver);
                 self.links.tell_producers(self.cx, queue, || Answer::Ended(Error::deleted_queue(queue)))
             }
             LinksMail::QueueChanged(queue) => {

@@ -10,7 +10,8 @@ mod topics;
 
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub(crate) use link::{
-    Answer, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause, ProducerSignal, TxnAnswer, TxnHandle,
+    Answer, DecidedBy, Deliver, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause, ProducerSignal, TxnAnswer,
+    TxnHandle,
 };
 pub(crate) use network::{
     AbandonCause, Abandonment, DialPlan, Label, LanesMail, LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus,
@@ -106,6 +107,8 @@ pub(crate) enum QueuesMail {
     /// Answered by [`OpenStep::TemporaryCreated`] or [`Answer::Ended`].
     CreateTemporary {
         name: QueueName,
+        /// The name that the client chose.
+        alias: Option<Arc<str>>,
         creator: LinkRef,
         user: Option<Arc<str>>,
     },
@@ -208,6 +211,17 @@ pub(crate) enum LinksMail {
     Resume(LinkRef, Pause),
     /// To another shard: answer with [`LinksMail::Resume`], which shows that all earlier mail was handled.
     CatchUp(LinkRef),
+    QueueCreated(QueueId),
+    /// To all shards, with the name that the client chose.
+    TemporaryCreated(QueueId, Option<Arc<str>>),
+    /// To all shards: answer when everything so far is durable.
+    Barrier(Receipt),
+    /// To the registry: an XA request whose meaning depends on the state of the branch.
+    ImplicitXa {
+        user: Principal,
+        input: Box<HomeInput>,
+        replays: bool,
+    },
     QueueDeleted(QueueId),
     QueueChanged(QueueId),
     /// To each shard in turn: look for a producer of this unused queue.
@@ -274,6 +288,11 @@ pub(crate) enum AdminMail {
     Decided {
         question: u32,
         code: Code,
+    },
+    /// To the queue's shard: a client deletes a queue or topic.
+    DeleteUnused {
+        queue: QueueId,
+        receipt: Receipt,
     },
     /// An operator's decision is durable and must be logged.
     Audit(Box<Audit>),

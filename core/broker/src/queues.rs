@@ -239,8 +239,8 @@ impl QueueSet {
             QueuesMail::Request { queue, request } => self.request(cx, queue, request),
             QueuesMail::Topics(mail) => self.on_topics_mail(cx, topology, mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
-            QueuesMail::CreateTemporary { name, creator, user } => {
-                self.create_temporary(cx, topology, name, creator, user.as_ref())
+            QueuesMail::CreateTemporary { name, alias, creator, user } => {
+                self.create_temporary(cx, topology, name, alias, creator, user.as_ref())
             }
             QueuesMail::DeleteTemporary(name) => {
                 if let Some(id) = topology.temporary(&name) {
@@ -291,6 +291,9 @@ impl QueueSet {
             Request::Credit { consumer, limit, further, drain } => self.set_credit(cx, consumer, limit, further, drain),
             Request::Halt { consumer, answer_to } => self.halt(cx, consumer, answer_to),
             Request::Settle { key, outcome, receipt } => self.settle(cx, id, key, outcome, receipt),
+            Request::Retain { consumer } => self.apply_to(cx, id, Input::Retain { consumer }),
+            Request::Redelivered { key } => self.apply_to(cx, id, Input::Redelivered { key }),
+            Request::Expire { key } => self.apply_to(cx, id, Input::Expire { key }),
             Request::Unreadable { key } => self.apply_to(cx, id, Input::Unreadable { key }),
             Request::Unsubscribe { consumer, reason } => self.unsubscribe(cx, consumer, reason),
             Request::StageSettle { txn, key, outcome } => self.stage_settle(cx, id, txn, key, outcome),

@@ -22,7 +22,7 @@ use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
     AdminMail, Answer, Body, LanesMail, LinkRef, LinksMail, OpenStep, Principal, QueueDefinition, QueuesMail, REGISTRY,
-    SessionRef, TopologyMail,
+    Receipt, SessionRef, TopologyMail,
 };
 use crate::options::Options;
 use crate::storage::Due;
@@ -45,6 +45,8 @@ pub(crate) enum Waiter {
     Link(LinkRef),
     /// The first backlogged message of a producer without an address.
     Relay(LinkRef),
+    /// A client's request to create the destination.
+    Receipt(Receipt),
     DeadLetter(EntryKey),
     Command(u64),
     Advert(SessionRef, Box<Advert>),
@@ -294,6 +296,7 @@ impl Topology {
             _ => Address::Queue(queue.name.clone()),
         };
         self.creating.remove(&address);
+        cx.outbox.post(Body::Links(LinksMail::QueueCreated(queue.id)));
         Topology::notify(cx, self.waiters.remove(&address).unwrap_or_default().into_values().flatten(), Ok(queue));
     }
 
@@ -339,6 +342,10 @@ impl Topology {
                 (Waiter::Relay(link), _) => cx
                     .outbox
                     .post(Body::Links(LinksMail::DestinationCreated(link, result.err().cloned().map(Box::new)))),
+                (Waiter::Receipt(Receipt { link, tag }), Ok(_)) => cx.outbox.answer(link, Answer::Settled { tag }),
+                (Waiter::Receipt(receipt), Err(error)) => {
+                    cx.outbox.answer(receipt.link, receipt.refusal(error.clone()))
+                }
                 (Waiter::Nobody, _) => {}
                 (Waiter::Command(id), _) => {
                     let result = result.cloned().map_err(Error::clone);

@@ -8,7 +8,7 @@ mod sessions;
 
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{AdminMail, Body, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle};
+use crate::mail::{AdminMail, Body, DecidedBy, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle};
 use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, TxnId};
 use packhorse_store::{Recovered, Ticket, TxnPart};
@@ -128,12 +128,12 @@ impl Transactions {
 
     /// Sends [`TxnAnswer::Decided`] when a branch has an outcome. Call it before ending the work in the branch.
     pub(crate) fn watch(&mut self, cx: &mut Context, txn: TxnId, control: Control, handle: TxnHandle) {
-        if cx.shard() != REGISTRY {
-            cx.outbox.send(REGISTRY, Body::Transactions(TransactionsMail::Watch { txn, control, handle }));
+        if cx.shard() != home_of(cx, txn) {
+            cx.outbox.send(txn.home, Body::Transactions(TransactionsMail::Watch { txn, control, handle }));
         } else if self.home.watch(txn) {
             self.watchers.entry(txn).or_default().push((control, handle));
         } else {
-            cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed: false });
+            cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed: false, by: DecidedBy::Earlier });
         }
     }
 
@@ -203,8 +203,9 @@ impl Transactions {
     fn run_effects(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         // Watchers come first, so that a peer's deliveries are settled before its decision is answered.
         for (txn, committed) in self.home.take_outcomes() {
+            let by = if self.home.was_overruled(txn) { DecidedBy::Broker } else { DecidedBy::Client };
             for (control, handle) in self.watchers.remove(&txn).unwrap_or_default() {
-                cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed });
+                cx.outbox.answer_txn(TxnAnswer::Decided { control, handle, committed, by });
             }
         }
         for effect in self.effects.drain(..) {

@@ -3,9 +3,12 @@
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, not_found, queue_missing};
 use crate::command::{By, Command, Refusal, RefusalKind, Reply};
+use crate::error::{Error, ErrorKind};
 use crate::io::Level;
-use crate::mail::{AdminMail, Principal, REGISTRY};
+use crate::mail::{AdminMail, Principal, REGISTRY, Receipt};
+use crate::storage::Due;
 use crate::topology::Waiter;
+use packhorse_model::{QueueId, QueueKind};
 use packhorse_queue::Queue;
 
 impl Executor<'_> {
@@ -46,6 +49,24 @@ impl Executor<'_> {
             self.cx.outbox.reply(interrupted, Reply::Refused(queue_missing(detail)));
         }
         self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Deleted { messages } })
+    }
+
+    /// Deletes a queue or topic with its messages for a client, unless anything is using it.
+    pub(super) fn delete_unused(&mut self, id: QueueId, receipt: Receipt) {
+        if let Some(queue) = self.queues.get(id) {
+            let (subject, messages) = (format!("{} \"{}\"", id.kind(), queue.name()), queue.stats().depth);
+            let is_in_use = self.queues.has_subscribers(id)
+                || id.kind() == QueueKind::Topic && self.queues.exact_subscriptions(queue.name()).next().is_some()
+                || queue.transactions().next().is_some()
+                || self.admin.emptying.values().any(|source| *source == id);
+            if is_in_use {
+                let text = format!("{subject} cannot be deleted while it has consumers, subscriptions or open work");
+                return self.cx.outbox.answer(receipt.link, receipt.refusal(Error::new(ErrorKind::Locked, text)));
+            }
+            self.log(format!("{subject}: a client deletes it with {messages} messages"));
+            self.queues.delete(self.cx, id);
+        }
+        self.cx.when_durable(Due::Settled(receipt));
     }
 
     pub(super) fn purge(&mut self, id: u64, name: String, by: Option<By>) -> Step {

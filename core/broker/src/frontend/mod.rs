@@ -2,6 +2,7 @@
 
 mod amqp10;
 mod names;
+mod openwire;
 mod store_outbox;
 mod takeovers;
 #[cfg(test)]
@@ -11,7 +12,7 @@ pub(crate) use names::LinkNames;
 pub(crate) use store_outbox::StoreOutbox;
 
 use crate::command::{ClientFilter, ClientKind, ClientReport};
-use crate::io::{Endpoint, Security};
+use crate::io::{Endpoint, Protocol, Security};
 use crate::links::{Broker, Event};
 use crate::mail::{DialPlan, LinkRef};
 
@@ -44,6 +45,7 @@ pub(crate) struct Report {
 /// One connection, by protocol.
 pub(crate) enum Frontend {
     Amqp10(Box<amqp10::Connection>),
+    OpenWire(Box<openwire::Connection>),
     #[cfg(test)]
     Test(Box<test::Connection>),
 }
@@ -52,6 +54,7 @@ macro_rules! dispatch {
     ($frontend:expr, $connection:ident => $call:expr) => {
         match $frontend {
             Frontend::Amqp10($connection) => $call,
+            Frontend::OpenWire($connection) => $call,
             #[cfg(test)]
             Frontend::Test($connection) => $call,
         }
@@ -67,7 +70,12 @@ impl Frontend {
         security: Security,
         secret: u64,
     ) -> Frontend {
-        Frontend::Amqp10(Box::new(amqp10::Connection::new(broker, origin, endpoint, security, secret)))
+        match security.protocol {
+            Protocol::OpenWire => {
+                Frontend::OpenWire(Box::new(openwire::Connection::new(broker, origin, endpoint, security, secret)))
+            }
+            _ => Frontend::Amqp10(Box::new(amqp10::Connection::new(broker, origin, endpoint, security, secret))),
+        }
     }
 
     /// As [`Frontend::accept`], for a socket that this broker has dialed.
@@ -83,7 +91,12 @@ impl Frontend {
     }
 
     pub(crate) fn is_authenticated(&self) -> bool {
-        !matches!(self, Frontend::Amqp10(connection) if !connection.is_authenticated())
+        match self {
+            Frontend::Amqp10(connection) => connection.is_authenticated(),
+            Frontend::OpenWire(connection) => connection.is_authenticated(),
+            #[cfg(test)]
+            Frontend::Test(_) => true,
+        }
     }
 
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
@@ -98,6 +111,7 @@ impl Frontend {
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
         match self {
             Frontend::Amqp10(connection) => connection.tick(broker),
+            Frontend::OpenWire(connection) => connection.tick(broker),
             #[cfg(test)]
             Frontend::Test(_) => {}
         }
@@ -112,6 +126,7 @@ impl Frontend {
         // The protocols have different iterator types, so each gets its own link of the chain.
         let (chunks, text) = match self {
             Frontend::Amqp10(connection) => (Some(connection.output()), None),
+            Frontend::OpenWire(connection) => (None, Some(connection.output()).filter(|bytes| !bytes.is_empty())),
             #[cfg(test)]
             Frontend::Test(connection) => (None, Some(connection.output())),
         };
@@ -137,6 +152,7 @@ impl Frontend {
     ) -> Vec<ClientReport> {
         match self {
             Frontend::Amqp10(connection) => connection.inspect(broker, kind, filter, limit),
+            Frontend::OpenWire(connection) => connection.inspect(broker, kind, filter, limit),
             #[cfg(test)]
             Frontend::Test(_) => Vec::new(),
         }
@@ -146,6 +162,7 @@ impl Frontend {
     pub(crate) fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
         match self {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
+            Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
             #[cfg(test)]
             Frontend::Test(_) => {}
         }

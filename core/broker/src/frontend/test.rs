@@ -168,6 +168,7 @@ impl Connection {
                 TxnResponse::Begun(_, handle) => self.txn = Some(handle),
                 response => self.say(&format!("{response:?}")),
             },
+            Event::Directory(_) => {}
             Event::ClientId(_) | Event::Peer(_) | Event::Superseded => self.close(broker, Closing::Shutdown),
         }
     }

@@ -71,7 +71,7 @@ pub(crate) struct Consumer {
     pub(super) queue: QueueId,
     pub(super) spec: ConsumerSpec,
     pub(super) unsettled: Unsettled,
-    id: ConsumerId,
+    pub(super) id: ConsumerId,
     /// Deliveries received from the queue so far.
     received: u64,
     /// The total that the queue was last allowed to dispatch.
@@ -163,6 +163,11 @@ impl Consumer {
     /// Returns true once per drain, when the queue has nothing more and no delivery is pending.
     pub(crate) fn take_drained(&mut self) -> bool {
         self.pending.is_empty() && std::mem::take(&mut self.drained)
+    }
+
+    /// Returns whether `Answer::Drained` with this limit is current, and left credit unused.
+    pub(crate) fn is_exhausted(&self, limit: u64) -> bool {
+        self.granted == limit && self.received < limit
     }
 
     /// Returns whether part of the current large message has yet to be read.
@@ -349,10 +354,15 @@ impl Broker<'_> {
     /// Voids the credit of a consumer whose transaction is ending, and returns its pending deliveries.
     pub(crate) fn stop_acquiring(&mut self, of: &mut Consumer, txns: &mut TxnWork, window: Window) {
         of.set_acquisition(txns, Acquisition::Suspended);
+        self.return_pending(of);
+        self.grant(of, window);
+    }
+
+    /// Returns the deliveries that have not been sent to their queue.
+    pub(crate) fn return_pending(&mut self, of: &mut Consumer) {
         while let Some(deliver) = of.pending.pop_front() {
             self.settle_key(of, deliver.key, Outcome::ReturnUnseen, None);
         }
-        self.grant(of, window);
     }
 
     /// Stops dispatch to a consumer until [`Consumer::end_halt`]. `answer_to` gets `Answer::Halted`.

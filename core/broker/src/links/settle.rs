@@ -14,7 +14,7 @@ use packhorse_queue::DeliveryKey;
 use packhorse_txn::{Cause, Control, Part};
 use std::collections::BTreeMap;
 
-pub(super) const RETURN_SEEN: Outcome = Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::new() };
+pub(crate) const RETURN_SEEN: Outcome = Outcome::ReturnSeen { undeliverable_here: false, annotations: Bytes::new() };
 
 /// The peer's decision on one delivery.
 #[derive(Debug)]
@@ -56,6 +56,10 @@ pub(super) struct Unsettled {
 impl Unsettled {
     pub(super) fn len(&self) -> usize {
         self.keys.len()
+    }
+
+    pub(super) fn get(&self, id: DeliveryId) -> Option<DeliveryKey> {
+        self.keys.get(id.0).copied()
     }
 
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = (DeliveryId, DeliveryKey)> + use<> {
@@ -207,7 +211,7 @@ impl Broker<'_> {
     }
 
     /// Registers settlements with the transaction's home. Returns whether it took them.
-    fn add_removals(&mut self, by: &Consumer, txn: TxnId, control: Control, count: usize) -> bool {
+    pub(super) fn add_removals(&mut self, by: &Consumer, txn: TxnId, control: Control, count: usize) -> bool {
         let part = Part { removes: count as u64, ..Part::default() };
         let Err(why) = self.transactions.add_work(self.cx, self.queues, txn, control, by.queue, part) else {
             return true;

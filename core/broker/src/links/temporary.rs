@@ -5,12 +5,13 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, LinkRef, Principal, QueuesMail, REGISTRY};
 use packhorse_model::{ConnectionId, QueueName, ShardId, Temporary};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The temporary destinations of this shard's connections.
 #[derive(Debug, Default)]
 pub(super) struct Temporaries {
-    /// The name of each, and the shard that holds it.
-    by_creator: BTreeMap<LinkRef, (QueueName, ShardId)>,
+    /// The name of each, the shard that holds it, and the name that its client chose.
+    by_creator: BTreeMap<LinkRef, (QueueName, ShardId, Option<Arc<str>>)>,
     owners: BTreeMap<QueueName, ConnectionId>,
 }
 
@@ -26,22 +27,33 @@ impl Broker<'_> {
     pub(crate) fn name_temporary(&mut self, link: LinkRef, is_topic: bool) -> QueueName {
         let nonce = u128::from(self.cx.random()) << 64 | u128::from(self.cx.random());
         let name = Temporary::name(is_topic, self.id(), nonce);
-        self.links.temporaries.by_creator.insert(link, (name.clone(), if is_topic { REGISTRY } else { link.shard }));
+        self.links
+            .temporaries
+            .by_creator
+            .insert(link, (name.clone(), if is_topic { REGISTRY } else { link.shard }, None));
         self.links.temporaries.owners.insert(name.clone(), link.connection);
         name
     }
 
+    /// As [`Broker::name_temporary`], with a `name` derived from the client's `alias`, which must be unique.
+    ///
+    /// The registry holds the destination, so that its deletion precedes its creation by a reconnected client.
+    pub(crate) fn adopt_temporary(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
+        self.links.temporaries.by_creator.insert(link, (name.clone(), REGISTRY, Some(alias)));
+        self.links.temporaries.owners.insert(name, link.connection);
+    }
+
     /// Begins to create the destination that was named for `link`. Returns whether there is one.
     pub(super) fn create_temporary(&mut self, link: LinkRef, user: &Principal) -> bool {
-        let Some((name, shard)) = self.links.temporaries.by_creator.get(&link).cloned() else { return false };
-        let mail = QueuesMail::CreateTemporary { name, creator: link, user: user.user().cloned() };
+        let Some((name, shard, alias)) = self.links.temporaries.by_creator.get(&link).cloned() else { return false };
+        let mail = QueuesMail::CreateTemporary { name, alias, creator: link, user: user.user().cloned() };
         self.cx.outbox.send(shard, Body::Queues(mail));
         true
     }
 
     /// Deletes the destination that `link` has created, if there is one.
     pub(super) fn delete_temporary(&mut self, link: LinkRef) {
-        if let Some((name, shard)) = self.links.temporaries.by_creator.remove(&link) {
+        if let Some((name, shard, _)) = self.links.temporaries.by_creator.remove(&link) {
             self.links.temporaries.owners.remove(&name);
             self.cx.outbox.send(shard, Body::Queues(QueuesMail::DeleteTemporary(name)));
         }

@@ -3,7 +3,7 @@
 use super::forward::take_fallback;
 use super::txn_access::read_only;
 use super::txn_work::TransactedDelivery;
-use super::{Broker, TxnWork};
+use super::{Broker, TxnWork, XaMode};
 use crate::error::{Error, ErrorKind};
 use crate::io::{Effect, Forward, Level};
 use crate::mail::{LinkRef, TxnAnswer, TxnHandle};
@@ -160,6 +160,9 @@ impl Broker<'_> {
                 return self.transactions.tell_sessions(self.cx, SessionInput::Status { to, token });
             }
         };
+        if txns.xa_mode != XaMode::Explicit && matches!(input, Input::Xa { verb: Verb::Start | Verb::Prepare, .. }) {
+            return self.submit_implicit(txns, asker.link.connection, input);
+        }
         if role != Some(Role::Admin) && ends.is_none() && matches!(input, Input::Xa { .. } | Input::Recover { .. }) {
             return self.submit_restricted(asker.link.connection, txns.user.clone(), input);
         }

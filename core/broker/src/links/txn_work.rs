@@ -1,7 +1,7 @@
 //! One connection's work in transactions. The transactions themselves are at their homes.
 
-use super::DeliveryId;
 use super::transact::Question;
+use super::{DeliveryId, XaMode};
 use crate::mail::{LinkRef, Principal, TxnHandle};
 use packhorse_access::Permit;
 use packhorse_model::{ClientSession, Outcome, QueueId, TxnId, Xid};
@@ -55,6 +55,7 @@ pub(crate) struct TxnWork {
     pub(super) user: Principal,
     /// The connection's share of its user's limit.
     pub(super) permit: Option<Permit>,
+    pub(super) xa_mode: XaMode,
     client_name: Option<Arc<str>>,
     associations: BTreeMap<TxnHandle, Association>,
     last_handle: u64,
@@ -68,6 +69,12 @@ pub(crate) struct TxnWork {
 }
 
 impl TxnWork {
+    /// Prepares for a new login on the same socket. Late answers for the previous one are ignored.
+    pub(crate) fn reset(&mut self, xa_mode: XaMode) {
+        *self =
+            TxnWork { xa_mode, last_handle: self.last_handle, last_question: self.last_question, ..TxnWork::default() };
+    }
+
     /// Returns the name under which homes know this connection's client and user.
     pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {
         self.client_name.get_or_insert_with(|| self.user.client_name(client_id)).clone()

@@ -177,6 +177,17 @@ pub(crate) struct Deliver {
     pub(crate) overlay: Option<Box<Overlay>>,
 }
 
+/// How a watched transaction came to its outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DecidedBy {
+    /// A client's request, or a failure that its next request reports.
+    Client,
+    /// A timeout or an operator has undone its work.
+    Broker,
+    /// It was rolled back before the watch began.
+    Earlier,
+}
+
 /// A message about a transaction, for a connection.
 #[derive(Debug)]
 pub(crate) enum TxnAnswer {
@@ -205,6 +216,7 @@ pub(crate) enum TxnAnswer {
         control: Control,
         handle: TxnHandle,
         committed: bool,
+        by: DecidedBy,
     },
 }
 

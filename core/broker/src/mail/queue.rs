@@ -1,6 +1,7 @@
 //! Requests that links and transaction homes make of a queue.
 
-use super::{ClientKey, LinkRef, TxnAnswer};
+use super::{Answer, ClientKey, LinkRef, TxnAnswer};
+use crate::error::Error;
 use bytes::Bytes;
 use packhorse_model::{Content, Head, Identity, LargeId, Outcome, Overlay, ProducerId, Purpose, Resolution, TxnId};
 use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey};
@@ -55,6 +56,18 @@ pub(crate) enum Request {
         key: DeliveryKey,
         outcome: Outcome,
         receipt: Option<Receipt>,
+    },
+    /// From now on, a rollback leaves the consumer's deliveries with it.
+    Retain {
+        consumer: ConsumerId,
+    },
+    /// The client has redelivered a message from its own copy.
+    Redelivered {
+        key: DeliveryKey,
+    },
+    /// The client has discarded a message as expired.
+    Expire {
+        key: DeliveryKey,
     },
     /// The file of this large message cannot be read.
     Unreadable {
@@ -216,6 +229,12 @@ pub(crate) struct Subscription {
 pub(crate) struct Receipt {
     pub(crate) link: LinkRef,
     pub(crate) tag: u64,
+}
+
+impl Receipt {
+    pub(crate) fn refusal(self, error: Error) -> Answer {
+        Answer::Rejected { tag: self.tag, error }
+    }
 }
 
 /// Why a link closes. Unless the close is clean, unsettled deliveries return flagged as redelivered.

@@ -1,6 +1,6 @@
 //! The definition of a subscription, and requests to the registry, which owns all topics and subscriptions.
 
-use super::{Body, LinkRef, Principal, QueuesMail, Subscription};
+use super::{Body, LinkRef, Principal, QueuesMail, Receipt, Subscription};
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::wire_struct;
 use packhorse_model::{DuplicateId, Pattern, QueueId, QueueName};
@@ -117,6 +117,8 @@ pub(crate) enum TopicsMail {
     EndUnused(QueueId, Option<LinkRef>),
     /// Ends a subscription, or deletes the queue of one that has ended.
     End(QueueId),
+    /// Ends a durable subscription for a client, and fails if it has a consumer.
+    Remove(Box<SubscriptionKey>, Principal, Receipt),
 }
 
 impl From<TopicsMail> for Body {

@@ -3,7 +3,7 @@
 use super::QueueSet;
 use super::notices::Notice;
 use crate::context::Context;
-use crate::mail::{Answer, LinkRef, OpenStep};
+use crate::mail::{Answer, Body, LinkRef, LinksMail, OpenStep};
 use crate::topology::Topology;
 use packhorse_model::{QueueId, QueueName};
 use std::sync::Arc;
@@ -14,12 +14,15 @@ impl QueueSet {
         cx: &mut Context,
         topology: &mut Topology,
         name: QueueName,
+        alias: Option<Arc<str>>,
         creator: LinkRef,
         user: Option<&Arc<str>>,
     ) {
         match topology.define_temporary(cx, name, user) {
             Ok(queue) => {
+                let id = queue.id;
                 self.create(cx, topology, queue);
+                cx.outbox.send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
                 cx.outbox.send(creator.shard, OpenStep::TemporaryCreated.of(creator));
             }
             Err(error) => cx.outbox.answer(creator, Answer::Ended(error)),

@@ -66,6 +66,11 @@ impl Directory {
         self.by_id.get(self.topics.get(name)?)
     }
 
+    /// Returns the queues of all shards in name order.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &QueueDefinition> {
+        self.by_name.values().filter_map(|id| self.by_id(*id))
+    }
+
     /// Returns the topics in name order, starting after the name `after`.
     pub(crate) fn topics<'d>(&'d self, after: Option<&'d str>) -> impl Iterator<Item = &'d QueueDefinition> {
         let names = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);

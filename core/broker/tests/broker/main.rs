@@ -40,6 +40,7 @@ mod moves;
 mod network;
 mod numbered;
 mod numbered_in_doubt;
+mod openwire;
 mod outcomes;
 mod ownership;
 mod permissions;

@@ -222,6 +222,7 @@ impl Connection {
             links::Event::Transaction(answer) => self.on_txn_answer(broker, answer),
             links::Event::Peer(event) => self.on_peer_event(broker, event),
             links::Event::ClientId(event) => self.on_client_id(broker, event),
+            links::Event::Directory(_) => {}
             links::Event::Superseded => {
                 let why = "another connection of the same client session asks for a commit's outcome";
                 self.force_close(broker, CloseReason::Stolen, why);

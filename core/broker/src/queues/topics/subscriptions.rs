@@ -29,6 +29,13 @@ impl QueueSet {
                     cx.when_durable(Due::mail(to.shard, Body::Links(answer)));
                 }
             }
+            TopicsMail::Remove(key, user, receipt) => match self.removable_subscription(cx, topology, &user, &key) {
+                Ok(id) => {
+                    self.end_subscription(cx, topology, id);
+                    cx.when_durable(Due::Settled(receipt));
+                }
+                Err(error) => cx.outbox.answer(receipt.link, receipt.refusal(error)),
+            },
             TopicsMail::End(id) => self.end_subscription(cx, topology, id),
         }
     }
@@ -52,6 +59,22 @@ impl QueueSet {
     ) -> Option<(QueueId, Arc<Binding>)> {
         let (id, binding) = topology.subscriptions().by_key(key)?;
         self.slot(id).map(|_| (id, binding.clone()))
+    }
+
+    fn removable_subscription(
+        &self,
+        cx: &Context,
+        topology: &Topology,
+        user: &Principal,
+        key: &SubscriptionKey,
+    ) -> Result<QueueId, Error> {
+        let missing = || Error::new(ErrorKind::NotFound, format!("there is no durable {key}"));
+        let (id, binding) = self.find_subscription(topology, key).ok_or_else(missing)?;
+        cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
+        if self.has_subscribers(id) {
+            return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
+        }
+        Ok(id)
     }
 
     fn subscription_for(&mut self, cx: &mut Context, topology: &mut Topology, join: &Join) -> Result<QueueId, Error> {

@@ -2,7 +2,7 @@
 
 use super::{C, Client, Feed, P, World};
 use packhorse_access::{Policy, Proof, Users, Verdict};
-use packhorse_broker::{LoginCheck, Mail, Security};
+use packhorse_broker::{LoginCheck, Mail, Protocol, Security};
 use std::sync::Arc;
 
 impl World {
@@ -38,6 +38,16 @@ impl World {
         let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else { unreachable!("just added") };
         self.feeds[shard].push_back(Feed::Established(id, endpoint, security));
         p
+    }
+
+    /// Returns a new pipe to a loopback listener for `protocol`.
+    pub(crate) fn pipe_for(&mut self, protocol: Protocol) -> usize {
+        let (shard, mut security) = (self.next_shard(), Security::default());
+        security.protocol = protocol;
+        let pipe = self.pipe(shard, true);
+        let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else { unreachable!("just added") };
+        self.feeds[shard].push_back(Feed::Established(id, endpoint, security));
+        pipe
     }
 
     /// Returns a client that has tried to open its connection.

@@ -1,0 +1,147 @@
+//! Acks, and what the outcome of a transaction means for the deliveries that were acknowledged in it.
+
+use super::deliveries::{Deliveries, State};
+use super::subscriber::Subscriber;
+use super::{Connection, Key};
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, Settlement};
+use crate::mail::{DecidedBy, TxnHandle};
+use packhorse_model::Outcome;
+use packhorse_openwire::{AckKind, MessageAck};
+use packhorse_txn::Cause;
+use std::ops::RangeInclusive;
+
+/// Returns the sequence numbers that an ack covers, or `None` if it is stale.
+fn covered(deliveries: &Deliveries, ack: &MessageAck<'_>, needs_first: bool) -> Option<RangeInclusive<i64>> {
+    let last = deliveries.find(ack.last_message_id.as_ref()?)?;
+    if ack.kind == AckKind::Individual || ack.first_message_id == ack.last_message_id {
+        return Some(last..=last);
+    }
+    match ack.first_message_id.map(|id| deliveries.find(&id)) {
+        // If the client has reordered its messages, it may not have seen those between the two.
+        Some(Some(first)) if first > last && ack.transaction_id.is_some() => None,
+        Some(Some(first)) => Some(first.min(last)..=last),
+        Some(None) if needs_first => None,
+        // After a suspended branch, the client repeats deliveries that have been committed.
+        _ => Some(i64::MIN..=last),
+    }
+}
+
+impl Connection {
+    pub(super) fn on_ack(&mut self, broker: &mut Broker<'_>, ack: &MessageAck<'_>) -> Result<(), Error> {
+        let key = ack.consumer_id.into();
+        let consumes = matches!(ack.kind, AckKind::Standard | AckKind::Individual | AckKind::Unmatched);
+        let subscriber = self.consumers.touch(key);
+        let browses = subscriber.as_ref().is_some_and(|subscriber| subscriber.browses);
+        let txn = ack.transaction_id.filter(|_| consumes && !browses);
+        let needs_first = txn.is_some() && self.peer.has_reconnected;
+        let range = subscriber.and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
+        match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
+            (None, Some(range)) if browses => self.settle(broker, key, range, &MessageAck::default()),
+            (None, Some(range)) => self.settle(broker, key, range, ack),
+            (None, None) => {}
+            (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
+            (Some(Ok(Some(_))), None) if self.temporaries.advises(key) => {}
+            (Some(Ok(Some(handle))), None) => broker.fail_txn(&self.txns, handle, Cause::Stale),
+            (Some(discarded), range) => {
+                if let Some(range) = range {
+                    self.settle(broker, key, range, &MessageAck { kind: AckKind::Delivered, ..*ack });
+                }
+                discarded?;
+            }
+        }
+        if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
+            self.respond_when_durable(broker);
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, ack: &MessageAck<'_>) {
+        let Some(Subscriber { deliveries, sources, browses, .. }) = self.consumers.touch(key) else { return };
+        deliveries.update(range, |delivery| {
+            let link = &mut sources.get_mut(&delivery.link)?.link;
+            let outcome = match (ack.kind, delivery.state) {
+                (_, State::Enlisted(_)) => return Some(delivery.state),
+                (AckKind::Delivered, _) => return Some(State::Seen),
+                (AckKind::Redelivered, state) => {
+                    if state != State::RolledBack {
+                        broker.count_redelivery(link, delivery.id);
+                    }
+                    return Some(State::Redelivered);
+                }
+                (AckKind::Expired, _) => {
+                    broker.expire(link, delivery.id);
+                    return None;
+                }
+                (AckKind::Poison, _) => Outcome::Reject { detail: poison_cause(ack) },
+                (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => Outcome::Acknowledge,
+            };
+            let confirm = if *browses { None } else { self.replies.confirm() };
+            let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm, txn: None };
+            broker.settle(link, &mut self.txns, settlement);
+            None
+        });
+    }
+
+    /// Deliveries that are enlisted already stay as they are: the client names them again until they have an outcome.
+    fn enlist(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, handle: TxnHandle) {
+        let ranges = self.consumers.enlisted.entry(handle).or_default();
+        if ranges.is_empty() {
+            broker.watch_outcome(&self.txns, handle);
+        }
+        let all = ranges.entry(key).or_insert(range.clone());
+        *all = *all.start().min(range.start())..=*all.end().max(range.end());
+        let Some(Subscriber { deliveries, sources, .. }) = self.consumers.touch(key) else { return };
+        let mut accepted = Vec::new();
+        deliveries.update(range, |delivery| {
+            if let State::Enlisted(_) = delivery.state {
+                return Some(delivery.state);
+            }
+            accepted.push((delivery.link, delivery.id));
+            Some(State::Enlisted(handle))
+        });
+        for run in accepted.chunk_by(|a, b| a.0 == b.0) {
+            match sources.get(&run[0].0) {
+                Some(source) => {
+                    broker.accept_retained(&source.link, &mut self.txns, handle, run.iter().map(|(_, id)| *id))
+                }
+                None => broker.fail_txn(&self.txns, handle, Cause::QueueGone),
+            }
+        }
+    }
+
+    pub(super) fn on_decided(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, committed: bool, by: DecidedBy) {
+        let mut holds_copies = false;
+        for (key, range) in self.consumers.enlisted.remove(&handle).unwrap_or_default() {
+            let Some(Subscriber { deliveries, sources, .. }) = self.consumers.touch(key) else { continue };
+            holds_copies = true;
+            deliveries.update(range, |delivery| match by {
+                _ if delivery.state != State::Enlisted(handle) => Some(delivery.state),
+                _ if committed => {
+                    sources.get_mut(&delivery.link)?.link.on_committed(delivery.id);
+                    None
+                }
+                DecidedBy::Earlier => Some(State::Seen),
+                DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
+            });
+        }
+        if holds_copies && by == DecidedBy::Broker {
+            self.revoke_copies(broker);
+        }
+    }
+
+    /// A client that misses a rollback would acknowledge its messages with the next transaction, unprocessed.
+    pub(super) fn revoke_copies(&mut self, broker: &mut Broker<'_>) {
+        let text = "a transaction with received messages timed out, failed or was rolled back by an operator; \
+                    the messages have returned to their queues, so reconnect to receive them again";
+        self.fail(broker, &Error::new(ErrorKind::RolledBack, text));
+    }
+}
+
+/// Returns the exception's text without its class name, which is never passed on.
+fn poison_cause(ack: &MessageAck<'_>) -> String {
+    format!(
+        "{:.1000}",
+        ack.poison_cause.and_then(|cause| cause.message).unwrap_or("the consumer sent a poison ack".into())
+    )
+}

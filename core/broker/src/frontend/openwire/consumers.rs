@@ -1,0 +1,332 @@
+//! Opens, schedules and closes a connection's consumers.
+
+use super::deliveries::{self, State};
+use super::links::{Owner, check_count};
+use super::members::{self, Member};
+use super::subscriber::{NO_CREDIT, Sink, Subscriber};
+use super::{Connection, Key};
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, ConsumerSpec, RETURN_SEEN, Settlement, TopicSpec, Watch};
+use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
+use packhorse_access::Right;
+use packhorse_model::{Outcome, Pattern, QueueName};
+use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, RemoveSubscriptionInfo, Text};
+use packhorse_queue::ConsumerOptions;
+use packhorse_selector::Selector;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{RangeBounds, RangeInclusive};
+
+/// How a consumer ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Departure {
+    /// The application has seen no delivery after this sequence number.
+    Orderly {
+        last_seen: i64,
+    },
+    Abrupt(CloseReason),
+}
+
+impl Departure {
+    pub(super) const UNUSED: Departure = Departure::Orderly { last_seen: -1 };
+}
+
+#[derive(Debug)]
+struct Slot {
+    subscriber: Subscriber,
+    is_due: bool,
+    is_blocked: bool,
+    timer_ms: Option<u64>,
+}
+
+/// What a consumer needs to attach to queues that are created later.
+#[derive(Debug)]
+struct Wildcards {
+    patterns: Vec<Pattern>,
+    options: ConsumerOptions,
+}
+
+impl Wildcards {
+    fn matches(&self, name: &str) -> bool {
+        self.patterns.iter().any(|pattern| pattern.matches(name))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Consumers {
+    slots: BTreeMap<Key, Slot>,
+    wildcards: BTreeMap<Key, Wildcards>,
+    /// For each undecided transaction, the sequence numbers within which it has acknowledged deliveries.
+    pub(super) enlisted: BTreeMap<TxnHandle, BTreeMap<Key, RangeInclusive<i64>>>,
+    due: VecDeque<Key>,
+    /// Consumers that wait for space in the output.
+    blocked: VecDeque<Key>,
+    timers: BTreeSet<(u64, Key)>,
+}
+
+impl Consumers {
+    pub(super) fn get(&self, key: Key) -> Option<&Subscriber> {
+        self.slots.get(&key).map(|slot| &slot.subscriber)
+    }
+
+    /// Returns a consumer, which is served after the current input or event.
+    pub(super) fn touch(&mut self, key: Key) -> Option<&mut Subscriber> {
+        let slot = self.slots.get_mut(&key)?;
+        if !std::mem::replace(&mut slot.is_due, true) {
+            self.due.push_back(key);
+        }
+        Some(&mut slot.subscriber)
+    }
+
+    pub(super) fn keys(&self, range: impl RangeBounds<Key>) -> impl Iterator<Item = Key> {
+        self.slots.range(range).map(|(key, _)| *key)
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    pub(super) fn wake_due(&mut self, now_ms: u64) {
+        while self.deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
+            && let Some((_, key)) = self.timers.pop_first()
+        {
+            self.touch(key);
+        }
+    }
+
+    /// The first consumer may fill the output again, so that position rotates.
+    pub(super) fn unblock(&mut self) {
+        self.blocked.rotate_left(self.blocked.len().min(1));
+        while let Some(key) = self.blocked.pop_front() {
+            self.slots.entry(key).and_modify(|slot| slot.is_blocked = false);
+            self.touch(key);
+        }
+    }
+
+    fn remove(&mut self, key: Key) -> Option<Subscriber> {
+        let slot = self.slots.remove(&key)?;
+        self.wildcards.remove(&key);
+        if slot.is_blocked {
+            self.blocked.retain(|blocked| *blocked != key);
+        }
+        if let Some(at_ms) = slot.timer_ms {
+            self.timers.remove(&(at_ms, key));
+        }
+        Some(slot.subscriber)
+    }
+}
+
+fn spec(browses: bool, options: &ConsumerOptions, topic: TopicSpec) -> Option<ConsumerSpec> {
+    Some(ConsumerSpec {
+        subscription: Subscription { pre_settled: false, browses, bridges: false },
+        options: options.clone(),
+        topic: Box::new(topic),
+        default_outcome: Outcome::ReturnUnseen,
+    })
+}
+
+fn queue(name: &QueueName) -> Member<'static> {
+    Member { kind: DestinationKind::Queue, name: name.to_string().into() }
+}
+
+/// Drops the members that another one covers. The client would dead-letter their messages as duplicates.
+fn without_overlaps(members: Vec<Member<'static>>) -> Vec<Member<'static>> {
+    let mut kept: Vec<Member<'static>> = Vec::new();
+    for member in members {
+        if !kept.iter().any(|other| other.covers(&member)) {
+            kept.retain(|other| !member.covers(other));
+            kept.push(member);
+        }
+    }
+    kept
+}
+
+impl Connection {
+    pub(super) fn open_consumer(&mut self, broker: &mut Broker<'_>, info: &ConsumerInfo<'_>) -> Result<(), Error> {
+        let key = info.consumer_id.into();
+        if self.consumers.get(key).is_some() {
+            return Ok(());
+        }
+        check_count(self.consumers.slots.len(), broker.config().max_links, "consumers (limits.max_links)")?;
+        let mut options = ConsumerOptions::default();
+        (options.priority, options.exclusive) = (info.priority.into(), info.exclusive);
+        match info.selector.map(Text::to_str).filter(|text| !text.trim().is_empty()).map(|text| Selector::parse(&text))
+        {
+            Some(Err(error)) => {
+                self.output.jms_error(
+                    self.replies.take_over().command(),
+                    "InvalidSelectorException",
+                    &error.to_string(),
+                );
+                return Ok(());
+            }
+            selector => options.selector = selector.and_then(Result::ok).map(Into::into),
+        }
+        let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
+        self.consumers.slots.insert(key, Slot { subscriber, is_due: false, is_blocked: false, timer_ms: None });
+        self.open_sources(broker, info, options).inspect_err(|_| self.close_consumer(broker, key, Departure::UNUSED))
+    }
+
+    fn open_sources(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ConsumerInfo<'_>,
+        options: ConsumerOptions,
+    ) -> Result<(), Error> {
+        let (key, mut members) = (info.consumer_id.into(), without_overlaps(members::split(info.destination)?));
+        let advisories: Vec<_> = members.extract_if(.., |member| member.is_advisory()).collect();
+        let is_pattern = |member: &mut Member<'_>| !member.is_topic() && member.pattern().is_some();
+        let patterns: Vec<_> = members.extract_if(.., is_pattern).filter_map(|member| member.pattern()).collect();
+        let right = if info.browser { Right::Browse } else { Right::Receive };
+        patterns.iter().try_for_each(|pattern| broker.authorize(&self.peer.user, right, pattern.as_name()))?;
+        let matching: BTreeSet<_> = patterns.iter().flat_map(|pattern| broker.matching_queues(pattern)).collect();
+        members.extend(matching.into_iter().map(queue));
+        self.consumers.touch(key).expect("the consumer was just added").unopened = members.len();
+        // The order decides the names of a durable composite's subscriptions.
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut topics = 0;
+        for member in members {
+            let topic = TopicSpec {
+                key: info.subscription_name.map(|name| self.subscription_key(name, topics)),
+                no_local: info.no_local.then(|| ClientKey::of(&self.peer.client_id)),
+                ..TopicSpec::default()
+            };
+            topics += usize::from(member.is_topic());
+            self.open_link(broker, Owner::Consumer(key), Some(member), spec(info.browser, &options, topic), true)?;
+        }
+        if let Some(name) = info.subscription_name.filter(|_| topics > 0) {
+            self.remove_subscriptions(broker, name, topics);
+        }
+        if !patterns.is_empty() && !info.browser {
+            broker.watch_directory(self.id, Watch::Queues);
+            self.consumers.wildcards.insert(key, Wildcards { patterns, options });
+        }
+        self.subscribe_to_advisories(broker, key, &advisories);
+        Ok(())
+    }
+
+    pub(super) fn extend_wildcards(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
+        let matching = self.consumers.wildcards.iter().filter(|(_, wildcards)| wildcards.matches(name.as_str()));
+        let specs = matching.map(|(key, wildcards)| (*key, spec(false, &wildcards.options, TopicSpec::default())));
+        for (key, spec) in specs.collect::<Vec<_>>() {
+            if let Err(error) = self.open_link(broker, Owner::Consumer(key), Some(queue(name)), spec, false) {
+                self.refuse(broker, None, &error);
+            }
+        }
+    }
+
+    /// A durable composite has a subscription per topic. A control character keeps the further names apart from users'.
+    fn subscription_key(&self, name: Text<'_>, index: usize) -> SubscriptionKey {
+        let name = if index == 0 { name.to_string() } else { format!("{name}\u{1f}{index}") };
+        SubscriptionKey { client_id: Some(self.peer.client_id.to_string()), name, durable: true }
+    }
+
+    pub(super) fn unsubscribe(&mut self, broker: &mut Broker<'_>, info: &RemoveSubscriptionInfo<'_>) {
+        self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0);
+    }
+
+    fn remove_subscriptions(&mut self, broker: &mut Broker<'_>, name: Text<'_>, from_index: usize) {
+        for index in from_index.. {
+            let key = self.subscription_key(name, index);
+            if index > 0 && broker.durable_subscription(&key).is_none() {
+                return;
+            }
+            broker.remove_subscription(self.receipt(), &self.peer.user, key);
+        }
+    }
+
+    pub(super) fn on_pull(&mut self, broker: &Broker<'_>, pull: &MessagePull<'_>) {
+        match self.consumers.touch(pull.consumer_id.into()) {
+            Some(subscriber) => subscriber.pull(pull.timeout, broker.mono_ms()),
+            None => self.output.dispatch(pull.consumer_id.into(), None),
+        }
+    }
+
+    pub(super) fn set_prefetch(&mut self, control: &ConsumerControl<'_>) {
+        if let Some(subscriber) = self.consumers.touch(control.consumer_id.into()) {
+            subscriber.set_prefetch(control.prefetch);
+        }
+    }
+
+    pub(super) fn on_consumer_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
+        if let Some(&Owner::Consumer(key)) = self.links.open.get(&link)
+            && let Some(Slot { subscriber, .. }) = self.consumers.slots.get_mut(&key)
+            && subscriber.on_answer(&mut Sink { broker, output: &mut self.output, txns: &mut self.txns }, link, answer)
+        {
+            self.consumers.touch(key);
+        }
+    }
+
+    pub(super) fn serve_consumers(&mut self, broker: &mut Broker<'_>) {
+        let Consumers { slots, due, blocked, timers, .. } = &mut self.consumers;
+        while let Some(key) = due.pop_front() {
+            let Some(slot) = slots.get_mut(&key) else { continue };
+            slot.is_due = false;
+            slot.subscriber.serve(&mut Sink { broker, output: &mut self.output, txns: &mut self.txns });
+            if slot.subscriber.has_pending() && self.output.is_full() && !std::mem::replace(&mut slot.is_blocked, true)
+            {
+                blocked.push_back(key);
+            }
+            if let Some(at_ms) = std::mem::replace(&mut slot.timer_ms, slot.subscriber.deadline_ms()) {
+                timers.remove(&(at_ms, key));
+            }
+            timers.extend(slot.timer_ms.map(|at_ms| (at_ms, key)));
+        }
+    }
+
+    /// A wildcard consumer outlives the deletion of a queue. Otherwise the consumer ends with any of its links.
+    pub(super) fn on_source_ended(&mut self, broker: &mut Broker<'_>, key: Key, link: u32, error: &Error) {
+        let source = self.consumers.get(key).and_then(|subscriber| subscriber.sources.get(&link));
+        let by_wildcard = source
+            .zip(self.consumers.wildcards.get(&key))
+            .is_some_and(|(source, wildcards)| wildcards.matches(&source.member.name));
+        if !by_wildcard || error.kind != ErrorKind::Deleted {
+            self.revoke_consumer(broker, key, error);
+        } else if let Some(source) = self.consumers.touch(key).and_then(|subscriber| subscriber.detach(link)) {
+            self.links.open.remove(&link);
+            broker.close_consumer(*source.link, &mut self.txns, CloseReason::Clean);
+        }
+    }
+
+    /// Closes a consumer, and tells the client to do the same.
+    pub(super) fn revoke_consumer(&mut self, broker: &mut Broker<'_>, key: Key, error: &Error) {
+        self.close_consumer(broker, key, Departure::Abrupt(CloseReason::Stolen));
+        let connection_id = self.output.connection_id.clone();
+        let consumer_id = key.consumer_id(&connection_id);
+        self.output.send(ConsumerControl { consumer_id, close: true, ..ConsumerControl::default() });
+        if error.kind != ErrorKind::Lapsed {
+            self.output.error(None, &Error::new(error.kind, format!("a consumer was closed: {}", error.text)));
+        }
+    }
+
+    pub(super) fn close_consumer(&mut self, broker: &mut Broker<'_>, key: Key, departure: Departure) {
+        let Some(Subscriber { mut sources, mut deliveries, .. }) = self.consumers.remove(key) else { return };
+        self.cancel_openings(broker, key);
+        self.temporaries.stop_advising(key);
+        let (last_seen, mut reason) = match departure {
+            Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
+            Departure::Abrupt(reason) => (-1, reason),
+        };
+        let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
+        sources.values_mut().for_each(|source| broker.grant(&mut source.link, NO_CREDIT));
+        deliveries.update(deliveries::ALL, |delivery| {
+            // The oldest delivery of a lost consumer uses an attempt only if the client has reported none as seen.
+            if reason == CloseReason::Lost && delivery.state != State::Prefetched {
+                reason = CloseReason::Stolen;
+            }
+            let outcome = match delivery.state {
+                State::RolledBack | State::Redelivered => Outcome::ReturnUnseen,
+                State::Seen if is_clients_doing => RETURN_SEEN,
+                State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
+                State::Prefetched | State::Seen | State::Enlisted(_) => return None,
+            };
+            let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm: None, txn: None };
+            broker.settle(&mut sources.get_mut(&delivery.link)?.link, &mut self.txns, settlement);
+            None
+        });
+        for (number, mut source) in sources {
+            self.links.open.remove(&number);
+            broker.return_pending(&mut source.link);
+            broker.close_consumer(*source.link, &mut self.txns, reason);
+        }
+    }
+}

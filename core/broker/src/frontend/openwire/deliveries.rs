@@ -1,0 +1,85 @@
+//! A consumer's unsettled deliveries in dispatch order. Acks name ranges of this list, and credit follows from it.
+
+use super::producers::digest;
+use crate::links::DeliveryId;
+use crate::mail::TxnHandle;
+use packhorse_model::DuplicateId;
+use packhorse_openwire::MessageId;
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+pub(super) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// No ack has covered it, so it counts against the prefetch.
+    Prefetched,
+    /// The application has seen it since the queue last counted a delivery.
+    Seen,
+    /// It is acknowledged in an undecided transaction.
+    Enlisted(TxnHandle),
+    /// A rollback has counted the redelivery that the client may report next.
+    RolledBack,
+    /// The client has reported a redelivery, and that is counted.
+    Redelivered,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delivery {
+    /// The `brokerSequenceId`.
+    pub(super) sequence: i64,
+    pub(super) link: u32,
+    pub(super) id: DeliveryId,
+    pub(super) state: State,
+    message: DuplicateId,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Deliveries {
+    list: VecDeque<Delivery>,
+    /// How many are in the state `Prefetched`. The counts in acks are never used.
+    prefetched: u32,
+}
+
+impl Deliveries {
+    pub(super) fn prefetched(&self) -> u32 {
+        self.prefetched
+    }
+
+    pub(super) fn push(&mut self, sequence: i64, link: u32, id: DeliveryId, message: &MessageId<'_>) {
+        self.list.push_back(Delivery { sequence, link, id, state: State::Prefetched, message: digest(message) });
+        self.prefetched += 1;
+    }
+
+    /// Returns the sequence number of a message's delivery.
+    ///
+    /// The number in the id tells apart the copies from several queues, but may stem from an earlier connection.
+    pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
+        let (message, hint) = (digest(id), self.list.get(self.index_of(id.broker_sequence_id)));
+        let hint = hint.filter(|delivery| delivery.sequence == id.broker_sequence_id);
+        hint.into_iter()
+            .chain(&self.list)
+            .find(|delivery| delivery.message == message)
+            .map(|delivery| delivery.sequence)
+    }
+
+    fn index_of(&self, sequence: i64) -> usize {
+        self.list.partition_point(|delivery| delivery.sequence < sequence)
+    }
+
+    /// Gives each delivery in a range of sequence numbers its next state, or removes it.
+    pub(super) fn update(&mut self, range: RangeInclusive<i64>, mut next: impl FnMut(Delivery) -> Option<State>) {
+        let mut kept = self.index_of(*range.start());
+        let mut end = kept;
+        while let Some(&delivery) = self.list.get(end).filter(|delivery| delivery.sequence <= *range.end()) {
+            self.prefetched -= u32::from(delivery.state == State::Prefetched);
+            if let Some(state) = next(delivery) {
+                self.prefetched += u32::from(state == State::Prefetched);
+                self.list[kept] = Delivery { state, ..delivery };
+                kept += 1;
+            }
+            end += 1;
+        }
+        self.list.drain(kept..end);
+    }
+}

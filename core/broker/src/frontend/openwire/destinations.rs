@@ -1,0 +1,160 @@
+//! Creating and deleting destinations, and the advisories by which clients learn of temporary ones.
+
+use super::links::Owner;
+use super::members::{self, Member};
+use super::negotiation::broker_id;
+use super::output::Output;
+use super::{Connection, Key};
+use crate::error::{Error, ErrorKind};
+use crate::frontend::clip;
+use crate::links::{Broker, Producer, TemporaryInfo, Watch};
+use packhorse_openwire::{
+    Destination, DestinationInfo, DestinationKind, DestinationOperation, Message, MessageId, ProducerId,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Advisories ignore credit, so a connection that leaves this much of them unread is closed.
+const UNREAD_ADVISORY_BYTES: usize = 64 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Temporaries {
+    /// The connection's own, each with the link whose end deletes it.
+    owned: BTreeMap<Arc<str>, Box<Producer>>,
+    /// The consumers of advisories, each with whether those are about topics.
+    advised: BTreeSet<(Key, bool)>,
+}
+
+impl Temporaries {
+    pub(super) fn attach(&mut self, alias: Arc<str>, link: Box<Producer>) {
+        self.owned.insert(alias, link);
+    }
+
+    pub(super) fn advises(&self, consumer: Key) -> bool {
+        self.advised.contains(&(consumer, false)) || self.advised.contains(&(consumer, true))
+    }
+
+    pub(super) fn stop_advising(&mut self, consumer: Key) {
+        self.advised.remove(&(consumer, false));
+        self.advised.remove(&(consumer, true));
+    }
+}
+
+fn advisory_topic(about_topics: bool) -> Destination<'static> {
+    let name = if about_topics { "ActiveMQ.Advisory.TempTopic" } else { "ActiveMQ.Advisory.TempQueue" };
+    Destination { kind: DestinationKind::Topic, name: name.into() }
+}
+
+fn advise(broker: &Broker<'_>, output: &mut Output, consumer: Key, about: &TemporaryInfo, exists: bool) {
+    let kind = if about.is_topic { DestinationKind::TempTopic } else { DestinationKind::TempQueue };
+    let change = DestinationInfo {
+        destination: Destination { kind, name: Into::into(&*about.alias) },
+        operation: if exists { DestinationOperation::Add } else { DestinationOperation::Remove },
+        ..DestinationInfo::default()
+    };
+    // The client's duplicate detection needs producer sequence numbers below 2^31.
+    let (sender, high, low) = (broker_id(broker), output.sequence >> 30, output.sequence % (1 << 30));
+    let producer_id = ProducerId { connection_id: sender.as_str().into(), session_id: -1, value: high };
+    let message = Message {
+        producer_id,
+        message_id: MessageId { producer_id, producer_sequence_id: low + 1, ..MessageId::default() },
+        destination: advisory_topic(about.is_topic),
+        jms_type: Some("Advisory".into()),
+        data_structure: Some(change),
+        ..Message::default()
+    };
+    output.dispatch(consumer, Some(message));
+}
+
+impl Connection {
+    pub(super) fn on_destination_info(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &DestinationInfo<'_>,
+    ) -> Result<(), Error> {
+        let members = members::split(info.destination)?;
+        for member in members.into_iter().filter(|member| !member.is_advisory()) {
+            if member.is_temporary() {
+                self.change_temporary(broker, member, info)?;
+                continue;
+            }
+            let (address, receipt) = (member.target(broker)?, self.receipt());
+            let begun = match info.operation {
+                DestinationOperation::Add => broker.create_destination(receipt, &self.peer.user, &address),
+                DestinationOperation::Remove => broker.delete_destination(receipt, &self.peer.user, &address),
+            };
+            if begun.is_err() {
+                self.complete(broker, receipt.tag, begun);
+            }
+        }
+        Ok(())
+    }
+
+    /// The name contains the connection id, which no other connection has. That makes it unique and shows its owner.
+    fn change_temporary(
+        &mut self,
+        broker: &mut Broker<'_>,
+        member: Member<'static>,
+        info: &DestinationInfo<'_>,
+    ) -> Result<(), Error> {
+        let is_own = |(owner, suffix): (&str, &str)| *owner == *self.output.connection_id && suffix.len() <= 64;
+        if members::is_composite(info.destination) || !member.name.rsplit_once(':').is_some_and(is_own) {
+            let text = format!(
+                "the temporary destination {:?} does not belong to this connection; its name must be the connection id, \
+                 a colon and a number",
+                clip(&member.name)
+            );
+            return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
+        match info.operation {
+            DestinationOperation::Add if self.temporaries.owned.contains_key(&*member.name) => {}
+            DestinationOperation::Add => {
+                self.open_link(broker, Owner::Temporary(Arc::from(&*member.name)), Some(member), None, true)?
+            }
+            DestinationOperation::Remove => {
+                self.delete_temporary(broker, &member.name);
+                self.respond_when_durable(broker);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_temporary(&mut self, broker: &mut Broker<'_>, alias: &str) {
+        if let Some(link) = self.temporaries.owned.remove(alias) {
+            self.close_producer_link(broker, link);
+        }
+    }
+
+    /// Tells a new consumer of advisory `topics` about the temporary destinations that exist.
+    pub(super) fn subscribe_to_advisories(&mut self, broker: &mut Broker<'_>, consumer: Key, topics: &[Member<'_>]) {
+        for about_topics in [false, true] {
+            if topics.iter().any(|topic| topic.covers(&Member::only(advisory_topic(about_topics)))) {
+                self.temporaries.advised.insert((consumer, about_topics));
+                broker.watch_directory(self.id, Watch::Temporaries);
+                let is_told =
+                    |about: &&TemporaryInfo| about.is_topic == about_topics && broker.may_see(&self.peer.user, about);
+                broker
+                    .temporaries()
+                    .filter(is_told)
+                    .for_each(|about| advise(broker, &mut self.output, consumer, about, true));
+            }
+        }
+        self.check_unread_advisories(broker);
+    }
+
+    pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, about: &TemporaryInfo, exists: bool) {
+        if broker.may_see(&self.peer.user, about) {
+            for (consumer, _) in self.temporaries.advised.iter().filter(|(_, topics)| *topics == about.is_topic) {
+                advise(broker, &mut self.output, *consumer, about, exists);
+            }
+            self.check_unread_advisories(broker);
+        }
+    }
+
+    fn check_unread_advisories(&mut self, broker: &mut Broker<'_>) {
+        if self.output.excess() > UNREAD_ADVISORY_BYTES {
+            let text = format!("the client has left more than {UNREAD_ADVISORY_BYTES} bytes of advisories unread");
+            self.fail(broker, &Error::new(ErrorKind::Limit, text));
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Splits the input into frames, and runs their commands in order.
+
+use super::Connection;
+use super::connection::Phase;
+use super::consumers::Departure;
+use super::output::KEPT_BYTES;
+use super::replies::Expects;
+use crate::content::MAX_WHOLE_BYTES;
+use crate::error::{Error, ErrorKind};
+use crate::links::Broker;
+use crate::mail::CloseReason;
+use packhorse_openwire::{self as wire, Command, Frame, MessageStart, ObjectId, RemoveInfo, frame_length};
+
+/// The largest frame before a login.
+const LOGIN_FRAME_BYTES: usize = 64 << 10;
+/// The largest frame that is not a message.
+const COMMAND_FRAME_BYTES: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    bytes: Vec<u8>,
+    consumed: usize,
+    /// The remaining bytes of an oversized message.
+    to_skip: usize,
+    /// The running command has only opened what it needs, and runs again.
+    repeats: bool,
+}
+
+impl Input {
+    pub(super) fn buffered(&self) -> usize {
+        self.bytes.len() - self.consumed
+    }
+}
+
+fn violation(text: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::Invalid, format!("OpenWire protocol error: {text}"))
+}
+
+fn expects(response_required: bool, command_id: i32) -> Expects {
+    if response_required { Expects::Response(command_id) } else { Expects::Nothing }
+}
+
+impl Connection {
+    pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        self.heartbeats.on_received(broker.mono_ms());
+        if !self.is_closing() {
+            self.run_input(broker, fresh);
+            self.serve_consumers(broker);
+        }
+    }
+
+    pub(super) fn run_input(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        let mut bytes = std::mem::take(&mut self.input.bytes);
+        if bytes.is_empty() {
+            bytes.extend_from_slice(&fresh[self.run_frames(broker, fresh)..]);
+        } else {
+            bytes.extend_from_slice(fresh);
+            self.input.consumed += self.run_frames(broker, &bytes[self.input.consumed..]);
+            if self.input.consumed >= bytes.len() / 2 {
+                bytes.drain(..std::mem::take(&mut self.input.consumed));
+                bytes.shrink_to(KEPT_BYTES);
+            }
+        }
+        self.input.bytes = bytes;
+    }
+
+    /// Runs the current command again when the input is no longer stalled.
+    pub(super) fn repeat_command(&mut self) {
+        self.replies.take_over();
+        self.input.repeats = true;
+    }
+
+    /// Returns how many bytes it has consumed.
+    fn run_frames(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> usize {
+        let mut offset = 0;
+        loop {
+            let skipped = self.input.to_skip.min(bytes.len() - offset);
+            (offset, self.input.to_skip) = (offset + skipped, self.input.to_skip - skipped);
+            if self.is_stalled() {
+                return offset;
+            }
+            match self.run_frame(broker, &bytes[offset..]) {
+                Ok(Some(length)) if !std::mem::take(&mut self.input.repeats) => self.input.to_skip = length,
+                Ok(_) => return offset,
+                Err(error) => self.fail(broker, &error),
+            }
+        }
+    }
+
+    /// Returns the length of the first frame, or `None` if more of it is needed.
+    fn run_frame(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> Result<Option<usize>, Error> {
+        let Some(length) = frame_length(bytes).map_err(violation)? else { return Ok(None) };
+        let too_large = |limit| format!("this frame must have at most {limit} bytes, got {length}");
+        if self.phase != Phase::Open && length > LOGIN_FRAME_BYTES {
+            return Err(violation(too_large(LOGIN_FRAME_BYTES) + "; is the client using another protocol, or TLS?"));
+        }
+        let limit = broker.config().max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
+        if self.phase == Phase::Open && length > limit.min(COMMAND_FRAME_BYTES) {
+            match MessageStart::decode(&bytes[..bytes.len().min(length)]) {
+                Ok(start) if length > limit => {
+                    self.replies.current = expects(start.response_required, start.command_id);
+                    let error = self.refuse_oversized(broker, &start, length, limit);
+                    self.end_command(broker, Err(error));
+                    return Ok(Some(length));
+                }
+                Err(wire::Error::Truncated) if bytes.len() < COMMAND_FRAME_BYTES => {}
+                Err(_) if length > COMMAND_FRAME_BYTES => return Err(violation(too_large(COMMAND_FRAME_BYTES))),
+                _ => {}
+            }
+        }
+        let Some(bytes) = bytes.get(..length) else { return Ok(None) };
+        let frame = Frame::decode(bytes).map_err(violation)?;
+        self.replies.current = expects(frame.response_required, frame.command_id);
+        let result = self.run_command(broker, &frame.command);
+        self.end_command(broker, result);
+        Ok(Some(length))
+    }
+
+    fn run_command(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
+        match (command, self.phase) {
+            (Command::WireFormatInfo(info), Phase::Negotiating) => self.negotiate(broker, info),
+            (Command::WireFormatInfo(_), _) | (_, Phase::Negotiating) => {
+                self.fail(broker, &violation("WireFormatInfo must be sent first, and only once"))
+            }
+            (Command::KeepAliveInfo, _) => {
+                if self.replies.take_over() != Expects::Nothing {
+                    self.output.send(Command::KeepAliveInfo);
+                }
+            }
+            (Command::ShutdownInfo, _) => self.begin_close(broker, CloseReason::Lost),
+            (Command::BrokerInfo(info), _) => self.on_broker_info(broker, info),
+            (Command::ConnectionInfo(info), Phase::LoggedOut) => self.log_in(broker, info)?,
+            (Command::ConnectionControl(_) | Command::Response(_) | Command::ExceptionResponse(_), _) => {}
+            (_, Phase::Open) => self.run_client_command(broker, command)?,
+            (Command::RemoveInfo(_), _) => {}
+            _ => return Err(Error::new(ErrorKind::Unauthorized, "the connection has not logged in")),
+        }
+        Ok(())
+    }
+
+    fn run_client_command(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
+        match command {
+            Command::Message(message) => self.on_message(broker, message)?,
+            Command::MessageAck(ack) => self.on_ack(broker, ack)?,
+            Command::MessagePull(pull) => self.on_pull(broker, pull),
+            Command::TransactionInfo(info) => self.on_transaction_info(broker, info)?,
+            Command::SessionInfo(info) => self.links.open_session(broker.config(), info.session_id.value)?,
+            Command::ProducerInfo(info) => self.open_producer(broker, info)?,
+            Command::ConsumerInfo(info) => self.open_consumer(broker, info)?,
+            Command::ConsumerControl(control) => self.set_prefetch(control),
+            Command::DestinationInfo(info) => self.on_destination_info(broker, info)?,
+            Command::RemoveSubscriptionInfo(info) => self.unsubscribe(broker, info),
+            Command::RemoveInfo(info) => self.remove(broker, info),
+            Command::ConnectionInfo(info) if info.connection_id.value == &*self.output.connection_id => {}
+            Command::ConnectionInfo(_) => return Err(violation("a socket carries one connection at a time")),
+            Command::FlushCommand
+            | Command::ControlCommand(_)
+            | Command::ConnectionError(_)
+            | Command::BrokerSubscriptionInfo(_) => {}
+            other => return Err(violation(format!("a broker does not take commands of type {}", other.code()))),
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) {
+        let departure = match info.last_delivered_sequence_id {
+            ..-1 => Departure::Abrupt(CloseReason::Lost),
+            last_seen => Departure::Orderly { last_seen },
+        };
+        match info.object_id {
+            ObjectId::Connection(_) => self.log_out(broker, departure),
+            ObjectId::Session(id) => self.close_session(broker, id.value, departure),
+            ObjectId::Consumer(id) => self.close_consumer(broker, id.into(), departure),
+            ObjectId::Producer(id) => self.close_producer(broker, id.into()),
+        }
+        self.respond_when_durable(broker);
+    }
+}

@@ -1,0 +1,221 @@
+//! A connection's sessions, and the broker's links behind its producers, consumers and temporary destinations.
+
+use super::consumers::Departure;
+use super::members::Member;
+use super::{Connection, Key};
+use crate::config::Config;
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, Consumer, ConsumerSpec, Destination, Producer, ProducerSpec};
+use crate::mail::{CloseReason, LinkRef};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What a link belongs to.
+#[derive(Clone, Debug)]
+pub(super) enum Owner {
+    Producer(Key),
+    Consumer(Key),
+    Temporary(Arc<str>),
+}
+
+#[derive(Debug)]
+struct Opening {
+    owner: Owner,
+    member: Option<Member<'static>>,
+    /// The command that waits for the link.
+    tag: Option<u64>,
+}
+
+/// Links, sessions and transactions draw their numbers from one sequence.
+#[derive(Debug)]
+pub(super) struct LinkTable {
+    origin: LinkRef,
+    last_number: u32,
+    opening: BTreeMap<u32, Opening>,
+    pub(super) open: BTreeMap<u32, Owner>,
+    /// The number under which operators know each session.
+    pub(super) sessions: BTreeMap<i64, u32>,
+}
+
+impl LinkTable {
+    pub(super) fn new(origin: LinkRef) -> LinkTable {
+        LinkTable { origin, last_number: 0, opening: BTreeMap::new(), open: BTreeMap::new(), sessions: BTreeMap::new() }
+    }
+
+    /// Returns the address for answers to the connection itself.
+    pub(super) fn origin(&self) -> LinkRef {
+        self.origin
+    }
+
+    pub(super) fn draw(&mut self) -> LinkRef {
+        loop {
+            self.last_number = self.last_number.checked_add(1).unwrap_or(1);
+            if !self.open.contains_key(&self.last_number) {
+                return LinkRef { generation: self.last_number, ..self.origin };
+            }
+        }
+    }
+
+    pub(super) fn is_opening(&self) -> bool {
+        !self.opening.is_empty()
+    }
+
+    pub(super) fn open_session(&mut self, config: &Config, session: i64) -> Result<(), Error> {
+        if !self.sessions.contains_key(&session) {
+            check_count(self.sessions.len(), config.max_sessions.into(), "sessions (limits.max_sessions)")?;
+            let number = self.draw().generation;
+            self.sessions.insert(session, number);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_count(count: usize, limit: u32, what: &str) -> Result<(), Error> {
+    if count < limit as usize {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::Limit, format!("a connection can have at most {limit} {what}; close some first")))
+}
+
+impl Connection {
+    /// Begins to open a consumer if there is a `spec`, and a producer otherwise. With `for_command`, the running command
+    /// waits for the result.
+    pub(super) fn open_link(
+        &mut self,
+        broker: &mut Broker<'_>,
+        owner: Owner,
+        member: Option<Member<'static>>,
+        spec: Option<ConsumerSpec>,
+        for_command: bool,
+    ) -> Result<(), Error> {
+        let count = self.links.open.len() + self.links.opening.len();
+        check_count(count, broker.config().max_links, "links (limits.max_links)")?;
+        let (link, address) = (self.links.draw(), member.as_ref().map(|member| member.address(broker)));
+        if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
+            broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
+        }
+        let node = Destination {
+            address: address.as_deref(),
+            bare_is_topic: false,
+            client_id: self.peer.client_id.clone(),
+            link_name: link.id().to_string().into(),
+            peer: self.peer.address.clone(),
+        };
+        let begun = match spec {
+            Some(spec) => broker.open_consumer(link, &self.peer.user, node, spec),
+            None => broker.open_producer(link, &self.peer.user, node, ProducerSpec { numbering: None, bridges: false }),
+        };
+        begun.inspect_err(|_| broker.cancel_open(link))?;
+        let tag = for_command.then(|| self.replies.tag());
+        self.links.opening.insert(link.generation, Opening { owner, member, tag });
+        Ok(())
+    }
+
+    fn finish_opening(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> Opening {
+        let opening = self.links.opening.remove(&link.generation).expect("a cancelled link does not open");
+        self.links.open.insert(link.generation, opening.owner.clone());
+        if let Some(tag) = opening.tag {
+            self.complete(broker, tag, Ok(()));
+        }
+        opening
+    }
+
+    pub(super) fn on_producer_opened(&mut self, broker: &mut Broker<'_>, mut producer: Box<Producer>) {
+        producer.waive_credit();
+        match self.finish_opening(broker, producer.link()).owner {
+            Owner::Producer(key) => self.producers.attach(key, producer),
+            Owner::Temporary(alias) => self.temporaries.attach(alias, producer),
+            Owner::Consumer(_) => unreachable!("a consumer opens no producer"),
+        }
+    }
+
+    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, consumer: Box<Consumer>) {
+        let Opening { owner: Owner::Consumer(key), member: Some(member), tag } =
+            self.finish_opening(broker, consumer.link())
+        else {
+            unreachable!("a consumer's link has a destination")
+        };
+        broker.retain_on_rollback(&consumer);
+        self.consumers.touch(key).expect("closing a consumer cancels its links").attach(
+            consumer,
+            member,
+            tag.is_some(),
+        );
+    }
+
+    pub(super) fn on_link_ended(&mut self, broker: &mut Broker<'_>, link: u32, error: Error) {
+        if let Some(Opening { owner, tag, .. }) = self.links.opening.remove(&link) {
+            broker.cancel_open(LinkRef { generation: link, ..self.links.origin });
+            match (owner, tag) {
+                (owner, Some(tag)) => {
+                    self.complete(broker, tag, Err(error));
+                    self.close_owner(broker, owner, Departure::UNUSED);
+                }
+                (Owner::Consumer(_), None) => self.refuse(broker, None, &error),
+                // The message that waits for this link cannot be sent.
+                (_, None) => self.fail(broker, &error),
+            }
+            return;
+        }
+        match self.links.open.get(&link).cloned() {
+            Some(Owner::Producer(key)) => self.detach_producer(broker, key),
+            Some(Owner::Consumer(key)) => self.on_source_ended(broker, key, link, &error),
+            Some(Owner::Temporary(alias)) => self.delete_temporary(broker, &alias),
+            None => {}
+        }
+    }
+
+    fn close_owner(&mut self, broker: &mut Broker<'_>, owner: Owner, departure: Departure) {
+        match owner {
+            Owner::Producer(key) => self.close_producer(broker, key),
+            Owner::Consumer(key) => self.close_consumer(broker, key, departure),
+            Owner::Temporary(alias) => self.delete_temporary(broker, &alias),
+        }
+    }
+
+    /// Cancels the links that a closed consumer was still opening.
+    pub(super) fn cancel_openings(&mut self, broker: &mut Broker<'_>, consumer: Key) {
+        let is_own = |_: &u32, link: &mut Opening| matches!(link.owner, Owner::Consumer(key) if key == consumer);
+        for (generation, opening) in self.links.opening.extract_if(.., is_own).collect::<Vec<_>>() {
+            broker.cancel_open(LinkRef { generation, ..self.links.origin });
+            if let Some(tag) = opening.tag {
+                self.complete(broker, tag, Ok(()));
+            }
+        }
+    }
+
+    /// Closes a producer's link. The link layer still publishes its backlog.
+    pub(super) fn close_producer_link(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>) {
+        self.links.open.remove(&producer.link().generation);
+        drop(broker.close_producer(producer, &mut self.txns, CloseReason::Lost));
+    }
+
+    pub(super) fn close_session(&mut self, broker: &mut Broker<'_>, session: i64, departure: Departure) {
+        self.links.sessions.remove(&session);
+        self.close_range(broker, Key::all_in(session), departure);
+    }
+
+    fn close_range(
+        &mut self,
+        broker: &mut Broker<'_>,
+        keys: impl std::ops::RangeBounds<Key> + Clone,
+        departure: Departure,
+    ) {
+        let consumers = self.consumers.keys(keys.clone()).map(Owner::Consumer);
+        for owner in consumers.chain(self.producers.keys(keys).map(Owner::Producer)).collect::<Vec<_>>() {
+            self.close_owner(broker, owner, departure);
+        }
+    }
+
+    pub(super) fn close_all_links(&mut self, broker: &mut Broker<'_>, departure: Departure) {
+        for generation in std::mem::take(&mut self.links.opening).into_keys() {
+            // The command gets no error, because a failover client repeats it on its next socket.
+            broker.cancel_open(LinkRef { generation, ..self.links.origin });
+        }
+        self.links.sessions.clear();
+        self.close_range(broker, .., departure);
+        while let Some((_, temporary)) = self.links.open.pop_first() {
+            self.close_owner(broker, temporary, departure);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The OpenWire front end, for the clients of ActiveMQ Classic (`docs/openwire.md`).
+//!
+//! A client sends commands that depend on each other without waiting for responses. They therefore run in order, and
+//! input waits while a login, a link or a transaction is being opened. It never waits for a confirm or for a full queue.
+
+mod acks;
+mod connection;
+mod consumers;
+mod deliveries;
+mod destinations;
+mod input;
+mod inspect;
+mod links;
+mod login;
+mod members;
+mod negotiation;
+mod output;
+mod producers;
+mod replies;
+mod subscriber;
+mod transactions;
+
+pub(crate) use connection::Connection;
+
+use packhorse_openwire::{ConsumerId, ProducerId};
+
+/// Identifies a producer or a consumer within its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    session: i64,
+    value: i64,
+}
+
+impl Key {
+    fn all_in(session: i64) -> std::ops::RangeInclusive<Key> {
+        Key { session, value: i64::MIN }..=Key { session, value: i64::MAX }
+    }
+
+    fn consumer_id(self, connection_id: &str) -> ConsumerId<'_> {
+        ConsumerId { connection_id: connection_id.into(), session_id: self.session, value: self.value }
+    }
+
+    fn producer_id(self, connection_id: &str) -> ProducerId<'_> {
+        ProducerId { connection_id: connection_id.into(), session_id: self.session, value: self.value }
+    }
+}
+
+impl From<ConsumerId<'_>> for Key {
+    fn from(id: ConsumerId<'_>) -> Key {
+        Key { session: id.session_id, value: id.value }
+    }
+}
+
+impl From<ProducerId<'_>> for Key {
+    fn from(id: ProducerId<'_>) -> Key {
+        Key { session: id.session_id, value: id.value }
+    }
+}

@@ -1,0 +1,101 @@
+//! The exchange of wire formats and broker ids, and the heartbeats that it agrees on.
+
+use super::Connection;
+use super::connection::Phase;
+use crate::error::{Error, ErrorKind};
+use crate::links::Broker;
+use packhorse_openwire::{BrokerId, BrokerInfo, Command, MIN_VERSION, VERSION, WireFormatInfo};
+
+const MAX_INACTIVITY_MS: i64 = 30_000;
+/// The time that a client has to start its heartbeats.
+const INITIAL_DELAY_MS: u64 = 1_000;
+const MIN_HEARTBEAT_INTERVAL_MS: u64 = 10;
+
+/// Times are monotonic.
+#[derive(Debug, Default)]
+pub(super) struct Heartbeats {
+    /// 0 turns heartbeats off.
+    timeout_ms: u64,
+    received_ms: u64,
+    sent_ms: u64,
+}
+
+impl Heartbeats {
+    pub(super) fn on_received(&mut self, now_ms: u64) {
+        self.received_ms = self.received_ms.max(now_ms);
+    }
+
+    pub(super) fn on_sent(&mut self, now_ms: u64) {
+        self.sent_ms = now_ms;
+    }
+
+    fn send_at_ms(&self) -> u64 {
+        self.sent_ms + (self.timeout_ms / 3).max(MIN_HEARTBEAT_INTERVAL_MS)
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        (self.timeout_ms > 0).then(|| self.send_at_ms().min(self.received_ms + self.timeout_ms))
+    }
+}
+
+pub(super) fn offer() -> WireFormatInfo<'static> {
+    WireFormatInfo {
+        version: VERSION,
+        max_inactivity_duration: MAX_INACTIVITY_MS,
+        max_inactivity_initial_delay: INITIAL_DELAY_MS as i64,
+        max_frame_size: i64::MAX,
+        provider_name: Some("Packhorse".into()),
+        provider_version: Some(env!("CARGO_PKG_VERSION").into()),
+    }
+}
+
+impl Connection {
+    pub(super) fn negotiate(&mut self, broker: &mut Broker<'_>, info: &WireFormatInfo<'_>) {
+        if info.version < MIN_VERSION {
+            let text = format!(
+                "the OpenWire version must be at least {MIN_VERSION}, got {}; use activemq-client 5.12 or later",
+                info.version
+            );
+            return self.fail(broker, &Error::new(ErrorKind::NotImplemented, text));
+        }
+        self.enter(Phase::LoggedOut, None);
+        self.heartbeats.timeout_ms = info.max_inactivity_duration.clamp(0, MAX_INACTIVITY_MS) as u64;
+        self.heartbeats.on_received(broker.mono_ms() + INITIAL_DELAY_MS);
+        // Later clients translate the old package name.
+        self.output.uses_jakarta = info.provider_version.is_some_and(|version| version.as_bytes().starts_with(b"6.0"));
+        self.output.send(BrokerInfo {
+            broker_id: Some(BrokerId { value: broker_id(broker).as_str().into() }),
+            broker_url: Some(self.peer.broker_url.as_str().into()),
+            broker_name: Some(broker.config().broker_name.as_str().into()),
+            connection_id: self.id.0 as i64,
+            ..BrokerInfo::default()
+        });
+    }
+
+    /// A network connector of ActiveMQ Classic introduces itself, and then acts as a producer.
+    pub(super) fn on_broker_info(&mut self, broker: &mut Broker<'_>, info: &BrokerInfo<'_>) {
+        self.peer.is_broker = true;
+        if info.duplex_connection {
+            let text = "duplex network connectors are not supported; set duplex=\"false\" and staticBridge=\"true\"";
+            self.fail(broker, &Error::new(ErrorKind::NotImplemented, text));
+        }
+    }
+
+    pub(super) fn check_heartbeats(&mut self, broker: &mut Broker<'_>) {
+        let (Heartbeats { timeout_ms, received_ms, .. }, now_ms) = (&self.heartbeats, broker.mono_ms());
+        if *timeout_ms == 0 {
+            return;
+        }
+        if now_ms >= received_ms + timeout_ms {
+            let text = format!("nothing was received for {timeout_ms} ms (wireFormat.maxInactivityDuration)");
+            self.on_lost(broker, &text);
+        } else if now_ms >= self.heartbeats.send_at_ms() {
+            self.output.send(Command::KeepAliveInfo);
+        }
+    }
+}
+
+/// Clients compare this in `isSameRM`.
+pub(super) fn broker_id(broker: &Broker<'_>) -> String {
+    format!("ID:packhorse-{:032x}", u128::from_be_bytes(broker.id().0))
+}

@@ -1,0 +1,114 @@
+//! The frames that wait to be written, and the Java exceptions that errors become.
+
+use super::Key;
+use crate::content::openwire::Scratch;
+use crate::error::{Error, ErrorKind};
+use packhorse_openwire::{Command, ConnectionError, ExceptionResponse, Frame, Message, MessageDispatch, Throwable};
+use packhorse_txn::Code;
+use std::sync::Arc;
+
+/// A larger buffer is freed when it is empty.
+pub(super) const KEPT_BYTES: usize = 4 << 20;
+
+#[derive(Default)]
+pub(super) struct Output {
+    bytes: Vec<u8>,
+    written: usize,
+    /// No message is dispatched while this many bytes wait.
+    limit: usize,
+    /// Bytes of other frames than messages that were added since the output became full.
+    excess: usize,
+    /// The `brokerSequenceId` of the latest dispatch.
+    pub(super) sequence: i64,
+    /// The id that the client has given its connection.
+    pub(super) connection_id: Arc<str>,
+    /// The client knows JMS exceptions only under `jakarta.jms`.
+    pub(super) uses_jakarta: bool,
+    pub(super) scratch: Scratch,
+}
+
+impl Output {
+    pub(super) fn new(limit: usize) -> Output {
+        Output { limit, ..Output::default() }
+    }
+
+    pub(super) fn unwritten(&self) -> &[u8] {
+        &self.bytes[self.written..]
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.unwritten().len() >= self.limit
+    }
+
+    pub(super) fn excess(&self) -> usize {
+        self.excess
+    }
+
+    pub(super) fn advance(&mut self, count: usize) {
+        self.written += count;
+        if !self.is_full() {
+            self.excess = 0;
+        }
+        if self.written >= self.bytes.len() / 2 {
+            self.bytes.drain(..std::mem::take(&mut self.written));
+            self.bytes.shrink_to(KEPT_BYTES);
+        }
+    }
+
+    pub(super) fn send<'a>(&mut self, command: impl Into<Command<'a>>) {
+        let (was_full, start) = (self.is_full(), self.bytes.len());
+        Frame::new(command).encode(&mut self.bytes);
+        if was_full {
+            self.excess += self.bytes.len() - start;
+        }
+    }
+
+    /// Delivers a message under the next sequence number. `None` ends a pull or a browse.
+    pub(super) fn dispatch(&mut self, to: Key, mut message: Option<Message<'_>>) {
+        if let Some(message) = &mut message {
+            self.sequence += 1;
+            message.message_id.broker_sequence_id = self.sequence;
+        }
+        let connection_id = self.connection_id.clone();
+        self.send(MessageDispatch {
+            consumer_id: to.consumer_id(&connection_id),
+            destination: message.map(|message| message.destination),
+            redelivery_counter: message.map_or(0, |message| message.redelivery_counter),
+            message,
+        });
+    }
+
+    /// Fails the command with this id, or else notifies the client's exception listener.
+    #[cold]
+    pub(super) fn error(&mut self, command: Option<i32>, error: &Error) {
+        let class = match error.kind {
+            ErrorKind::Unauthorized => return self.throw(command, "java.lang.SecurityException", &error.text),
+            ErrorKind::NotFound | ErrorKind::Deleted | ErrorKind::Lapsed => "InvalidDestinationException",
+            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::Limit => "ResourceAllocationException",
+            ErrorKind::RolledBack | ErrorKind::TimedOut | ErrorKind::UnknownTransaction => {
+                "TransactionRolledBackException"
+            }
+            _ => "JMSException",
+        };
+        self.jms_error(command, class, &error.text);
+    }
+
+    pub(super) fn jms_error(&mut self, command: Option<i32>, class: &'static str, text: &str) {
+        let package = if self.uses_jakarta { "jakarta" } else { "javax" };
+        self.throw(command, &format!("{package}.jms.{class}"), text);
+    }
+
+    /// The client reads the code from the end of the text.
+    pub(super) fn xa_error(&mut self, command: Option<i32>, code: Code, text: &str) {
+        let text = format!("{code}: {text}; xaErrorCode:{}", code.wire());
+        self.throw(command, "javax.transaction.xa.XAException", &text);
+    }
+
+    fn throw(&mut self, command: Option<i32>, class: &str, text: &str) {
+        let exception = Throwable { class: class.into(), message: Some(text.into()) };
+        match command {
+            Some(correlation_id) => self.send(ExceptionResponse { correlation_id, exception }),
+            None => self.send(ConnectionError { exception: Some(exception), connection_id: None }),
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Producers and their messages.
+
+use super::links::{Owner, check_count};
+use super::members::{self, Member};
+use super::output::KEPT_BYTES;
+use super::replies::Expects;
+use super::{Connection, Key};
+use crate::content::openwire as content;
+use crate::error::{Error, ErrorKind};
+use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published};
+use crate::mail::{CloseReason, Pacing, Payload, ProducerSignal, TxnHandle};
+use bytes::Bytes;
+use packhorse_model::{DuplicateId, Identity};
+use packhorse_openwire::{Message, MessageId, MessageStart, ProducerInfo};
+use packhorse_txn::Cause;
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
+
+/// The link for messages whose producer has none: its queue was deleted, or it closed before a failover.
+const FALLBACK: Key = Key { session: i64::MIN, value: i64::MIN };
+
+#[derive(Debug, Default)]
+struct Sender {
+    link: Option<Box<Producer>>,
+    has_window: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Producers {
+    senders: BTreeMap<Key, Sender>,
+    /// The producer whose message waits for its file or its queue. Later commands must not overtake that.
+    backlogged: Option<Key>,
+    has_published: bool,
+    /// Reused buffer for the stored form of a message.
+    buffer: Vec<u8>,
+}
+
+impl Producers {
+    pub(super) fn attach(&mut self, key: Key, link: Box<Producer>) {
+        self.senders.entry(key).or_default().link = Some(link);
+    }
+
+    pub(super) fn link(&self, key: Key) -> Option<&Producer> {
+        self.senders.get(&key)?.link.as_deref()
+    }
+
+    fn link_mut(&mut self, key: Key) -> Option<&mut Producer> {
+        self.senders.get_mut(&key)?.link.as_deref_mut()
+    }
+
+    pub(super) fn keys(&self, range: impl RangeBounds<Key>) -> impl Iterator<Item = Key> {
+        self.senders.range(range).map(|(key, _)| *key)
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        self.backlogged.is_some()
+    }
+
+    pub(super) fn has_published(&self) -> bool {
+        self.has_published
+    }
+}
+
+/// How one command's messages are published.
+struct Sending {
+    via: Key,
+    txn: Option<TxnHandle>,
+    pacing: Pacing,
+    /// The content of a large message, which the members of a composite share.
+    large: Option<Bytes>,
+}
+
+/// Returns a digest of the parts by which clients compare message ids.
+pub(super) fn digest(id: &MessageId<'_>) -> DuplicateId {
+    let (producer, mut bytes) = (id.producer_id, [0; 40]);
+    bytes[..16].copy_from_slice(&DuplicateId::of(producer.connection_id.as_bytes()).0);
+    bytes[16..].copy_from_slice(
+        [producer.session_id, producer.value, id.producer_sequence_id].map(i64::to_be_bytes).as_flattened(),
+    );
+    DuplicateId::of(&bytes)
+}
+
+impl Connection {
+    pub(super) fn open_producer(&mut self, broker: &mut Broker<'_>, info: &ProducerInfo<'_>) -> Result<(), Error> {
+        let key = info.producer_id.into();
+        if key == FALLBACK || self.producers.senders.contains_key(&key) {
+            return Ok(());
+        }
+        check_count(self.producers.senders.len(), broker.config().max_links, "producers (limits.max_links)")?;
+        let mut members = info.destination.map(members::split).transpose()?.unwrap_or_default();
+        self.check_targets(broker, &members)?;
+        let member = members.pop().filter(|_| !info.destination.is_some_and(members::is_composite));
+        self.open_link(broker, Owner::Producer(key), member, None, true)?;
+        self.producers.senders.insert(key, Sender { link: None, has_window: info.window_size > 0 });
+        Ok(())
+    }
+
+    fn check_targets(&self, broker: &Broker<'_>, members: &[Member<'_>]) -> Result<(), Error> {
+        members.iter().try_for_each(|member| broker.check_recipient(&self.peer.user, &member.target(broker)?))
+    }
+
+    pub(super) fn close_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
+        self.producers.backlogged.take_if(|backlogged| *backlogged == key);
+        if let Some(link) = self.producers.senders.remove(&key).and_then(|sender| sender.link) {
+            self.close_producer_link(broker, link);
+        }
+    }
+
+    /// Ends a producer's link once its backlog is answered. Its further messages are routed and checked one by one.
+    pub(super) fn detach_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
+        let Some(sender) = self.producers.senders.get_mut(&key) else { return };
+        let Some(link) = sender.link.take() else { return };
+        let number = link.link().generation;
+        sender.link = broker.close_producer(link, &mut self.txns, CloseReason::Clean);
+        if sender.link.is_none() {
+            self.links.open.remove(&number);
+        }
+    }
+
+    /// Makes an asynchronous send return its share of the producer's window, whatever its result.
+    fn charge_window(&mut self, key: Key, size: i32) {
+        let has_window = || self.producers.senders.get(&key).is_some_and(|sender| sender.has_window);
+        if self.replies.current == Expects::Nothing && has_window() {
+            self.replies.current = Expects::Window(key, size);
+        }
+    }
+
+    pub(super) fn on_message(&mut self, broker: &mut Broker<'_>, message: &Message<'_>) -> Result<(), Error> {
+        self.charge_window(message.producer_id.into(), message.window_size());
+        let Some(id) = &message.transaction_id else { return self.route(broker, message, None) };
+        let Some(handle) = self.transactions.work_in(id, false)? else { return Ok(()) };
+        self.route(broker, message, Some(handle))
+            .inspect_err(|_| broker.fail_txn(&self.txns, handle, Cause::OperationFailed))
+    }
+
+    fn route(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, txn: Option<TxnHandle>) -> Result<(), Error> {
+        let is_composite = members::is_composite(message.destination);
+        let can_carry = |key: &Key| self.producers.link(*key).is_some_and(|link| link.is_relay() || !is_composite);
+        let Some(via) = [message.producer_id.into(), FALLBACK].into_iter().find(can_carry) else {
+            return self
+                .open_link(broker, Owner::Producer(FALLBACK), None, None, false)
+                .map(|()| self.repeat_command());
+        };
+        let pacing = match self.replies.current.command() {
+            Some(_) if self.peer.is_broker && txn.is_none() => Pacing::Bridged,
+            None if txn.is_none() => Pacing::Unrefusable,
+            _ => Pacing::Refusable,
+        };
+        let mut sending = Sending { via, txn, pacing, large: None };
+        self.producers.has_published = true;
+        if is_composite {
+            self.publish_composite(broker, message, sending)
+        } else {
+            self.publish(broker, message, &mut sending)
+        }
+    }
+
+    /// Outside a transaction, one of its own makes the send atomic.
+    fn publish_composite(
+        &mut self,
+        broker: &mut Broker<'_>,
+        message: &Message<'_>,
+        mut sending: Sending,
+    ) -> Result<(), Error> {
+        let needs_txn = sending.txn.is_none();
+        if needs_txn {
+            let Some(handle) = self.begin_atomic_send(broker)? else { return Ok(()) };
+            sending.txn = Some(handle);
+        }
+        let original_destination = message.original_destination.or(Some(message.destination));
+        let result = members::split(message.destination).and_then(|members| {
+            self.check_targets(broker, &members)?;
+            members.iter().try_for_each(|member| {
+                let copy = Message { destination: member.destination(), original_destination, ..*message };
+                self.publish(broker, &copy, &mut sending)
+            })
+        });
+        if needs_txn {
+            self.end_atomic_send(broker, result.is_err());
+        }
+        result
+    }
+
+    fn publish(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, sending: &mut Sending) -> Result<(), Error> {
+        let head = content::read(message, broker.broker_ms(), broker.wall_ms())?;
+        let identity = self.identify(broker, message)?;
+        let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
+        let link = senders.get_mut(&sending.via).and_then(|sender| sender.link.as_mut()).expect("the link is open");
+        broker.check_user_id(link, || content::user_id(message))?;
+        if link.is_relay() {
+            broker.address_message(link, &Member::only(message.destination).target(broker)?, false)?;
+        }
+        let payload = store(broker, link, message, buffer, &mut sending.large)?;
+        let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);
+        let result = broker.publish(link, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
+        *backlogged = link.has_backlog().then_some(sending.via);
+        self.after_publish(broker, confirm, result);
+        Ok(())
+    }
+
+    fn identify(&self, broker: &Broker<'_>, message: &Message<'_>) -> Result<Option<Identity>, Error> {
+        if broker.config().duplicate_ids.max == 0 {
+            return Ok(None);
+        }
+        let by_message_id = || self.peer.resends.then(|| digest(&message.message_id));
+        Ok(content::duplicate_id(message)?.or_else(by_message_id).map(Identity::Id))
+    }
+
+    fn after_publish(&mut self, broker: &mut Broker<'_>, confirm: Option<u64>, result: Published) {
+        match (result, confirm) {
+            (Published::Pending, _) | (Published::Staged(..), None) => {}
+            (Published::Staged(..), Some(tag)) => self.complete(broker, tag, Ok(())),
+            (Published::Refused(error), Some(tag)) => self.complete(broker, tag, Err(error)),
+            (Published::Refused(error), None) => self.refuse(broker, None, &error),
+        }
+    }
+
+    #[cold]
+    pub(super) fn refuse_oversized(
+        &mut self,
+        broker: &mut Broker<'_>,
+        start: &MessageStart<'_>,
+        length: usize,
+        limit: usize,
+    ) -> Error {
+        // The exact size is unknown, and returning too little would shrink the window for good.
+        let size = Message::default().window_size().saturating_add(length.try_into().unwrap_or(i32::MAX));
+        self.charge_window(start.producer_id.into(), size);
+        if let Some(Ok(Some(handle))) = start.transaction_id.map(|id| self.transactions.work_in(&id, false)) {
+            broker.fail_txn(&self.txns, handle, Cause::OperationFailed);
+        }
+        let source = if limit as u64 == broker.config().max_message_bytes {
+            "limits.max_message_bytes"
+        } else {
+            "the limit for OpenWire"
+        };
+        Error::new(ErrorKind::Invalid, format!("a message must have at most {limit} bytes ({source}), got {length}"))
+    }
+
+    pub(super) fn on_producer_signal(&mut self, broker: &mut Broker<'_>, link: u32, signal: ProducerSignal) {
+        let Some(&Owner::Producer(key)) = self.links.open.get(&link) else { return };
+        let Some(link) = self.producers.link_mut(key) else { return };
+        broker.on_signal(link, &self.txns, signal, 0);
+        while let Some(link) = self.producers.link_mut(key)
+            && let Some((confirm, result)) = broker.publish_backlog(link, &mut self.txns)
+        {
+            self.after_publish(broker, confirm, result);
+        }
+        if self.producers.link(key).is_some_and(Producer::is_finished) {
+            self.detach_producer(broker, key);
+        }
+        if self.producers.backlogged == Some(key) && !self.producers.link(key).is_some_and(Producer::has_backlog) {
+            self.producers.backlogged = None;
+            self.continue_atomic_send(broker);
+        }
+    }
+}
+
+/// Encodes the stored form of a message into `buffer`, or into a file if it is large.
+fn store<'b>(
+    broker: &mut Broker<'_>,
+    link: &mut Producer,
+    message: &Message<'_>,
+    buffer: &'b mut Vec<u8>,
+    large: &mut Option<Bytes>,
+) -> Result<Payload<'b>, Error> {
+    let content = message.content.unwrap_or_default();
+    buffer.clear();
+    buffer.shrink_to(KEPT_BYTES);
+    content::store_fields(message, broker.id(), buffer)?;
+    if buffer.len() + content.len() <= LARGE_FROM_BYTES {
+        buffer.extend_from_slice(content);
+        return Ok(Payload::Slice(buffer));
+    }
+    let content = large.get_or_insert_with(|| Bytes::copy_from_slice(content));
+    let chunks = content.chunks(LARGE_FROM_BYTES).map(|chunk| content.slice_ref(chunk));
+    let written = [Bytes::copy_from_slice(buffer)]
+        .into_iter()
+        .chain(chunks)
+        .try_for_each(|chunk| broker.write_large(link, chunk));
+    written.inspect_err(|_| broker.abort_large(link))?;
+    Ok(broker.finish_large(link))
+}

@@ -1,0 +1,129 @@
+//! Answers each command once, when all that it has asked of the broker is complete.
+
+use super::{Connection, Key};
+use crate::error::{Error, ErrorKind};
+use crate::io::Level;
+use crate::links::Broker;
+use crate::mail::Receipt;
+use packhorse_openwire::{ProducerAck, Response};
+
+/// Minimum time between two reports of the same kind of error.
+const REPORT_INTERVAL_MS: u64 = 1_000;
+
+/// What the client expects in return for a command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Expects {
+    #[default]
+    Nothing,
+    Response(i32),
+    /// This many bytes of a producer's window.
+    Window(Key, i32),
+}
+
+impl Expects {
+    pub(super) fn command(self) -> Option<i32> {
+        if let Expects::Response(id) = self { Some(id) } else { None }
+    }
+}
+
+#[derive(Debug)]
+struct Pending {
+    expects: Expects,
+    /// Missing answers, plus one while the command is running.
+    missing: u32,
+    error: Option<Box<Error>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Replies {
+    /// What the running command expects.
+    pub(super) current: Expects,
+    current_tag: Option<usize>,
+    pending: slab::Slab<Pending>,
+    /// The kind of the latest reported error, and when it may be reported again.
+    muted: Option<(ErrorKind, u64)>,
+}
+
+impl Replies {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Makes the running command wait for one more [`Connection::complete`] with the returned tag.
+    pub(super) fn tag(&mut self) -> u64 {
+        let new = || self.pending.insert(Pending { expects: self.current, missing: 1, error: None });
+        let tag = *self.current_tag.get_or_insert_with(new);
+        self.pending[tag].missing += 1;
+        tag as u64
+    }
+
+    /// As [`Replies::tag`], unless the client expects nothing.
+    pub(super) fn confirm(&mut self) -> Option<u64> {
+        (self.current != Expects::Nothing).then(|| self.tag())
+    }
+
+    /// Leaves the running command's reply to the caller.
+    pub(super) fn take_over(&mut self) -> Expects {
+        std::mem::take(&mut self.current)
+    }
+}
+
+impl Connection {
+    pub(super) fn receipt(&mut self) -> Receipt {
+        Receipt { link: self.links.origin(), tag: self.replies.tag() }
+    }
+
+    /// Delays the running command's response, if it has one, until the connection's work so far is durable.
+    pub(super) fn respond_when_durable(&mut self, broker: &mut Broker<'_>) {
+        if self.replies.current.command().is_some() {
+            let receipt = self.receipt();
+            self.replies.pending[receipt.tag as usize].missing += broker.barrier(receipt) - 1;
+        }
+    }
+
+    pub(super) fn end_command(&mut self, broker: &mut Broker<'_>, result: Result<(), Error>) {
+        let expects = self.replies.take_over();
+        match self.replies.current_tag.take() {
+            Some(tag) => self.complete(broker, tag as u64, result),
+            None => self.reply(broker, expects, result),
+        }
+    }
+
+    pub(super) fn complete(&mut self, broker: &mut Broker<'_>, tag: u64, result: Result<(), Error>) {
+        let pending = &mut self.replies.pending[tag as usize];
+        pending.missing -= 1;
+        if let (Err(error), None) = (result, &pending.error) {
+            pending.error = Some(Box::new(error));
+        }
+        if pending.missing == 0 {
+            let Pending { expects, error, .. } = self.replies.pending.remove(tag as usize);
+            self.reply(broker, expects, error.map_or(Ok(()), |error| Err(*error)));
+        }
+    }
+
+    pub(super) fn reply(&mut self, broker: &mut Broker<'_>, expects: Expects, result: Result<(), Error>) {
+        if let Expects::Window(key, size) = expects {
+            let connection_id = self.output.connection_id.clone();
+            self.output.send(ProducerAck { producer_id: key.producer_id(&connection_id), size });
+        }
+        match (result, expects.command()) {
+            (Ok(()), Some(correlation_id)) => self.output.send(Response { correlation_id }),
+            (Ok(()), None) => {}
+            (Err(error), command) => self.refuse(broker, command, &error),
+        }
+    }
+
+    /// Log lines and errors without a command id are rate-limited, because every message can cause one.
+    #[cold]
+    pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<i32>, error: &Error) {
+        let now_ms = broker.mono_ms();
+        let is_due = self.replies.muted.is_none_or(|(kind, until_ms)| kind != error.kind || now_ms >= until_ms);
+        if is_due {
+            self.replies.muted = Some((error.kind, now_ms + REPORT_INTERVAL_MS));
+            broker.log(Level::Warn, self.id, format!("a command from {} failed: {}", self.peer.address, error.text));
+        }
+        if is_due || command.is_some() {
+            self.output.error(command, error);
+        }
+    }
+}

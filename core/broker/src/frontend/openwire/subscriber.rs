@@ -1,0 +1,336 @@
+//! Dispatching to one consumer, which has a link to each queue or subscription that its destination names.
+//!
+//! Several links cannot know which of them will use the consumer's credit, so each reads ahead by a share of the
+//! prefetch. What the consumer does not take soon goes back to its queue.
+
+use super::Key;
+use super::deliveries::Deliveries;
+use super::members::Member;
+use super::output::Output;
+use crate::content;
+use crate::error::Error;
+use crate::links::{Assembled, Broker, Consumer, DeliveryId, TxnWork, Window};
+use crate::mail::{Answer, Deliver};
+use bytes::Bytes;
+use packhorse_model::{Content, EntryKey};
+use std::collections::{BTreeMap, VecDeque};
+
+/// How long deliveries wait for credit before other consumers can have them.
+const SURPLUS_MS: u64 = 100;
+pub(super) const NO_CREDIT: Window = Window { credit: 0, drain: false };
+
+/// What dispatching borrows from the connection.
+pub(super) struct Sink<'a, 'b> {
+    pub(super) broker: &'a mut Broker<'b>,
+    pub(super) output: &'a mut Output,
+    pub(super) txns: &'a mut TxnWork,
+}
+
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) link: Box<Consumer>,
+    pub(super) member: Member<'static>,
+    /// The queue has nothing more for the current pull or browse.
+    is_exhausted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pull {
+    Waiting {
+        until_ms: Option<u64>,
+    },
+    /// The time is up, and the queues give what they have now.
+    Draining,
+}
+
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    key: Key,
+    pub(super) browses: bool,
+    pub(super) sources: BTreeMap<u32, Source>,
+    pub(super) deliveries: Deliveries,
+    /// Links that must open before the first dispatch.
+    pub(super) unopened: usize,
+    prefetch: u32,
+    pull: Option<Pull>,
+    /// Links with pending deliveries, in the order of their turns.
+    ready: VecDeque<u32>,
+    /// The large message that is being read, and its link.
+    loading: Option<Box<(u32, Deliver, DeliveryId)>>,
+    surplus_until_ms: Option<u64>,
+    /// The surplus was returned, and the links do not read ahead until the consumer has credit.
+    is_idle: bool,
+    grants_are_stale: bool,
+    has_ended_browse: bool,
+}
+
+impl Subscriber {
+    pub(super) fn new(key: Key, browses: bool, prefetch: i32) -> Subscriber {
+        Subscriber {
+            key,
+            browses,
+            sources: BTreeMap::new(),
+            deliveries: Deliveries::default(),
+            unopened: 0,
+            prefetch: prefetch.max(0) as u32,
+            pull: None,
+            ready: VecDeque::new(),
+            loading: None,
+            surplus_until_ms: None,
+            is_idle: false,
+            grants_are_stale: false,
+            has_ended_browse: false,
+        }
+    }
+
+    pub(super) fn attach(&mut self, link: Box<Consumer>, member: Member<'static>, is_initial: bool) {
+        self.sources.insert(link.link().generation, Source { link, member, is_exhausted: false });
+        self.unopened -= usize::from(is_initial);
+        self.grants_are_stale = true;
+    }
+
+    pub(super) fn detach(&mut self, link: u32) -> Option<Source> {
+        self.ready.retain(|ready| *ready != link);
+        self.loading.take_if(|loading| loading.0 == link);
+        self.grants_are_stale = true;
+        self.sources.remove(&link)
+    }
+
+    pub(super) fn set_prefetch(&mut self, prefetch: i32) {
+        self.prefetch = prefetch.max(0) as u32;
+        self.set_pull(self.pull.filter(|_| self.prefetch == 0));
+    }
+
+    /// A timeout of 0 waits indefinitely, and a negative one not at all.
+    pub(super) fn pull(&mut self, timeout_ms: i64, now_ms: u64) {
+        if self.prefetch == 0 {
+            let until_ms = (timeout_ms != 0).then(|| now_ms + timeout_ms.max(0) as u64);
+            self.set_pull(Some(Pull::Waiting { until_ms }));
+        }
+    }
+
+    fn set_pull(&mut self, pull: Option<Pull>) {
+        (self.pull, self.grants_are_stale) = (pull, true);
+        self.sources.values_mut().for_each(|source| source.is_exhausted &= self.browses);
+    }
+
+    pub(super) fn credit(&self) -> u32 {
+        match self.prefetch {
+            0 => self.pull.is_some().into(),
+            prefetch => prefetch.saturating_sub(self.deliveries.prefetched()),
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.browses || self.pull == Some(Pull::Draining)
+    }
+
+    /// Returns the window of each link that has no pending delivery.
+    fn window(&self) -> Window {
+        let credit = match self.sources.len() as u32 {
+            _ if self.loading.is_some() => 0,
+            count @ 2.. if !self.is_idle && self.prefetch > 0 => self.prefetch.div_ceil(count),
+            _ => self.credit(),
+        };
+        Window { credit, drain: credit > 0 && self.is_draining() }
+    }
+
+    fn grant(&mut self, broker: &mut Broker<'_>, links: impl std::ops::RangeBounds<u32>) {
+        let window = self.window();
+        for (_, Source { link, is_exhausted, .. }) in self.sources.range_mut(links) {
+            let window = if *is_exhausted || link.has_pending() { NO_CREDIT } else { window };
+            broker.grant(link, window);
+        }
+    }
+
+    fn can_send(&self, output: &Output) -> bool {
+        self.credit() > 0 && self.loading.is_none() && !output.is_full()
+    }
+
+    pub(super) fn has_pending(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        if let Some(Pull::Waiting { until_ms }) = self.pull { until_ms } else { self.surplus_until_ms }
+    }
+
+    /// Returns whether [`Subscriber::serve`] is due.
+    pub(super) fn on_answer(&mut self, sink: &mut Sink<'_, '_>, link: u32, answer: Answer) -> bool {
+        let (can_send, is_draining) = (self.ready.is_empty() && self.can_send(sink.output), self.is_draining());
+        let Some(source) = self.sources.get_mut(&link) else { return false };
+        match answer {
+            Answer::Deliver(deliver) => {
+                let had_pending = source.link.has_pending();
+                if let Some(deliver) = sink.broker.on_deliver(&mut source.link, deliver, can_send) {
+                    self.send(sink, link, deliver);
+                    return self.grants_are_stale;
+                } else if had_pending {
+                    return false;
+                }
+                self.ready.push_back(link);
+            }
+            Answer::Drained { limit } if is_draining && source.link.is_exhausted(limit) => source.is_exhausted = true,
+            Answer::Halted => {
+                sink.broker.return_pending(&mut source.link);
+                source.link.end_halt();
+                self.ready.retain(|ready| *ready != link);
+                self.grant(sink.broker, link..=link);
+            }
+            Answer::LargeLoaded(chunk) => match sink.broker.assemble_large(&mut source.link, chunk) {
+                Assembled::Reading => return false,
+                Assembled::Damaged => self.finish_loading(sink, None),
+                Assembled::Whole(content) => self.finish_loading(sink, Some(content)),
+            },
+            _ => return false,
+        }
+        true
+    }
+
+    /// Does whatever the consumer's credit, the output and the time now allow.
+    pub(super) fn serve(&mut self, sink: &mut Sink<'_, '_>) {
+        if self.unopened > 0 {
+            return;
+        }
+        if matches!(self.pull, Some(Pull::Waiting { until_ms: Some(at_ms) }) if at_ms <= sink.broker.mono_ms()) {
+            self.set_pull(Some(Pull::Draining));
+        }
+        if self.credit() > 0 {
+            self.surplus_until_ms = None;
+            self.grants_are_stale |= std::mem::take(&mut self.is_idle) || self.sources.len() == 1;
+        }
+        self.send_pending(sink);
+        self.end_drain(sink.output);
+        self.return_surplus(sink.broker);
+        if std::mem::take(&mut self.grants_are_stale) {
+            self.grant(sink.broker, ..);
+        }
+    }
+
+    fn send_pending(&mut self, sink: &mut Sink<'_, '_>) {
+        while self.can_send(sink.output)
+            && let Some(link) = self.ready.pop_front()
+        {
+            let consumer = &mut self.source(link).link;
+            let deliver = consumer.pop_pending().expect("a ready link has a pending delivery");
+            let has_more = consumer.has_pending();
+            self.send(sink, link, deliver);
+            if has_more { self.ready.push_back(link) } else { self.grant(sink.broker, link..=link) }
+        }
+    }
+
+    fn end_drain(&mut self, output: &mut Output) {
+        let is_awaited = self.pull.is_some() || self.prefetch > 0 && !self.has_ended_browse;
+        if self.is_draining()
+            && is_awaited
+            && self.ready.is_empty()
+            && self.loading.is_none()
+            && self.sources.values().rev().all(|source| source.is_exhausted)
+        {
+            output.dispatch(self.key, None);
+            self.has_ended_browse = true;
+            self.set_pull(None);
+        }
+    }
+
+    /// Each link is halted first, because a delivery that is under way would overtake the returned ones.
+    fn return_surplus(&mut self, broker: &mut Broker<'_>) {
+        if self.ready.is_empty() || self.credit() > 0 || self.browses {
+            self.surplus_until_ms = None;
+        } else if *self.surplus_until_ms.get_or_insert(broker.mono_ms() + SURPLUS_MS) <= broker.mono_ms() {
+            (self.surplus_until_ms, self.is_idle, self.grants_are_stale) = (None, true, true);
+            for Source { link, .. } in self.sources.values_mut() {
+                if link.has_pending() && !link.is_halted() {
+                    let own = link.link();
+                    broker.halt(link, own);
+                }
+            }
+        }
+    }
+
+    fn source(&mut self, link: u32) -> &mut Source {
+        self.sources.get_mut(&link).expect("a link with deliveries is attached")
+    }
+
+    fn send(&mut self, sink: &mut Sink<'_, '_>, link: u32, deliver: Deliver) {
+        let id = self.source(link).link.begin_delivery(sink.txns, &deliver).0.expect("no delivery is pre-settled");
+        let result = match deliver.content {
+            Content::Body(place) => {
+                let content = deliver.body.as_deref().unwrap_or_else(|| sink.broker.body(place));
+                self.dispatch(sink.broker, sink.output, link, id, &deliver, content)
+            }
+            Content::Large { length, .. } => match content::check_whole(length) {
+                Ok(()) => {
+                    self.loading = Some(Box::new((link, deliver, id)));
+                    return sink.broker.read_large(&mut self.source(link).link);
+                }
+                too_large => too_large,
+            },
+        };
+        self.end_delivery(sink.broker, link, id, &deliver, result);
+    }
+
+    fn finish_loading(&mut self, sink: &mut Sink<'_, '_>, content: Option<Bytes>) {
+        self.grants_are_stale = true;
+        if let Some(((link, deliver, id), content)) = self.loading.take().map(|loading| *loading).zip(content) {
+            let result = self.dispatch(sink.broker, sink.output, link, id, &deliver, &content);
+            sink.output.scratch = Default::default();
+            self.end_delivery(sink.broker, link, id, &deliver, result);
+        }
+    }
+
+    fn end_delivery(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: u32,
+        id: DeliveryId,
+        deliver: &Deliver,
+        result: Result<(), Error>,
+    ) {
+        let window = self.window();
+        let Source { link, is_exhausted, .. } = self.source(link);
+        match result {
+            Ok(()) => broker.end_delivery(link),
+            Err(error) => broker.reject_unconvertible(link, deliver.key, Some(id), &error),
+        }
+        if !*is_exhausted && !link.has_pending() {
+            broker.regrant(link, || window);
+        }
+    }
+
+    fn dispatch(
+        &mut self,
+        broker: &Broker<'_>,
+        output: &mut Output,
+        link: u32,
+        id: DeliveryId,
+        deliver: &Deliver,
+        content: &[u8],
+    ) -> Result<(), Error> {
+        let Source { link: consumer, member, .. } = &self.sources[&link];
+        let source = content::openwire::Source {
+            head: &deliver.head,
+            overlay: deliver.overlay.as_deref(),
+            broker: broker.id(),
+            entry: EntryKey { queue: consumer.queue(), sequence: deliver.key.sequence },
+            destination: member.destination(),
+            broker_ms: broker.broker_ms(),
+            wall_ms: broker.wall_ms(),
+        };
+        let mut scratch = std::mem::take(&mut output.scratch);
+        let mut message = content::openwire::outgoing(&source, content, &mut scratch)?;
+        message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
+        if let Some(reply_to) = message.reply_to.as_mut().filter(|to| to.name.as_bytes().starts_with(b"$temp."))
+            && let Some(alias) = broker.temporary_alias(&reply_to.name.to_str())
+        {
+            reply_to.name = alias.into();
+        }
+        output.dispatch(self.key, Some(message));
+        self.deliveries.push(output.sequence, link, id, &message.message_id);
+        output.scratch = scratch;
+        if self.pull.is_some() {
+            self.set_pull(None);
+        }
+        Ok(())
+    }
+}

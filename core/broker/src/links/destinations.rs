@@ -1,0 +1,57 @@
+//! Requests that need no link: creating and deleting destinations, unsubscribing, and waiting for durability.
+//!
+//! A receipt is answered by `Answer::Settled` when the result is durable, or by `Answer::Rejected`.
+
+use super::Broker;
+use crate::error::Error;
+use crate::mail::{AdminMail, Answer, Body, LinksMail, Principal, REGISTRY, Receipt, SubscriptionKey, TopicsMail};
+use crate::topology::Waiter;
+
+impl Broker<'_> {
+    /// Creates a destination, if `user` could do so by using it.
+    pub(crate) fn create_destination(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        address: &str,
+    ) -> Result<(), Error> {
+        let address = self.parse_address(address, false)?;
+        if self.topology.resolve(&address)?.is_some() {
+            self.cx.outbox.answer(receipt.link, Answer::Settled { tag: receipt.tag });
+        } else {
+            self.check_auto_create(user, &address)?;
+            self.topology.require_address(self.cx, user, address, Waiter::Receipt(receipt));
+        }
+        Ok(())
+    }
+
+    /// Deletes a destination with its messages, unless it has consumers or work in doubt.
+    pub(crate) fn delete_destination(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        address: &str,
+    ) -> Result<(), Error> {
+        let address = self.parse_address(address, false)?;
+        self.cx.access.authorize(user, packhorse_access::Right::Delete, address.name().as_str())?;
+        match self.topology.resolve(&address)? {
+            Some(route) => {
+                let mail = AdminMail::DeleteUnused { queue: route.queue, receipt };
+                self.cx.outbox.send(self.cx.outbox.owner(route.queue), Body::Admin(mail));
+            }
+            None => self.cx.outbox.answer(receipt.link, Answer::Settled { tag: receipt.tag }),
+        }
+        Ok(())
+    }
+
+    /// Removes a durable subscription, unless it has a consumer.
+    pub(crate) fn remove_subscription(&mut self, receipt: Receipt, user: &Principal, key: SubscriptionKey) {
+        self.cx.outbox.send(REGISTRY, TopicsMail::Remove(Box::new(key), user.clone(), receipt).into());
+    }
+
+    /// Waits until all that this shard has asked of any queue is durable. Returns how many answers follow.
+    pub(crate) fn barrier(&mut self, receipt: Receipt) -> u32 {
+        self.cx.outbox.send_to_all(|| Body::Links(LinksMail::Barrier(receipt)));
+        self.config().shards.into()
+    }
+}

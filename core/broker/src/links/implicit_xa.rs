@@ -1,0 +1,64 @@
+//! XA for protocols that carry no flags, and whose clients replay whole branches after a reconnect.
+//!
+//! The registry chooses between start, join and resume. It answers `XAER_DUPID` to the replay of a branch that takes no
+//! more work, and the front end then discards that work.
+
+use super::{Broker, TxnWork};
+use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer};
+use packhorse_access::Role;
+use packhorse_model::{ConnectionId, Xid};
+use packhorse_txn::state::{State, Verb};
+use packhorse_txn::{Code, Completed, Input, Reply};
+
+/// How a connection's XA requests are to be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum XaMode {
+    #[default]
+    Explicit,
+    /// A start may mean a join or a resume.
+    Implicit,
+    /// As `Implicit`, and any request may repeat one of an earlier connection.
+    Replaying,
+}
+
+impl Broker<'_> {
+    pub(super) fn submit_implicit(&mut self, txns: &TxnWork, connection: ConnectionId, input: HomeInput) {
+        self.transactions.prepare_request(self.cx, self.queues, connection);
+        let replays = txns.xa_mode == XaMode::Replaying;
+        if self.cx.shard() == REGISTRY {
+            self.on_implicit(&txns.user, input, replays);
+        } else {
+            let mail = LinksMail::ImplicitXa { user: txns.user.clone(), input: Box::new(input), replays };
+            self.cx.outbox.send(REGISTRY, Body::Links(mail));
+        }
+    }
+
+    pub(super) fn on_implicit(&mut self, user: &Principal, mut input: HomeInput, replays: bool) {
+        if let Input::Xa { to, xid, verb, .. } = &mut input {
+            match self.infer_verb(xid, *verb, replays) {
+                Ok(inferred) => *verb = inferred,
+                Err(code) => return self.cx.outbox.answer_txn(TxnAnswer::Reply { to: *to, reply: Reply::Code(code) }),
+            }
+        }
+        if self.cx.access.role(user) == Some(Role::Admin) {
+            self.transactions.on_mail(self.cx, self.queues, TransactionsMail::Home(input));
+        } else {
+            self.on_restricted(user, input);
+        }
+    }
+
+    /// Returns the verb to pass to the home, or the answer if that is known already.
+    fn infer_verb(&self, xid: &Xid, verb: Verb, replays: bool) -> Result<Verb, Code> {
+        let (state, outcome) = self.transactions.home().standing(xid, self.broker_ms());
+        match (verb, state, outcome.filter(|_| replays)) {
+            (Verb::Start, State::None, None) => Ok(Verb::Start),
+            (Verb::Start, State::Starting | State::Associated | State::Idle, _) => Ok(Verb::Join),
+            (Verb::Start, State::RollbackOnly, _) if !replays => Ok(Verb::Join),
+            (Verb::Start, State::Suspended, _) => Ok(Verb::Resume),
+            // At the home, this would wait for a decision in progress and then begin a second branch.
+            (Verb::Start, ..) => Err(Code::Duplicate),
+            (Verb::Prepare, State::None, Some(Completed::Committed)) => Err(Code::Ok),
+            _ => Ok(verb),
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The OpenWire front end. A test named `artemis_N` covers the fault that was reported there as ARTEMIS-N.
+
+mod client;
+mod connections;
+mod consuming;
+mod destinations;
+mod failover;
+mod producing;
+mod transactions;
