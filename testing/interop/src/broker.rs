@@ -137,6 +137,8 @@ impl Broker {
             ("PACKHORSE_TLS__CLIENT_CA", ca.cert.display().to_string()),
             ("PACKHORSE_AMQP__LISTEN_TLS", "127.0.0.1:0".into()),
             ("PACKHORSE_AMQP__LISTEN_WS", "127.0.0.1:0".into()),
+            ("PACKHORSE_STOMP__LISTEN", "127.0.0.1:0".into()),
+            ("PACKHORSE_STOMP__LISTEN_TLS", "127.0.0.1:0".into()),
             ("PACKHORSE_AMQP__LISTEN_WSS", "127.0.0.1:0".into()),
         ];
         self.kill_and_restart().map(|()| ca)

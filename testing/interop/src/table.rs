@@ -3,7 +3,9 @@
 
 use crate::{
     cell::{Cell, Check},
-    rows::{branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, security, transactions},
+    rows::{
+        branches, browse, cluster, content, exchange, faults, flow, guide, jms, outcomes, security, stomp, transactions,
+    },
 };
 
 /// The clients, a column each.
@@ -185,6 +187,10 @@ pub(crate) const FEATURES: &[Feature] = &[
     killing("tls-external", security::tls_external),
     killing("websocket", security::websocket),
     killing("websocket-tls", security::websocket_tls),
+    killing("stomp-tcp", |cell| stomp::check(cell, "stomp", false)),
+    killing("stomp-tls", |cell| stomp::check(cell, "stomp_tls", false)),
+    killing("stomp-websocket", |cell| stomp::check(cell, "stomp", true)),
+    killing("stomp-websocket-tls", |cell| stomp::check(cell, "stomp_tls", true)),
     killing("cluster-polling", cluster::polling),
     killing("jms-login", jms::login),
     row("jms-destinations", |cell| jms::check(cell, "destinations")),
@@ -201,6 +207,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     killing("guide", guide::example),
 ];
 
+const STOMP_CLIENTS: &str = "these rows run stomp.py in the column of Proton, and stompit in that of rhea";
 const JMS_API: &str = "the row tests the JMS API";
 const NO_POLL: &str = "the row tests JMS receiveNoWait";
 const NO_STATE_SENT: &str = "rhea writes no state on a transfer, so that nothing can be sent in a transaction";
@@ -252,6 +259,9 @@ pub(crate) const NOT_APPLICABLE: &[(Kind, &str, &str)] = &[
     (Kind::Rhea, "jms-*", JMS_API),
     (Kind::GoAmqp, "jms-*", JMS_API),
     (Kind::Fe2o3, "jms-*", JMS_API),
+    (Kind::QpidJms, "stomp-*", STOMP_CLIENTS),
+    (Kind::GoAmqp, "stomp-*", STOMP_CLIENTS),
+    (Kind::Fe2o3, "stomp-*", STOMP_CLIENTS),
     (Kind::Fe2o3, "guide", "the guide for Rust uses packhorse-client"),
     (Kind::Rhea, "tls-scram", "rhea has no SCRAM"),
     (Kind::GoAmqp, "tls-scram", "go-amqp has no SCRAM"),

@@ -12,4 +12,5 @@ pub(crate) mod guide;
 pub(crate) mod jms;
 pub(crate) mod outcomes;
 pub(crate) mod security;
+pub(crate) mod stomp;
 pub(crate) mod transactions;
