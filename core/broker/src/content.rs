@@ -3,6 +3,7 @@
 pub(crate) mod amqp10;
 mod fields;
 pub(crate) mod openwire;
+pub(crate) mod stomp;
 mod trace;
 
 /// The annotations in an overlay are stored as an AMQP 1.0 map.

@@ -13,6 +13,7 @@ mod values;
 pub(crate) use fields::MessageFields;
 pub(crate) use outgoing::{Scratch, Source, outgoing};
 pub(crate) use to_amqp10::to_amqp10;
+pub(super) use values::property_text;
 
 use super::FIELDS_BYTES;
 use super::amqp10::{self, DUPLICATE_ID};

@@ -3,6 +3,7 @@
 mod amqp10;
 mod names;
 mod openwire;
+mod stomp;
 mod store_outbox;
 mod takeovers;
 #[cfg(test)]
@@ -46,6 +47,7 @@ pub(crate) struct Report {
 pub(crate) enum Frontend {
     Amqp10(Box<amqp10::Connection>),
     OpenWire(Box<openwire::Connection>),
+    Stomp(Box<stomp::Connection>),
     #[cfg(test)]
     Test(Box<test::Connection>),
 }
@@ -55,6 +57,7 @@ macro_rules! dispatch {
         match $frontend {
             Frontend::Amqp10($connection) => $call,
             Frontend::OpenWire($connection) => $call,
+            Frontend::Stomp($connection) => $call,
             #[cfg(test)]
             Frontend::Test($connection) => $call,
         }
@@ -74,7 +77,12 @@ impl Frontend {
             Protocol::OpenWire => {
                 Frontend::OpenWire(Box::new(openwire::Connection::new(broker, origin, endpoint, security, secret)))
             }
-            _ => Frontend::Amqp10(Box::new(amqp10::Connection::new(broker, origin, endpoint, security, secret))),
+            Protocol::Stomp => {
+                Frontend::Stomp(Box::new(stomp::Connection::new(broker, origin, endpoint, security, secret)))
+            }
+            Protocol::Amqp10 => {
+                Frontend::Amqp10(Box::new(amqp10::Connection::new(broker, origin, endpoint, security, secret)))
+            }
         }
     }
 
@@ -94,6 +102,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.is_authenticated(),
             Frontend::OpenWire(connection) => connection.is_authenticated(),
+            Frontend::Stomp(connection) => connection.is_authenticated(),
             #[cfg(test)]
             Frontend::Test(_) => true,
         }
@@ -112,6 +121,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.tick(broker),
             Frontend::OpenWire(connection) => connection.tick(broker),
+            Frontend::Stomp(connection) => connection.tick(broker),
             #[cfg(test)]
             Frontend::Test(_) => {}
         }
@@ -127,6 +137,7 @@ impl Frontend {
         let (chunks, text) = match self {
             Frontend::Amqp10(connection) => (Some(connection.output()), None),
             Frontend::OpenWire(connection) => (None, Some(connection.output()).filter(|bytes| !bytes.is_empty())),
+            Frontend::Stomp(connection) => (None, Some(connection.output()).filter(|bytes| !bytes.is_empty())),
             #[cfg(test)]
             Frontend::Test(connection) => (None, Some(connection.output())),
         };
@@ -153,6 +164,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.inspect(broker, kind, filter, limit),
             Frontend::OpenWire(connection) => connection.inspect(broker, kind, filter, limit),
+            Frontend::Stomp(connection) => connection.inspect(broker, kind, filter, limit),
             #[cfg(test)]
             Frontend::Test(_) => Vec::new(),
         }
@@ -163,6 +175,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
+            Frontend::Stomp(connection) => connection.dismiss(broker, reason),
             #[cfg(test)]
             Frontend::Test(_) => {}
         }

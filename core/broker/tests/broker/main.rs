@@ -52,6 +52,7 @@ mod repair;
 mod retired;
 mod sole_connection;
 mod stealing;
+mod stomp;
 mod stop;
 mod temporary;
 mod termini;

@@ -114,6 +114,15 @@ pub(super) fn property(data: Data<'_>) -> Scalar<'_> {
     }
 }
 
+/// Returns the value of an AMQP property as a JMS client would print it, unless it is null.
+pub(in crate::content) fn property_text(data: Data<'_>) -> Option<Cow<'_, str>> {
+    match property(data) {
+        Scalar::Typed(Primitive::Null) => None,
+        Scalar::Typed(value) => Some(display(value)),
+        Scalar::Text(text) => Some(text),
+    }
+}
+
 fn hex(bytes: &[u8]) -> String {
     let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
     nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect()

@@ -6,12 +6,14 @@ mod client;
 mod mesh;
 mod message;
 mod peer;
+mod stomp;
 mod users;
 
 pub(crate) use client::{C, Client, Got, ReceiverTerms, SenderTerms};
 pub(crate) use mesh::{Mesh, address, mesh, meshes};
 pub(crate) use message::{Msg, number, number_of};
 pub(crate) use peer::{P, Peer};
+pub(crate) use stomp::{Received, Stomp};
 
 use packhorse_broker::{
     Command, Config, Effect, Endpoint, HostPort, Input, Level, LoginCheck, Lost, Mail, Node, QueuePatch, QueueReport,

@@ -1,0 +1,140 @@
+//! From a `SEND` frame to stored content.
+
+use super::{Target, invalid_header, is_reserved, parse_header};
+use crate::content::amqp10;
+use crate::error::{Error, ErrorKind};
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
+use packhorse_amqp10::message::{self, MessageView, Section};
+use packhorse_model::{DuplicateId, Head};
+use packhorse_stomp::Frame;
+
+/// The values of `x-opt-jms-msg-type`.
+const BYTES_MESSAGE: i8 = 3;
+const TEXT_MESSAGE: i8 = 5;
+/// The AMQP constructors of a binary and a string with a 32-bit length.
+const BINARY32: u8 = 0xb0;
+const STRING32: u8 = 0xb1;
+
+const MILLIS: &str = "a number of milliseconds";
+const RECURRING: [&str; 3] = ["AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"];
+
+/// The type and length of a body.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Body {
+    pub(crate) is_text: bool,
+    pub(crate) length: u32,
+}
+
+impl Body {
+    /// Returns whether the frame declares its body as text.
+    pub(crate) fn is_declared_text(frame: &Frame) -> Result<bool, Error> {
+        match frame.get("amq-msg-type").map(str::trim) {
+            None => Ok(frame.content_length().is_none()),
+            Some(kind) if kind.eq_ignore_ascii_case("text") => Ok(true),
+            Some(kind) if kind.eq_ignore_ascii_case("bytes") => Ok(false),
+            Some(kind) => Err(invalid_header("amq-msg-type", "text or bytes", kind)),
+        }
+    }
+}
+
+/// What the broker needs to know about a message beside its content.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival {
+    pub(crate) head: Head,
+    pub(crate) duplicate_id: Option<DuplicateId>,
+}
+
+/// A `SEND` frame, and what its connection adds to it.
+pub(crate) struct Incoming<'a> {
+    pub(crate) frame: &'a Frame,
+    pub(crate) message_id: &'a str,
+    pub(crate) to: Target<'a>,
+    pub(crate) reply_to: Option<Target<'a>>,
+    pub(crate) default_durable: bool,
+    pub(crate) broker_ms: u64,
+    pub(crate) wall_ms: i64,
+}
+
+impl Incoming<'_> {
+    /// Replaces `out` with the content that precedes the bytes of the body.
+    pub(crate) fn encode(&self, body: Body, out: &mut Vec<u8>) -> Result<Arrival, Error> {
+        let durable = parse_header(self.frame, "persistent", "true or false")?.unwrap_or(self.default_durable);
+        let priority = parse_header(self.frame, "priority", "a number from 0 to 9")?;
+        out.clear();
+        message::write_header(out, Some(durable), priority, None, None, None);
+        self.put_annotations(body, out);
+        self.properties()?.encode(out);
+        self.put_application_properties(out);
+
+        let view = MessageView::parse(out, &Limits::default())
+            .map_err(|error| Error::new(ErrorKind::Invalid, format!("the headers cannot be stored: {error}")))?;
+        let (mut head, start) = amqp10::read(&view, durable, self.broker_ms);
+        amqp10::read_times(&view, &mut head, self.wall_ms)?;
+        head.delay_by(self.delay_ms()?);
+        let duplicate_id = amqp10::duplicate_id(&view)?;
+        out.drain(..start);
+
+        let (section, constructor) = if body.is_text { (Section::Value, STRING32) } else { (Section::Data, BINARY32) };
+        codec::put_descriptor(out, section.code().into());
+        out.push(constructor);
+        out.extend_from_slice(&body.length.to_be_bytes());
+        Ok(Arrival { head, duplicate_id })
+    }
+
+    fn put_annotations(&self, body: Body, out: &mut Vec<u8>) {
+        let message_type = if body.is_text { TEXT_MESSAGE } else { BYTES_MESSAGE };
+        let always = [("x-opt-jms-msg-type", message_type), ("x-opt-jms-dest", self.to.jms_kind())];
+        let reply_to = self.reply_to.map(|target| ("x-opt-jms-reply-to", target.jms_kind()));
+        message::write_annotations(out, |map| {
+            for (key, value) in always.into_iter().chain(reply_to) {
+                codec::put_symbol(map.next(), key);
+                codec::put_byte(map.next(), value);
+            }
+        });
+    }
+
+    fn properties(&self) -> Result<Properties<'_>, Error> {
+        let frame = self.frame;
+        Ok(Properties {
+            message_id: Some(MessageId::String(self.message_id)),
+            to: Some(self.to.name),
+            subject: frame.get("type"),
+            reply_to: self.reply_to.map(|target| target.name),
+            correlation_id: frame.get("correlation-id").map(MessageId::String),
+            content_type: frame.get("content-type").filter(|text| text.is_ascii()),
+            absolute_expiry_time: parse_header(frame, "expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
+            creation_time: Some(frame.get("timestamp").and_then(|text| text.parse().ok()).unwrap_or(self.wall_ms)),
+            group_id: frame.get("JMSXGroupID"),
+            group_sequence: parse_header(frame, "JMSXGroupSeq", "a 32-bit integer")?.map(i32::cast_unsigned),
+            ..Properties::default()
+        })
+    }
+
+    fn put_application_properties(&self, out: &mut Vec<u8>) {
+        let is_mapped = |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
+        let mut properties = self.frame.headers().filter(|&(name, value)| !is_mapped(name, value)).peekable();
+        if properties.peek().is_some() {
+            codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+            ValueWriter::map(out, |map| {
+                for (name, value) in properties {
+                    codec::put_string(map.next(), name);
+                    codec::put_string(map.next(), value);
+                }
+            });
+        }
+    }
+
+    fn delay_ms(&self) -> Result<u64, Error> {
+        // The scheduler of ActiveMQ Classic marks the messages that it has released.
+        if self.frame.get("scheduledJobId").is_some() {
+            return Ok(0);
+        }
+        if let Some(name) = RECURRING.iter().find(|name| self.frame.get(name).is_some()) {
+            let text = format!("header {name} is not supported; use AMQ_SCHEDULED_DELAY for a single delivery");
+            return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
+        let delay_ms: Option<i64> = parse_header(self.frame, "AMQ_SCHEDULED_DELAY", MILLIS)?;
+        Ok(delay_ms.unwrap_or(0).max(0).cast_unsigned())
+    }
+}

@@ -1,0 +1,130 @@
+//! From AMQP content to the headers and the body of a `MESSAGE` frame.
+
+use super::{Target, is_reserved};
+use crate::content::amqp10::jms_correlation_id;
+use crate::content::openwire::property_text;
+use crate::mail::Deliver;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{MessageId, Properties};
+use packhorse_amqp10::message::{BodySection, MessageView, Section};
+use packhorse_model::HeadFlags;
+use packhorse_stomp::FrameWriter;
+use std::borrow::Cow;
+
+/// The content type of a body that is neither text nor bytes, and so keeps its encoding.
+const ENCODED: &str = "application/amqp";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Text,
+    Bytes,
+    Encoded,
+}
+
+pub(crate) struct Outgoing<'a> {
+    deliver: &'a Deliver,
+    view: MessageView<'a>,
+    properties: Properties<'a>,
+    kind: Kind,
+    /// The body, except for its last `unread` bytes.
+    pub(crate) body: Cow<'a, [u8]>,
+    pub(crate) unread: u64,
+}
+
+impl<'a> Outgoing<'a> {
+    pub(crate) fn whole(deliver: &'a Deliver, content: &'a [u8]) -> Outgoing<'a> {
+        let parsed = (deliver.head.message_format == 0).then(|| MessageView::parse(content, &Limits::default()));
+        let (view, (kind, body)) = match parsed {
+            Some(Ok(view)) => (view, read_body(&view)),
+            _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
+        };
+        Outgoing { deliver, view, properties: view.properties(), kind, body, unread: 0 }
+    }
+
+    /// Reads the start of a large message. Returns `None` unless all that follows is the rest of one string or binary.
+    pub(crate) fn streamed(deliver: &'a Deliver, start: &'a [u8]) -> Option<Outgoing<'a>> {
+        let (view, unread) = (MessageView::stored(start), deliver.content.length() - start.len() as u64);
+        // A short descriptor of `data` or `amqp-value`, and a constructor with a 32-bit length.
+        let (kind, value) = match start.get(view.layout().body_start()..)? {
+            [0x00, 0x53, 0x75 | 0x77, 0xb0, value @ ..] => (Kind::Bytes, value),
+            [0x00, 0x53, 0x77, 0xb1, value @ ..] => (Kind::Text, value),
+            _ => return None,
+        };
+        let (length, body) = value.split_first_chunk()?;
+        (deliver.head.message_format == 0 && u64::from(u32::from_be_bytes(*length)) == body.len() as u64 + unread)
+            .then(|| Outgoing { deliver, view, properties: view.properties(), kind, body: body.into(), unread })
+    }
+
+    /// Returns the message's id, if every version of STOMP can repeat it in an `ACK`.
+    pub(crate) fn message_id(&self) -> Option<Cow<'a, str>> {
+        let is_plain = |id: &str| !id.is_empty() && id.trim() == id && !id.contains(char::is_control);
+        self.properties.message_id.map(id_text).filter(|id| is_plain(id))
+    }
+
+    /// Returns the topic that the message says it was sent to.
+    pub(crate) fn topic(&self) -> Option<Target<'a>> {
+        self.properties.to.map(|to| Target::parse(to, true))
+    }
+
+    pub(crate) fn reply_to(&self) -> Option<Target<'a>> {
+        let address = self.properties.reply_to?;
+        let kind = self.view.message_annotation("x-opt-jms-reply-to").and_then(|kind| kind.as_integer());
+        Some(Target::parse(address, kind == Some(1)))
+    }
+
+    /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time into wall-clock time.
+    pub(crate) fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64) {
+        let (Deliver { head, deliveries, overlay, .. }, properties) = (self.deliver, &self.properties);
+        let wall_ms = |broker_ms| wall_offset_ms.saturating_add_unsigned(broker_ms);
+        let stated_expiry = properties.absolute_expiry_time.filter(|at_ms| *at_ms > 0);
+        let letter = overlay.as_ref().and_then(|overlay| overlay.dead_letter.as_ref());
+        let has_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
+        let content_type = if self.kind == Kind::Encoded { Some(ENCODED) } else { properties.content_type };
+        frame
+            .optional("content-length", has_length.then_some(self.body.len() as u64 + self.unread))
+            .optional("amq-msg-type", (has_length && self.kind == Kind::Text).then_some("text"))
+            .optional("content-type", content_type)
+            .header("persistent", head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID))
+            .header("priority", head.level())
+            .header("timestamp", properties.creation_time.filter(|ms| *ms > 0).unwrap_or(wall_ms(head.arrived_ms)))
+            .header("expires", head.expires_ms().map_or(0, |at_ms| stated_expiry.unwrap_or(wall_ms(at_ms))))
+            .optional("redelivered", (*deliveries > 0).then_some(true))
+            .optional("JMSXDeliveryCount", (*deliveries > 0).then_some(u64::from(*deliveries) + 1))
+            .optional("correlation-id", properties.correlation_id.map(id_text))
+            .optional("type", properties.subject)
+            .optional("JMSXGroupID", properties.group_id)
+            .optional("JMSXGroupSeq", properties.group_id.and(properties.group_sequence).map(u32::cast_signed))
+            .optional("JMSXUserID", properties.user_id.filter(|id| !id.is_empty()).map(String::from_utf8_lossy));
+        if let Some(letter) = letter {
+            let cause = if letter.detail.is_empty() { letter.reason.as_str() } else { &letter.detail };
+            frame.header("original-destination", Target::parse(letter.address.as_str(), false));
+            frame.header("dlqDeliveryFailureCause", cause);
+        }
+        for (name, value) in self.view.application_properties().unwrap_or_default().iter() {
+            if let Some(name) = name.as_text().filter(|name| !name.trim().is_empty() && !is_reserved(name.trim())) {
+                frame.optional(name, property_text(value.data()));
+            }
+        }
+    }
+}
+
+fn id_text(id: MessageId<'_>) -> Cow<'_, str> {
+    if let MessageId::String(text) = id { text.into() } else { jms_correlation_id(id) }
+}
+
+fn read_body<'a>(view: &MessageView<'a>) -> (Kind, Cow<'a, [u8]>) {
+    let mut joined = Cow::Borrowed(&[][..]);
+    for section in view.body() {
+        match section {
+            BodySection::Data(bytes) if joined.is_empty() => joined = bytes.into(),
+            BodySection::Data(bytes) => joined.to_mut().extend_from_slice(bytes),
+            BodySection::Value(value) if value.is_null() => {}
+            BodySection::Value(value) if let Some(text) = value.as_text() => {
+                return (Kind::Text, text.as_bytes().into());
+            }
+            BodySection::Value(value) if let Some(bytes) = value.as_binary() => return (Kind::Bytes, bytes.into()),
+            _ => return (Kind::Encoded, view.bytes()[view.layout().body_start()..].into()),
+        }
+    }
+    (if view.layout().body_kind() == Some(Section::Data) { Kind::Bytes } else { Kind::Text }, joined)
+}

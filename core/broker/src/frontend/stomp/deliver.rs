@@ -1,0 +1,242 @@
+//! `MESSAGE`. Frames cannot be interleaved, so a connection sends one large message at a time.
+
+use super::Connection;
+use super::input::Wait;
+use super::subscribe::{AckMode, Subscriber};
+use crate::content::{self, stomp::Outgoing};
+use crate::error::Error;
+use crate::links::{Assembled, Broker, DeliveryId, Settlement};
+use crate::mail::{CloseReason, Deliver};
+use bytes::Bytes;
+use packhorse_model::{Content, ContentFormat};
+use packhorse_stomp::{Command, FRAME_END, Version};
+
+const OPEN: &str = "the subscriber is open";
+
+/// A delivery that is being sent.
+struct Sending {
+    subscriber: u32,
+    id: DeliveryId,
+    deliver: Deliver,
+}
+
+/// A large message that is being read from its file.
+pub(super) struct Download {
+    sending: Sending,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    FirstChunk,
+    /// The headers are written, and each chunk follows as it is read.
+    Streaming,
+    /// The length of the body is known only from the whole message.
+    Assembling,
+}
+
+impl Connection {
+    pub(super) fn is_mid_frame(&self) -> bool {
+        self.download.as_ref().is_some_and(|download| download.stage == Stage::Streaming)
+    }
+
+    fn can_deliver(&self, broker: &Broker<'_>) -> bool {
+        self.has_space(broker) && self.download.is_none()
+    }
+
+    pub(super) fn on_deliver(&mut self, broker: &mut Broker<'_>, generation: u32, deliver: Deliver) {
+        let can_deliver = self.can_deliver(broker);
+        // The queue takes back the deliveries of a closed link.
+        let Some(subscriber) = self.subscribers.get_mut(&generation) else { return };
+        let can_send = can_deliver && subscriber.window().credit > 0;
+        let Some(deliver) = broker.on_deliver(&mut subscriber.consumer, deliver, can_send) else {
+            return self.serve(broker, generation);
+        };
+        self.send(broker, generation, deliver);
+        let subscriber = self.subscribers.get_mut(&generation).expect(OPEN);
+        let window = subscriber.window();
+        broker.regrant(&mut subscriber.consumer, || window);
+    }
+
+    pub(super) fn on_drained(&mut self, broker: &mut Broker<'_>, generation: u32, limit: u64) {
+        if let Some(subscriber) = self.subscribers.get_mut(&generation) {
+            let window = subscriber.window();
+            broker.on_drained(&mut subscriber.consumer, limit, window);
+            self.serve(broker, generation);
+        }
+    }
+
+    /// Sends what waits for a subscriber, and passes its credit on. If it may not write, it joins the blocked ones.
+    pub(super) fn serve(&mut self, broker: &mut Broker<'_>, generation: u32) {
+        loop {
+            let can_deliver = self.can_deliver(broker);
+            let subscriber = self.subscribers.get_mut(&generation).expect(OPEN);
+            if !can_deliver || !self.receipts.is_durable(subscriber.terms.receipt) {
+                self.blocked.extend(subscriber.consumer.set_blocked(true).then_some(generation));
+            } else if subscriber.window().credit > 0
+                && let Some(deliver) = subscriber.consumer.pop_pending()
+            {
+                self.send(broker, generation, deliver);
+                continue;
+            } else if subscriber.consumer.take_drained() && std::mem::take(&mut subscriber.terms.prefetch) > 0 {
+                let mut frame = self.output.frame(Command::Message);
+                frame.header("subscription", &subscriber.terms.id).header("destination", &subscriber.terms.destination);
+                frame.header("message-id", 0).header("browser", "end").finish(&[]);
+            }
+            let window = subscriber.window();
+            return broker.grant(&mut subscriber.consumer, window);
+        }
+    }
+
+    /// Reads more of a large message, or lets the blocked subscribers take turns.
+    pub(super) fn continue_deliveries(&mut self, broker: &mut Broker<'_>) {
+        if let Some(download) = self.download.as_ref().filter(|download| download.stage == Stage::Streaming)
+            && self.output.len() < broker.config().max_output_bytes
+            && let Some(subscriber) = self.subscribers.get_mut(&download.sending.subscriber)
+        {
+            broker.read_large(&mut subscriber.consumer);
+        }
+        for _ in 0..self.blocked.len() {
+            let can_deliver = self.can_deliver(broker);
+            let Some(generation) = self.blocked.pop_front_if(|_| can_deliver) else { break };
+            let subscriber = self.subscribers.get_mut(&generation).expect(OPEN);
+            if self.receipts.is_durable(subscriber.terms.receipt) {
+                subscriber.consumer.set_blocked(false);
+                self.serve(broker, generation);
+            } else {
+                self.blocked.push_back(generation);
+            }
+        }
+    }
+
+    fn send(&mut self, broker: &mut Broker<'_>, subscriber: u32, deliver: Deliver) {
+        let consumer = &mut self.subscribers.get_mut(&subscriber).expect(OPEN).consumer;
+        let id = consumer.begin_delivery(&mut self.txns, &deliver).0.expect("no subscriber is pre-settled");
+        let mut sending = Sending { subscriber, id, deliver };
+        match sending.deliver.content {
+            Content::Body(place) => {
+                let content = sending.deliver.body.take().unwrap_or_else(|| broker.share_body(place));
+                self.send_whole(broker, &sending, content);
+            }
+            Content::Large { .. } => {
+                broker.read_large(consumer);
+                self.download = Some(Box::new(Download { sending, stage: Stage::FirstChunk }));
+            }
+        }
+    }
+
+    fn send_whole(&mut self, broker: &mut Broker<'_>, sending: &Sending, content: Bytes) {
+        let is_amqp = sending.deliver.head.format == ContentFormat::Amqp10;
+        match if is_amqp { Ok(content) } else { content::to_amqp10(&content) } {
+            Ok(content) => {
+                self.begin_frame(broker, sending, &Outgoing::whole(&sending.deliver, &content));
+                self.end_frame(broker, sending);
+            }
+            Err(error) => self.reject(broker, sending, &error),
+        }
+    }
+
+    #[cold]
+    fn reject(&mut self, broker: &mut Broker<'_>, sending: &Sending, error: &Error) {
+        let consumer = &mut self.subscribers.get_mut(&sending.subscriber).expect(OPEN).consumer;
+        broker.reject_unconvertible(consumer, sending.deliver.key, Some(sending.id), error);
+    }
+
+    /// Writes the headers and as much of the body as `message` has.
+    fn begin_frame(&mut self, broker: &Broker<'_>, sending: &Sending, message: &Outgoing<'_>) {
+        let Subscriber { consumer, terms, unacked, unacked_bytes } =
+            self.subscribers.get_mut(&sending.subscriber).expect(OPEN);
+        let message_id = message.message_id().unwrap_or_else(|| {
+            let broker_id = u128::from_be_bytes(broker.id().0);
+            format!("ID:{broker_id:032x}:{}:{}", consumer.queue(), sending.deliver.key.sequence).into()
+        });
+        let ack_id = self.unacked.next_id(sending.subscriber);
+        if terms.ack != AckMode::Auto && !terms.browses {
+            let bytes = message.body.len() as u64 + message.unread;
+            self.unacked.insert(ack_id, &message_id, sending.id, bytes);
+            (*unacked, *unacked_bytes) = (*unacked + 1, *unacked_bytes + bytes);
+        }
+        let has_ack = terms.ack != AckMode::Auto && self.output.version >= Version::V1_2;
+        let mut frame = self.output.frame(Command::Message);
+        frame
+            .header("subscription", &terms.id)
+            .header("message-id", &message_id)
+            .optional("ack", has_ack.then_some(ack_id));
+        match terms.has_wildcards.then(|| message.topic()).flatten() {
+            Some(topic) => frame.header("destination", topic),
+            None => frame.header("destination", &terms.destination),
+        };
+        match message.reply_to() {
+            Some(target) if let Some(alias) = self.temporaries.alias(target) => frame.header("reply-to", alias),
+            target => frame.optional("reply-to", target),
+        };
+        message.put_headers(&mut frame, broker.wall_ms().saturating_sub_unsigned(broker.broker_ms()));
+        frame.begin_body(&message.body);
+    }
+
+    fn end_frame(&mut self, broker: &mut Broker<'_>, sending: &Sending) {
+        self.output.append(FRAME_END);
+        let Subscriber { consumer, terms, .. } = self.subscribers.get_mut(&sending.subscriber).expect(OPEN);
+        broker.end_delivery(consumer);
+        if terms.ack == AckMode::Auto || terms.browses {
+            let settlement = Settlement { delivery: sending.id, outcome: None, confirm: None, txn: None };
+            broker.settle(consumer, &mut self.txns, settlement);
+        }
+    }
+
+    pub(super) fn on_large_loaded(&mut self, broker: &mut Broker<'_>, generation: u32, chunk: Option<Bytes>) {
+        let Some(mut download) = self.download.take_if(|_| self.subscribers.contains_key(&generation)) else { return };
+        let Download { sending, stage } = &mut *download;
+        let mut skip = 0;
+        if *stage == Stage::FirstChunk {
+            let start = chunk.as_deref().filter(|_| sending.deliver.head.format == ContentFormat::Amqp10);
+            *stage = Stage::Assembling;
+            if let Some(start) = start
+                && let Some(message) = Outgoing::streamed(&sending.deliver, start)
+            {
+                self.begin_frame(broker, sending, &message);
+                (*stage, skip) = (Stage::Streaming, start.len());
+            }
+        }
+        let is_done = match stage {
+            Stage::Streaming => self.stream(broker, sending, chunk, skip),
+            _ => self.assemble(broker, sending, chunk),
+        };
+        if !is_done {
+            self.download = Some(download);
+            return;
+        }
+        // A frame that waits, receipts and the other subscribers all come before this one's next message.
+        self.wait.take_if(|wait| *wait == Wait::Download);
+        let consumer = &mut self.subscribers.get_mut(&generation).expect(OPEN).consumer;
+        self.blocked.extend(consumer.set_blocked(true).then_some(generation));
+    }
+
+    /// Writes a chunk, except for its first `skip` bytes. Returns whether the frame is complete.
+    fn stream(&mut self, broker: &mut Broker<'_>, sending: &Sending, chunk: Option<Bytes>, skip: usize) -> bool {
+        let consumer = &mut self.subscribers.get_mut(&sending.subscriber).expect(OPEN).consumer;
+        let Some(chunk) = broker.on_large_loaded(consumer, chunk) else {
+            self.expel(broker, CloseReason::Stolen, "the large message that was being sent is damaged");
+            return false;
+        };
+        self.output.append(&chunk[skip..]);
+        let is_done = !consumer.has_unread();
+        if is_done {
+            self.end_frame(broker, sending);
+        }
+        is_done
+    }
+
+    /// Returns whether the delivery is over.
+    fn assemble(&mut self, broker: &mut Broker<'_>, sending: &Sending, chunk: Option<Bytes>) -> bool {
+        let consumer = &mut self.subscribers.get_mut(&sending.subscriber).expect(OPEN).consumer;
+        let fits = if chunk.is_some() { content::check_whole(sending.deliver.content.length()) } else { Ok(()) };
+        match fits.map(|()| broker.assemble_large(consumer, chunk)) {
+            Ok(Assembled::Reading) => return false,
+            Ok(Assembled::Damaged) => {}
+            Ok(Assembled::Whole(content)) => self.send_whole(broker, sending, content),
+            Err(error) => self.reject(broker, sending, &error),
+        }
+        true
+    }
+}
