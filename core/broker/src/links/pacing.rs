@@ -5,6 +5,7 @@
 use super::{Broker, Publish, TxnWork};
 use crate::context::Context;
 use crate::error::Error;
+use crate::io::Level;
 use crate::mail::{Answer, Body, LinkRef, LinksMail, Pause, ProducerSignal, Request, TxnAnswer, TxnHandle};
 use crate::topology::Route;
 use packhorse_model::{ConnectionId, ShardId};
@@ -76,12 +77,22 @@ impl Broker<'_> {
         Err(Error::disk_full())
     }
 
-    /// Returns whether a message must stay in its producer's backlog, because the queue would have to discard it.
+    /// Returns whether a message must stay in its producer's backlog, because the disk cannot take it.
     #[inline]
     pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
         message.pacing.is_unrefusable()
             && self.cx.storage.pressure().low_space
             && !self.cx.storage.has_space_for(&message.head, &message.payload)
+    }
+
+    /// Fails for a message that still awaits space although its producer has closed.
+    pub(super) fn check_space_after_close(&mut self, from: LinkRef, message: &Publish<'_>) -> Result<(), Error> {
+        if !self.awaits_space(message) {
+            return Ok(());
+        }
+        let text = "an unconfirmed message was dropped, because its producer closed while the data disk was full";
+        self.log(Level::Warn, from.connection, text.into());
+        Err(Error::disk_full())
     }
 
     /// Accounts for a message without credit that is about to go to its queue.

@@ -243,7 +243,7 @@ impl Broker<'_> {
         let message = from.backlog.pop_front()?.message;
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
-        match route {
+        match route.and_then(|route| self.check_space_after_close(from.link, &message).map(|()| route)) {
             Ok(route) => Some((message.confirm, self.publish_now(from, route, txns, message))),
             Err(error) => {
                 self.cx.storage.discard(&message.payload);

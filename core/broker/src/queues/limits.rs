@@ -22,7 +22,8 @@ impl QueueSet {
                 cause: Cause::Full,
             });
         }
-        if !cx.storage.has_space_for(&message.head, &message.payload) {
+        // The link has checked what cannot be refused, and its shard may have learned of free space before this one.
+        if !cx.storage.has_space_for(&message.head, &message.payload) && !message.pacing.is_unrefusable() {
             return Err(Rejection { error: Error::disk_full(), cause: Cause::OperationFailed });
         }
         if let Completion::Stage(_) = message.completion

@@ -54,8 +54,11 @@ impl Overflow {
     }
 
     fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
-        // Consumers cannot free what open transactions occupy, and those may be waiting for one of these answers.
-        let may_deadlock = !self.withheld.is_empty() && queue.open_work(0).fills;
+        // If only open transactions occupy the queue, consumers cannot help, and those may be waiting for an answer.
+        let may_deadlock = !self.withheld.is_empty()
+            && !queue.has_unflushed()
+            && queue.open_work(0).fills
+            && queue.occupancy().0 <= queue.stats().staged;
         let is_due = |(before, answer): &mut ((u64, u64), Withheld)| {
             // A transaction's messages came before its answer, and may fill the queue exactly.
             let own = u64::from(matches!(answer, Withheld::Commit(_)));

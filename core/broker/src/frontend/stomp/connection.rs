@@ -19,7 +19,7 @@ use packhorse_stomp::{Command, Frame};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// How often a connection asks again for the memory to receive a large text.
+/// How often a connection checks whether there is memory again for a large text or for unflushed messages.
 const MEMORY_RETRY_MS: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -210,12 +210,13 @@ impl Connection {
     /// Pauses or resumes reading. Returns when to check again, if no event will say so.
     fn update_reading(&mut self, broker: &mut Broker<'_>) -> Option<u64> {
         let (connection, sender) = (self.origin.connection, self.sender.as_deref());
-        let lacks_memory = !broker.may_buffer_input(connection, sender.map_or(0, Sender::buffered));
+        let lacks_memory = !broker.may_buffer_input(connection, sender.map_or(0, Sender::buffered))
+            || sender.is_some() && broker.store_lags();
         let paused = lacks_memory
             || self.input.has_unread()
             || self.receipts.is_full()
             || broker.pauses_connection(connection)
-            || sender.is_some_and(|sender| broker.pauses_producers() || sender.producer.pauses_reading(self.is_paused));
+            || sender.is_some_and(|sender| sender.producer.pauses_reading(self.is_paused));
         if std::mem::replace(&mut self.is_paused, paused) != paused {
             self.peer.heard_ms = broker.mono_ms();
             broker.effect(Effect::Reading { connection, paused });

@@ -52,7 +52,7 @@ fn delays_expiry_and_duplicate_ids_apply() {
                       SEND destination:q _AMQ_DUPL_ID:1|once; SEND destination:q _AMQ_DUPL_ID:1 receipt:1|twice";
         world.stomp("").expect(world, frames, "RECEIPT 1");
         drain(world, "q", "once");
-        world.pass(5000);
+        world.pass(5001);
         drain(world, "q", "late");
         assert_eq!(drain(world, "Expiry", "old")[0].get("expires"), "0");
     });
@@ -88,6 +88,8 @@ fn large_messages_reach_a_slow_reader_whole_and_in_order() {
             );
             assert_eq!(world.counts("q").3, 0);
             world.pipes[c.pipe].room = usize::MAX;
+            // Reading a file without output does not count as activity.
+            (0..3).for_each(|_| world.run());
             let got = c.exchange(world, "");
             let large = body.as_bytes();
             assert!(got.iter().map(|got| &got.body[..]).eq([large, b"", b"", large, b"x", large, &sequence]));

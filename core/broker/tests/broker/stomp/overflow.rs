@@ -55,6 +55,17 @@ fn a_commit_above_the_limit_is_answered_later_unless_it_consumed() {
 }
 
 #[test]
+fn an_open_transaction_delays_an_answer_only_while_there_is_something_to_consume() {
+    each(|world| {
+        let c = limited(world, OnFull::Block);
+        let staged = sends("destination:full transaction:t", "12");
+        c.expect(world, &format!("BEGIN transaction:t; {staged} SEND destination:full receipt:1|3"), "");
+        drain(world, "full", "3");
+        c.expect(world, "", "RECEIPT 1");
+    });
+}
+
+#[test]
 fn beyond_the_allowance_a_send_is_refused_or_its_connection_paused() {
     each(|world| {
         limited(world, OnFull::Block).expect(world, &sends("destination:full", "12345"), "");
@@ -107,6 +118,7 @@ fn unflushed_input_is_bounded() {
         c.expect(world, &format!("SEND destination:q|{};", "x".repeat(50_000)).repeat(60), "");
         assert!(world.pipes[c.pipe].paused && world.counts("q").2 < 40);
         world.free_store();
+        world.pass(1000);
         assert_eq!(world.counts("q").0, 60);
     });
 }
