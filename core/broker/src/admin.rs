@@ -107,9 +107,11 @@ impl Executor<'_> {
                 None => return,
             },
             AdminMail::DeleteUnused { queue, receipt } => return self.delete_unused(queue, receipt),
+            AdminMail::QueueDeleted(queue) => return self.on_queue_deleted(queue),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
         };
         if let Some(reply) = step.unwrap_or_else(|refusal| Some(Reply::Refused(refusal))) {
+            self.queues.unpin(self.cx, id);
             self.cx.outbox.reply(id, reply);
         }
     }

@@ -263,6 +263,8 @@ pub(crate) enum AdminMail {
     Moved {
         id: u64,
     },
+    /// A queue of this shard is gone, which ends its purges and moves.
+    QueueDeleted(QueueId),
     /// Bodies that the command asked the store for.
     Peeked {
         id: u64,

@@ -7,6 +7,8 @@ pub use network::{
     NetworkOptions, Secret,
 };
 
+pub use packhorse_queue::Window;
+
 use crate::config::ConfigError;
 use packhorse_model::{AddressRule, QueueName};
 
@@ -16,6 +18,8 @@ use packhorse_model::{AddressRule, QueueName};
 pub struct Options {
     /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be created.
     pub max_queues: u32,
+    /// How much of one queue may stay in memory if the store is paged. `None` derives it from the memory budget.
+    pub window: Option<Window>,
     /// How long a message from a producer without an address waits for a full queue before it is rejected.
     pub block_timeout_ms: u64,
     /// How much a full queue stores above its limits for producers without credit.
@@ -36,6 +40,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             max_queues: 500_000,
+            window: None,
             block_timeout_ms: 30_000,
             overflow_bytes: 256 << 20,
             tracing: false,

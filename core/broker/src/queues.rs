@@ -12,6 +12,7 @@ mod limits;
 mod notices;
 mod operator;
 mod overflow;
+mod paging;
 mod publish;
 mod relocation;
 mod retired;
@@ -45,6 +46,7 @@ use overflow::Overflow;
 use packhorse_model::{Map, QueueId, QueueKind, Seed, Sequence};
 use packhorse_queue::{self as queue, Backoff, Input, Queue};
 use packhorse_store::{Loaded, Meta, Recovered, Ticket};
+use paging::Paging;
 use relocation::Relocations;
 use retired::Retired;
 use schedule::{Schedule, Scheduled};
@@ -69,6 +71,8 @@ struct QueueSlot {
     /// Set if the queue fans out.
     source: Option<Box<Source>>,
     auto_delete: AutoDelete,
+    /// Its share of the entries that [`Paging`] counts as used.
+    resident: u32,
 }
 
 pub(crate) struct QueueSet {
@@ -84,6 +88,8 @@ pub(crate) struct QueueSet {
     notices: Notices,
     clock: ClockWatch,
     prefixes: Prefixes,
+    /// Set if the store is paged.
+    paging: Option<Paging>,
     /// Memory of the messages that wait for capacity in all queues.
     waiting_bytes: u64,
     /// How long a relayed message waits for capacity.
@@ -111,6 +117,7 @@ impl QueueSet {
             notices: Notices::default(),
             clock: ClockWatch::default(),
             prefixes: Prefixes::default(),
+            paging: None,
             waiting_bytes: 0,
             relay_timeout_us: Options::default().block_timeout_ms * 1000,
             overflow_bytes: Options::default().overflow_bytes,
@@ -163,6 +170,7 @@ impl QueueSet {
             watch: Watch::default(),
             source: None,
             auto_delete: AutoDelete::default(),
+            resident: 0,
         });
         self.by_id.insert(id, slot);
         if id.kind() == QueueKind::Topic {
@@ -187,6 +195,9 @@ impl QueueSet {
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
             Recovered::Entry(entry) => self.apply_to(cx, entry.key.queue, Input::Recovered(entry)),
+            Recovered::Page(page) => {
+                self.change(cx, page.queue, |queue, turn, _| queue.recover_page(*page, turn));
+            }
             Recovered::Producer(producer) => self.apply_to(cx, producer.queue, Input::RecoveredProducer(producer)),
             Recovered::DuplicateId { queue, id, at_ms } => {
                 self.id_budget.track(queue);
@@ -207,6 +218,8 @@ impl QueueSet {
         }
         self.end_overflow(cx, slot);
         self.apply(cx, slot, Input::Delete);
+        self.end_paging(cx, slot);
+        cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(id)));
         self.retired.add(&self.slots[slot].queue);
         let QueueSlot { scheduled, waiting, .. } = self.slots.remove(slot);
         self.schedule.remove(slot, &scheduled);
@@ -377,6 +390,7 @@ impl QueueSet {
                 // A fan-out may have given bodies to queues that follow in this round.
                 cx.storage.seal_volatile();
             }
+            has_more |= self.page(cx, slot);
             let QueueSlot { queue, scheduled, producers, watch, auto_delete, .. } = &mut self.slots[slot];
             if watch.is_watched {
                 self.changed.push(queue.id());
@@ -390,6 +404,7 @@ impl QueueSet {
                 .min();
             self.schedule.dispatched(slot, scheduled, queue, has_more, deadline);
         }
+        self.resize_window();
     }
 
     pub(crate) fn has_ready(&self) -> bool {
@@ -418,6 +433,9 @@ impl QueueSet {
             let spilled = self.slots[slot].queue.spill(level, key.sequence, buffer)?;
             self.slots[slot].queue.register(batch);
             self.relocations.mark_spilled(key);
+            if self.paging.is_some() {
+                self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+            }
             Some(spilled)
         });
     }

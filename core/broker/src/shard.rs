@@ -85,6 +85,7 @@ impl<S: Store> Shard<S> {
     pub fn with_options(mut self, options: Options) -> Shard<S> {
         self.owners.topology.set_options(&mut self.owners.cx, &options);
         self.owners.queues.set_options(&options);
+        self.owners.queues.configure_paging(&self.owners.cx, options.window);
         if self.id() == REGISTRY && *self.owners.cx.network != options.network {
             self.owners.peers.wake();
         }
@@ -115,7 +116,11 @@ impl<S: Store> Shard<S> {
         self.recovery.done = !self.store.recover(RECOVER_PAGE, &mut page);
         for item in page {
             let Owners { cx, topology, queues, transactions, lanes, peers, .. } = &mut self.owners;
-            self.recovery.entries += u64::from(matches!(item, Recovered::Entry(_)));
+            self.recovery.entries += match &item {
+                Recovered::Entry(_) => 1,
+                Recovered::Page(page) => page.count(),
+                _ => 0,
+            };
             match item {
                 Recovered::Queue { id, .. } if id.is_transient() => {
                     if cx.owns(id) {

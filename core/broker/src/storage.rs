@@ -5,6 +5,7 @@
 mod bodies;
 mod confirms;
 mod large;
+mod pages;
 mod ring;
 
 pub(crate) use large::Client;
@@ -19,6 +20,7 @@ use large::LargeBodies;
 use packhorse_model::{BrokerId, Head, Now, ShardId};
 use packhorse_queue::Turn;
 use packhorse_store::{Batch, Capacity, Load, Meta, Op, Store, Ticket};
+use pages::PageLoads;
 use std::collections::VecDeque;
 
 /// Unflushed bytes at which producers get no new credit.
@@ -87,6 +89,8 @@ pub(crate) struct Storage {
     loads_in_flight: u64,
     /// Loads for operators, with the ids of their commands.
     peeks: Vec<(Load, u64)>,
+    is_paged: bool,
+    page_loads: PageLoads,
     large: LargeBodies,
     pressure: Pressure,
     /// What the store can still take, not counting `batch`.
@@ -111,6 +115,8 @@ impl Storage {
             loads: VecDeque::new(),
             loads_in_flight: 0,
             peeks: Vec::new(),
+            is_paged: store.is_paged(),
+            page_loads: PageLoads::default(),
             large: LargeBodies::new(store.run(), shard),
             pressure: Pressure::default(),
             capacity: store.capacity(),
@@ -279,6 +285,7 @@ impl Storage {
             self.ticket = store.next_ticket();
         }
         self.large.submit(store);
+        self.page_loads.submit(self.waiters.durable(), store);
         // A load that does not fit waits for the next flush, which frees memory and starts a turn.
         while let Some(load) = self.loads.pop_front_if(|_| self.ring.has_room_for_load(self.loads_in_flight)) {
             self.loads_in_flight += 1;
@@ -289,7 +296,7 @@ impl Storage {
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
         [
             ("durability waiters", self.waiters.len()),
-            ("loads", self.loads.len() + self.peeks.len()),
+            ("loads", self.loads.len() + self.peeks.len() + self.page_loads.len()),
             ("large transfers", self.large.transfers()),
         ]
     }

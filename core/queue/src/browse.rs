@@ -172,6 +172,10 @@ impl Queue {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
                 // Others of its level may not be seen before it is; lower levels may.
                 Some(Seen::Waits | Seen::End) => continue,
+                Some(Seen::Paged(sequence)) => {
+                    self.pager().want(level, sequence);
+                    return Next::Nothing { quiet: false };
+                }
                 None => return Next::Enough,
             };
             if *steps == 0 {

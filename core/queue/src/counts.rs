@@ -84,11 +84,24 @@ impl Counts {
         }
     }
 
-    /// An entry of an earlier run is there again.
-    pub(crate) fn recovered(&mut self, length: u64) {
-        self.states[State::Available as usize] += 1;
-        self.bytes += length;
-        self.recovered += 1;
+    /// Ready entries of an earlier run are there again.
+    pub(crate) fn recovered(&mut self, count: u64, bytes: u64) {
+        self.states[State::Available as usize] += count;
+        self.bytes += bytes;
+        self.recovered += count;
+    }
+
+    /// Paged entries turn out to be in another state.
+    pub(crate) fn shift(&mut self, from: State, to: State, count: u64) {
+        self.states[from as usize] -= count;
+        self.states[to as usize] += count;
+    }
+
+    /// Paged, ready entries were removed from the store by something else.
+    pub(crate) fn lost(&mut self, count: u64, bytes: u64) {
+        self.states[State::Available as usize] -= count;
+        self.bytes -= bytes;
+        self.purged += count;
     }
 
     /// An entry changed its state; `deliveries` are those before.

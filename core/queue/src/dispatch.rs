@@ -189,7 +189,11 @@ impl Queue {
         while rest != 0 {
             let level = rest.ilog2() as u8;
             rest &= !(1 << level);
-            let Some((sequence, place)) = self.candidate(index, level) else { continue };
+            let Some((sequence, place)) = self.candidate(index, level) else {
+                let Some(barrier) = self.list(level).pages.barrier() else { continue };
+                self.pager().want(level, barrier);
+                return Offer::Nothing;
+            };
             let (sequence, place) = self.perhaps_swapped(level, sequence, place);
             return self.offer_entry(index, level, sequence, place, turn, out);
         }
@@ -323,9 +327,12 @@ impl Queue {
         true
     }
 
+    /// Asks for the bodies from a ready entry on, or first for its page.
     pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
-        if self.level_mut(level).loading.is_none() {
-            let count = self.useful_load(level, from, LOAD_COUNT);
+        if self.level_mut(level).loading.is_none()
+            && let Some(count) = self.resident_run(level, from, LOAD_COUNT)
+        {
+            let count = self.useful_load(level, from, count);
             let load = Load { queue: self.id, level, from, count, bytes: LOAD_BYTES };
             self.level_mut(level).loading = Some(load);
             out.push(Effect::Load(load));
@@ -358,6 +365,7 @@ impl Queue {
         if let Some(matcher) = &mut self.matcher {
             matcher.on_loaded(Some(loaded.load));
         }
+        self.read_ahead(level, from);
         let middle = loaded.bodies.get(loaded.bodies.len() / 2);
         self.level_mut(level).ahead = middle.zip(loaded.bodies.last()).map(|(m, last)| (m.sequence, last.sequence));
         for body in &loaded.bodies {

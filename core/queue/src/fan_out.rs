@@ -42,7 +42,7 @@ impl Queue {
 
     /// Returns the lowest sequence number that may still be passed on.
     pub fn backlog_floor(&mut self) -> Sequence {
-        let ready = self.oldest_ready().map(|(_, sequence, _)| sequence);
+        let ready = self.first_ready();
         let drawn = self.transactions.drawn.first().copied();
         [ready, drawn, self.first_staged()].into_iter().flatten().min().unwrap_or(self.next)
     }

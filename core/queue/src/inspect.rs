@@ -31,7 +31,7 @@ pub struct EntryView<'a> {
 }
 
 impl Queue {
-    /// Returns the live entries of all priorities in sequence order, beginning at `from`.
+    /// Returns the resident entries of all priorities in sequence order, beginning at `from`.
     pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
         let is_live = |slot: &&Slot| slot.packed.state() != State::Gone;
         let mut levels: Vec<_> =
@@ -42,7 +42,7 @@ impl Queue {
         })
     }
 
-    /// Returns the entry with this sequence number, unless it is gone.
+    /// Returns the entry with this sequence number, unless it is gone or paged.
     pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
         self.find_live(sequence).map(|(level, place, _)| self.view(self.list(level).slot(place)))
     }
@@ -63,9 +63,9 @@ impl Queue {
         }
     }
 
-    /// Returns the lowest sequence number among the ready entries.
+    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.
     pub fn first_ready(&mut self) -> Option<Sequence> {
-        self.oldest_ready().map(|(_, sequence, _)| sequence)
+        self.oldest_ready().map(|(_, sequence, _)| sequence).or(self.first_barrier().map(|(barrier, _)| barrier))
     }
 
     /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.

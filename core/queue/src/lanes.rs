@@ -58,6 +58,7 @@ impl Queue {
         for open in &lane.open {
             for run in &open.handovers {
                 self.lanes.add_handover(lane.id, open.epoch, run.clone());
+                run.keys().for_each(|number| self.need(run.value_of(number)));
                 for number in run.keys().filter(|_| run.tag == Handover::Moving) {
                     self.end_delay(run.value_of(number), turn);
                     let (level, place, _) = self.find_live(run.value_of(number)).expect("a moving entry is recovered");
@@ -106,7 +107,12 @@ impl Queue {
         if moving != self.counts.of(State::Moving) {
             return Err("moving entries and handovers differ in number");
         }
-        if self.lanes.origins.iter_from(0).flat_map(OriginRun::keys).any(|sequence| self.find_live(sequence).is_none())
+        if self
+            .lanes
+            .origins
+            .iter_from(0)
+            .flat_map(OriginRun::keys)
+            .any(|sequence| self.find_live(sequence).is_none() && !self.is_paged(sequence))
         {
             return Err("an origin has no entry");
         }

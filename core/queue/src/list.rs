@@ -9,6 +9,7 @@
 
 use crate::entry::State;
 use crate::lanes::Returns;
+use crate::paging::Pages;
 use crate::slot::Slot;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -33,6 +34,8 @@ pub(crate) enum Seen {
     Ready(Sequence, Place),
     /// One that is not visible yet.
     Waits,
+    /// The page at this position must be loaded first.
+    Paged(Sequence),
     End,
 }
 
@@ -65,7 +68,7 @@ impl Chunk {
 pub(crate) struct List {
     chunks: VecDeque<Chunk>,
     spare: Vec<Vec<Slot>>,
-    /// Ready entries in all.
+    /// Ready entries in memory.
     ready: u64,
     /// No ready entry below this one is met by walking.
     fresh: Sequence,
@@ -77,6 +80,7 @@ pub(crate) struct List {
     restricted: BTreeSet<Sequence>,
     last: Option<Sequence>,
     pub(crate) returns: Returns,
+    pub(crate) pages: Pages,
 }
 
 impl List {
@@ -117,6 +121,41 @@ impl List {
         let before = core::mem::replace(self.slot_mut(place), slot);
         assert_eq!(before.packed.state(), State::Gone, "only a tombstone is replaced");
         self.chunks[place.chunk].dead -= 1;
+    }
+
+    /// Drops the slot of a ready or scheduled entry that no consumer has refused.
+    pub(crate) fn page_out(&mut self, sequence: Sequence) {
+        let place = self.find(sequence).expect("a resident entry is in its list");
+        if self.slot(place).packed.state() == State::Available {
+            self.remove_ready(sequence, false);
+        }
+        self.slot_mut(place).vacate();
+        self.bury(place);
+    }
+
+    /// Undoes [`List::page_out`]. Cursors have seen the entry or wait for it, so it does not count as a return.
+    pub(crate) fn page_in(&mut self, slot: Slot) {
+        if self.find(slot.sequence).is_some() {
+            self.reinsert(slot);
+        } else {
+            let place = self.room_for(slot.sequence);
+            self.chunks[place.chunk].slots.insert(place.slot, slot);
+            self.last = self.last.max(Some(slot.sequence));
+        }
+        if slot.packed.state() == State::Available {
+            self.ready += 1;
+            self.returned.extend(Some(slot.sequence).filter(|sequence| *sequence < self.fresh));
+        }
+    }
+
+    /// Tells the cursors of lanes that something at this position may have become ready.
+    pub(crate) fn announce(&mut self, sequence: Sequence) {
+        self.returns.on_ready(sequence, self.ready);
+    }
+
+    /// The place of the entry with this number, if it is resident and ready.
+    pub(crate) fn ready_at(&self, sequence: Sequence) -> Option<Place> {
+        self.find(sequence).filter(|place| self.slot(*place).packed.state() == State::Available)
     }
 
     /// The place for a number that is below others, in a chunk with room.
@@ -194,13 +233,15 @@ impl List {
     /// one of `steps` each. From `below` on something may still enter before it. `None`: there are no more steps.
     pub(crate) fn visible(&self, from: &mut Sequence, below: Sequence, steps: &mut u32) -> Option<Seen> {
         let mut place = self.lower_bound(*from);
+        let barrier = self.pages.barrier_from(*from).filter(|barrier| *barrier < below);
         loop {
-            let Some(chunk) = self.chunks.get(place.chunk) else { return Some(Seen::End) };
+            let Some(chunk) = self.chunks.get(place.chunk) else { return Some(barrier.map_or(Seen::End, Seen::Paged)) };
             let Some(slot) = chunk.slots.get(place.slot) else {
                 place = Place { chunk: place.chunk + 1, slot: 0 };
                 continue;
             };
             match slot.packed.state() {
+                _ if barrier.is_some_and(|barrier| barrier <= slot.sequence) => return barrier.map(Seen::Paged),
                 _ if slot.sequence >= below => return Some(Seen::Waits),
                 State::Available => return Some(Seen::Ready(slot.sequence, place)),
                 State::Staged => return Some(Seen::Waits),
@@ -227,10 +268,20 @@ impl List {
 
     /// A number that no live entry is below.
     pub(crate) fn floor(&self) -> Option<Sequence> {
-        self.chunks.front().map(Chunk::first)
+        self.chunks
+            .front()
+            .map(Chunk::first)
+            .into_iter()
+            .chain(self.pages.summaries().next().map(|page| page.first))
+            .min()
     }
 
-    /// Ready entries.
+    /// Returns whether an entry is ready, or a page may have one.
+    pub(crate) fn may_have_ready(&self) -> bool {
+        self.ready > 0 || self.pages.barrier().is_some()
+    }
+
+    /// Ready entries in memory.
     pub(crate) fn ready(&self) -> u64 {
         self.ready
     }
@@ -259,7 +310,7 @@ impl List {
     }
 
     /// The first ready entry that `allowed` agrees to; it is asked for restricted ones from `*from` on only, and `*from`
-    /// becomes a number below which all of them are refused.
+    /// becomes a number below which all of them are refused. `None` also if a page may have an earlier one.
     pub(crate) fn first_ready(
         &mut self,
         from: &mut Sequence,
@@ -284,12 +335,12 @@ impl List {
             (None, None) => return self.next_fresh(),
         };
         let place = self.find(sequence).expect("a ready entry is in its list");
-        Some((sequence, place))
+        self.pages.barrier().is_none_or(|barrier| sequence <= barrier).then_some((sequence, place))
     }
 
     /// Whether there is a ready entry that anyone may get.
     pub(crate) fn unrestricted_ready(&self) -> bool {
-        self.ready > self.restricted.len() as u64
+        self.ready > self.restricted.len() as u64 || self.pages.barrier().is_some()
     }
 
     /// Ready entries at or above `from` that some consumer must not get.
@@ -309,6 +360,10 @@ impl List {
         loop {
             match self.chunks[place.chunk].slots.get(place.slot) {
                 Some(slot) if slot.packed.state() == State::Available => {
+                    if let Some(barrier) = self.pages.barrier().filter(|barrier| *barrier < slot.sequence) {
+                        self.fresh = self.fresh.max(barrier);
+                        return None;
+                    }
                     self.fresh = slot.sequence;
                     self.hint = place;
                     return Some((slot.sequence, place));

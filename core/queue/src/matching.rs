@@ -6,6 +6,7 @@
 
 mod cursor;
 mod dispatch;
+mod fingerprints;
 mod groups;
 mod index;
 mod last_value;
@@ -19,6 +20,7 @@ pub use scan::{Contents, Inspected};
 
 use crate::consumers::ConsumerId;
 use crate::options::ConsumerOptions;
+use crate::paging::Window;
 use crate::queue::Queue;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -42,7 +44,7 @@ pub(crate) struct Matcher {
     groups: Groups,
     peers: BTreeMap<BrokerId, Peer>,
     last_values: Option<LastValues>,
-    /// Ready entries that belong to a group.
+    /// Resident, ready entries that belong to a group.
     grouped: u64,
     /// Entries became ready, or searches began, since the last dispatch.
     has_news: bool,
@@ -84,6 +86,20 @@ impl Matcher {
             self.grouped -= 1;
             self.groups.remove_entry(position);
         }
+    }
+
+    pub(crate) fn recall(&mut self, level: u8, sequence: Sequence, depth: u64) {
+        self.announce(Position::new(level, sequence), depth);
+    }
+
+    pub(crate) fn on_paged_out(&mut self, level: u8, sequence: Sequence, flags: HeadFlags, window: Window) {
+        self.grouped -= u64::from(flags.has(HeadFlags::GROUPED));
+        self.searches.indexes_mut().for_each(|index| index.page_out(Position::new(level, sequence), window));
+    }
+
+    pub(crate) fn on_page_loaded(&mut self) {
+        self.members.resume_stalled();
+        self.has_news = true;
     }
 
     /// Bodies have arrived, or with `None` the start of a large one.
@@ -173,6 +189,13 @@ impl Queue {
     pub(crate) fn on_ready(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
         if self.matcher.is_some() || flags.has(HeadFlags::GROUPED) {
             self.announce_ready(Position::new(level, sequence), flags);
+        }
+    }
+
+    /// Must be called for each ready entry that is loaded.
+    pub(crate) fn on_paged_in(&mut self, flags: HeadFlags) {
+        if flags.has(HeadFlags::GROUPED) {
+            self.require_matcher().grouped += 1;
         }
     }
 

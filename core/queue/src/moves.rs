@@ -87,6 +87,9 @@ impl Queue {
         while let Some(&Mover { token, below, left, window, under_way, moved, .. }) = self.moves.front() {
             let oldest = self.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
+                if left > 0 && self.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
+                    return Taken::Waits;
+                }
                 if under_way > 0 {
                     self.mover(token).end();
                     return Taken::Waits;

@@ -55,10 +55,20 @@ impl Queue {
                 self.must(level, place, Event::Purge, turn);
                 self.purges.front_mut().expect("it is under way").count += 1;
             }
+            if self.want_page_below(purge.below) {
+                return Taken::Waits;
+            }
             let done = self.purges.pop_front().expect("it is under way");
             out.push(Effect::Purged { token: done.token, count: done.count });
         }
         Taken::All
+    }
+
+    /// Follows the loading of entries whose timers a purge may have passed.
+    pub(crate) fn restart_purge_of_delayed(&mut self) {
+        if !self.purges.is_empty() {
+            self.purges[0].delayed = Timer::default();
+        }
     }
 
     /// An entry below `below` that nobody holds and nobody waits for.

@@ -19,6 +19,7 @@ use crate::marks::Marks;
 use crate::matching::Matcher;
 use crate::moves::Mover;
 use crate::options::ConsumerOptions;
+use crate::paging::Pager;
 use crate::producers::Producers;
 use crate::purge::Purge;
 use crate::relocate::Doomed;
@@ -73,6 +74,7 @@ pub struct Queue {
     pub(crate) consumers: Consumers,
     pub(crate) exclusions: Exclusions,
     pub(crate) matcher: Option<Box<Matcher>>,
+    pub(crate) pager: Option<Box<Pager>>,
     pub(crate) seed: Seed,
     /// Totals of [`crate::MatchingStats`], which outlive the matcher.
     pub(crate) examined: u64,
@@ -141,6 +143,7 @@ impl Queue {
             consumers: Consumers::default(),
             exclusions: Exclusions::default(),
             matcher: None,
+            pager: None,
             seed: Seed::default(),
             examined: 0,
             superseded: 0,
@@ -324,6 +327,7 @@ impl Queue {
         let lists = self.levels.iter().flatten().map(|l| &l.list);
         // A delayed entry has no age yet, and may stand before older ones.
         let ready = lists.clone().filter(|_| self.timers.has_delayed()).filter_map(List::peek_ready);
+        let paged = lists.clone().filter_map(|list| list.pages.arrived_ms());
         let oldest = lists.filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged)).chain(ready);
         let (prepared_in, prepared_out) = self.prepared_counts();
         Stats {
@@ -331,7 +335,7 @@ impl Queue {
             prepared_out,
             consumers: (self.consumers.len() + self.browsers.len()) as u64,
             credit: self.consumers.credit() + self.browsers.credit(),
-            oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).min(),
+            oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).chain(paged).min(),
             ..self.counts.stats()
         }
     }
@@ -366,7 +370,11 @@ impl Queue {
 
     /// Whether nothing is ready, or about to be loaded or returned, that this consumer could get: a drain is complete.
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
-        if self.consumers.leaving().is_some() || !self.transactions.ending.is_empty() || self.may_supersede() {
+        if self.consumers.leaving().is_some()
+            || !self.transactions.ending.is_empty()
+            || self.may_supersede()
+            || self.has_due_pages()
+        {
             return false;
         }
         if self.counts.of(State::Available) == 0 || self.paused && self.consumers.index(consumer).is_some() {
@@ -440,7 +448,7 @@ impl Queue {
         self.levels.get(usize::from(level))?.as_ref()?.list.find(sequence)
     }
 
-    /// The ready entry with the lowest number, of whatever level.
+    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the page and returns `None`.
     pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
         let mut oldest: Option<(u8, Sequence, Place)> = None;
         for level in 0..10u8 {
@@ -451,7 +459,19 @@ impl Queue {
                 oldest = Some((level, sequence, place));
             }
         }
+        if let Some((barrier, level)) = self.first_barrier()
+            && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
+        {
+            self.pager().want(level, barrier);
+            return None;
+        }
         oldest
+    }
+
+    /// The lowest number that may belong to a paged, ready entry, and its level.
+    pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
+        self.pager.as_ref()?;
+        self.levels.iter().zip(0..).filter_map(|(l, level)| Some((l.as_ref()?.list.pages.barrier()?, level))).min()
     }
 
     fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
@@ -609,12 +629,12 @@ impl Queue {
         }
     }
 
-    fn on_recovered(&mut self, entry: RecoveredEntry, turn: &mut Turn<'_>) {
-        let RecoveredEntry { key, head, content, deliveries, attempts, suspect, mut overlay } = entry;
-        let letter = overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
+    /// Converts a stored entry, and registers its history.
+    pub(crate) fn unpack(&mut self, entry: RecoveredEntry, state: State) -> Packed {
+        let RecoveredEntry { key, head, content, deliveries, attempts, suspect, overlay } = entry;
         let overlay = overlay.filter(|overlay| **overlay != Overlay::default());
         let (level, sequence) = (head.level(), key.sequence);
-        let mut packed = Packed::new(head, content, State::birth(false));
+        let mut packed = Packed::new(head, content, state);
         packed.set(Flag::Stored, true);
         packed.set(Flag::Overlay, overlay.is_some());
         if suspect.is_some() || deliveries > 0 || attempts > 0 || overlay.is_some() {
@@ -626,7 +646,14 @@ impl Queue {
                 self.recovered_suspect(level, sequence, history, blame);
             }
         }
-        self.counts.recovered(packed.length());
+        packed
+    }
+
+    fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>) {
+        let letter = entry.overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
+        let (head, level, sequence) = (entry.head, entry.head.level(), entry.key.sequence);
+        let packed = self.unpack(entry, State::birth(false));
+        self.counts.recovered(1, packed.length());
         self.next = match planted(Planted::ReuseSequence) {
             false => self.next.max(sequence + 1),
             true if level == USUAL_LEVEL => sequence + 1,
@@ -772,7 +799,9 @@ impl Queue {
     /// simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
         let mut counted = [0u64; State::ALL.len()];
-        let mut bytes = 0;
+        self.audit_pages()?;
+        let ((paged, mut bytes), delayed) = (self.paged(), self.paged_delayed());
+        (counted[State::Available as usize], counted[State::Scheduled as usize]) = (paged - delayed, delayed);
         let mut histories = 0;
         for l in self.levels.iter().flatten() {
             l.list.audit()?;

@@ -1,6 +1,6 @@
 //! An entry at rest: 48 bytes, whatever the message.
 //!
-//! Must not know: order, consumers. The state bits change only through [`Slot::apply`], which asks `entry::transition`.
+//! Must not know: order, consumers. An entry's state changes only through [`Slot::apply`], which asks `entry::transition`.
 
 use crate::entry::{Event, Illegal, State, Transition, transition};
 use packhorse_model::{Content, ContentFormat, Head, HeadFlags, LargeId, Resident, Sequence};
@@ -148,7 +148,12 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// Lets `event` happen. The only place that changes the state bits. Several times for each message, so there is no call.
+    /// Makes the slot a tombstone, because the entry lives on in a page.
+    pub(crate) fn vacate(&mut self) {
+        (self.packed.status, self.packed.history) = (State::Gone as u8, 0);
+    }
+
+    /// Lets `event` happen. The only place that changes the state of an entry. Several times for each message, so there is no call.
     #[inline(always)]
     pub(crate) fn apply(&mut self, event: Event) -> Result<Transition, Illegal> {
         let transition = transition(self.packed.state(), event)?;

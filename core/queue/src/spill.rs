@@ -33,6 +33,10 @@ impl Queue {
             return None;
         }
         packed.set(Flag::Stored, true);
-        Some((packed.head(), body))
+        let head = packed.head();
+        if let Some(pager) = &mut self.pager {
+            pager.on_spilled();
+        }
+        Some((head, body))
     }
 }

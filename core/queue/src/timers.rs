@@ -5,8 +5,10 @@
 
 mod backoff;
 mod expiry;
+mod paged;
 
 pub use backoff::{BACKOFF_KIND, Backoff};
+pub(crate) use paged::Horizon;
 
 use crate::entry::{Event, State};
 use crate::input::{Effect, Turn};
@@ -34,6 +36,8 @@ pub(crate) struct Timers {
     backoffs: BTreeMap<Sequence, u64>,
     /// Ready entries, by expiry time.
     expiring: BTreeSet<Timer>,
+    /// Pages by the first timer of their entries, with their last sequence number.
+    pub(crate) pages: BTreeSet<Timer>,
     /// Expired entries on their way out. They are apart from dead letters, so that neither target blocks the other.
     pub(crate) expired: Retries,
     /// The expiry queue refused the last entry that it was offered.
@@ -47,7 +51,13 @@ pub(crate) struct Timers {
 impl Timers {
     #[inline]
     fn next_ms(&self) -> Option<u64> {
-        self.delayed.first().into_iter().chain(self.expiring.first()).map(|timer| timer.0).min()
+        self.delayed
+            .first()
+            .into_iter()
+            .chain(self.expiring.first())
+            .chain(self.pages.first())
+            .map(|timer| timer.0)
+            .min()
     }
 
     /// Returns whether a timer has run out. Until it is handled, no entry may be handed out.
@@ -72,7 +82,7 @@ impl Timers {
         Some((cursor.1, cursor.2))
     }
 
-    fn set_time(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn set_time(&mut self, turn: &Turn<'_>) {
         (self.origin_ms, self.now_ms) = (turn.broker_ms.saturating_sub(turn.now.mono_ms()), turn.broker_ms);
     }
 
@@ -102,9 +112,10 @@ impl Timers {
 }
 
 impl Queue {
-    /// Returns the broker time at which the next delay or back-off ends.
+    /// Returns the broker time at which the next delay or back-off ends. Visits every page.
     pub fn next_due_ms(&self) -> Option<u64> {
-        self.timers.delayed.first().map(|timer| timer.0)
+        let pages = self.used_levels().flat_map(|level| level.list.pages.summaries()).filter(|page| page.delayed > 0);
+        pages.map(|page| page.first_due_ms).chain(self.timers.delayed.first().map(|timer| timer.0)).min()
     }
 
     /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
@@ -113,14 +124,15 @@ impl Queue {
         self.timers.due_ms(slot).filter(|_| slot.packed.state() == State::Scheduled)
     }
 
+    /// A topic passes a message on with its times. A transient one may feed a lane, which carries no delay.
+    pub(crate) fn runs_timers(&self) -> bool {
+        !self.fans_out && (self.id.kind() != QueueKind::Topic || self.id.is_transient())
+    }
+
     /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches its expiry time.
     #[inline(never)]
     pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        if self.fans_out {
-            return;
-        }
-        // A topic passes the message on with its times. A transient one may feed a lane, which carries no delay.
-        if self.id.kind() == QueueKind::Topic && !self.id.is_transient() {
+        if !self.runs_timers() {
             return;
         }
         let place = self.find(level, sequence).expect("a ready entry is in its list");
@@ -162,6 +174,9 @@ impl Queue {
             if let Some(&(_, sequence, level)) = self.timers.delayed.first().filter(|timer| timer.0 <= turn.broker_ms) {
                 let place = self.find(level, sequence).expect("a scheduled entry is in its list");
                 self.must(level, place, Event::Due, turn);
+            } else if let Some(&(_, last, level)) = self.timers.pages.first().filter(|timer| timer.0 <= turn.broker_ms)
+            {
+                self.on_page_timer(level, last, turn);
             } else if let Some((_, sequence, level)) = self.timers.expiring.pop_first() {
                 self.expire(level, sequence, turn);
             }
@@ -193,9 +208,10 @@ impl Queue {
         let is_scheduled =
             |&&(level, sequence): &&_| slot(level, sequence).is_some_and(|s| s.state() == State::Scheduled);
         if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(level, sequence) != Some(at_ms))
-            || (delayed.len() + self.doomed.keys().filter(is_scheduled).count()) as u64
+            || (delayed.len() + self.doomed.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
                 != self.counts.of(State::Scheduled)
-            || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count() != backoffs.len()
+            || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count()
+                != backoffs.keys().filter(|sequence| !self.is_paged(**sequence)).count()
         {
             return Err("scheduled entries and their timers differ");
         }

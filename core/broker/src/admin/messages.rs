@@ -48,16 +48,19 @@ impl Executor<'_> {
                 Err(queue_missing(format!("queue \"{name}\" was deleted and created again")))
             }
             MessageCommand::Remove { sequences, removal, .. } => {
+                let retry = || Command::Messages {
+                    queue: name.clone(),
+                    command: MessageCommand::Remove { queue, sequences: sequences.clone(), removal: removal.clone() },
+                };
+                if !self.queues.pin(self.cx, id, queue, sequences.iter().copied(), retry) {
+                    return Ok(None);
+                }
                 if self.queues.lend(self.cx, queue, |queue, turn, _| queue.prepare_removal(&sequences, turn))
                     == Some(true)
                 {
                     return self.remove(id, queue, &sequences, removal);
                 }
-                let command = MessageCommand::Remove { queue, sequences, removal };
-                self.continue_when_durable(AdminMail::Command {
-                    id,
-                    command: Command::Messages { queue: name, command },
-                })
+                self.continue_when_durable(AdminMail::Command { id, command: retry() })
             }
             MessageCommand::Insert(messages) => {
                 messages.iter().try_for_each(|message| check_size(message, self.cx.config.max_message_bytes))?;

@@ -41,6 +41,10 @@ impl Executor<'_> {
         if messages > 0 {
             self.log(format!("{}: deleting it discards {messages} messages", self.describe(queue)));
         }
+        self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Deleted { messages } })
+    }
+
+    pub(super) fn on_queue_deleted(&mut self, queue: QueueId) {
         for (interrupted, _) in self.admin.emptying.extract_if(.., |_, source| *source == queue) {
             let detail = match self.queues.end_move(interrupted) {
                 Some(progress) => format!("the queue was deleted after {} of its messages were moved", progress.moved),
@@ -48,7 +52,6 @@ impl Executor<'_> {
             };
             self.cx.outbox.reply(interrupted, Reply::Refused(queue_missing(detail)));
         }
-        self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Deleted { messages } })
     }
 
     /// Deletes a queue or topic with its messages for a client, unless anything is using it.

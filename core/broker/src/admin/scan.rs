@@ -1,7 +1,7 @@
 //! Reads a slice of a queue's messages. Bodies that come from the store bypass the queue and the cache.
 
 use super::{Executor, Step, not_found};
-use crate::command::{Holder, MessageReply, MessageReport, Reply, Scan, Slice};
+use crate::command::{Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice};
 use crate::storage::Client;
 use bytes::Bytes;
 use packhorse_model::{Content, LargeId, Sequence};
@@ -63,18 +63,39 @@ impl Scan {
 }
 
 impl Executor<'_> {
+    /// Has the first entries of a slice loaded. Returns whether they are in memory.
+    fn pin_slice(&mut self, id: u64, name: &str, scan: &Scan, purpose: Purpose) -> Result<bool, Refusal> {
+        let queue = self.local_queue(name)?;
+        let resident = queue.entries(scan.from).next().map(|entry| entry.sequence);
+        let first = resident.into_iter().chain(queue.first_paged(scan.from)).min().unwrap_or(scan.below);
+        let retry = || Command::Messages {
+            queue: name.into(),
+            command: match purpose {
+                Purpose::Scan => MessageCommand::Scan(scan.clone()),
+                Purpose::ExplainMessage => MessageCommand::Explain(Some(scan.from)),
+                Purpose::ExplainQueue => MessageCommand::Explain(None),
+            },
+        };
+        let (queue, below) = (queue.id(), scan.below.min(queue.next_sequence()));
+        Ok(self.queues.pin(self.cx, id, queue, (first..below).take(SLICE_MESSAGES), retry))
+    }
+
     pub(super) fn scan(&mut self, id: u64, name: &str, scan: &Scan, purpose: Purpose) -> Step {
+        if !self.pin_slice(id, name, scan, purpose)? {
+            return Ok(None);
+        }
         self.cx.storage.seal_volatile();
         let queue = self.local_queue(name)?;
         let mut slice = Slice {
             queue: self.queue_report(queue),
             messages: Vec::new(),
             scanned: 0,
-            next: None,
+            next: queue.first_paged(scan.from).filter(|paged| *paged < scan.below),
             end: queue.next_sequence(),
         };
         let (mut bodies, mut files, mut bytes) = (BTreeMap::new(), Vec::new(), 0);
-        for entry in queue.entries(scan.from).take_while(|entry| entry.sequence < scan.below) {
+        let below = slice.next.unwrap_or(scan.below);
+        for entry in queue.entries(scan.from).take_while(|entry| entry.sequence < below) {
             if slice.messages.len() >= scan.limit.min(SLICE_MESSAGES)
                 || slice.scanned >= SLICE_ENTRIES
                 || bytes >= SLICE_BYTES
@@ -179,7 +200,9 @@ impl Executor<'_> {
     fn finish_scan(&self, Reading { mut slice, purpose, .. }: Reading) -> Step {
         let queue = self.queues.get(slice.queue.id).ok_or_else(|| not_found(&slice.queue.name))?;
         // A message that was consumed during the read must not look damaged.
-        slice.messages.retain(|message| message.content.is_some() || queue.entry(message.sequence).is_some());
+        slice.messages.retain(|message| {
+            message.content.is_some() || queue.entry(message.sequence).is_some() || queue.is_paged(message.sequence)
+        });
         Ok(Some(Reply::Messages(match purpose {
             Purpose::Scan => MessageReply::Slice(Box::new(slice)),
             Purpose::ExplainMessage => MessageReply::Diagnosis(Box::new(self.diagnose_message(queue, slice)?)),

@@ -117,6 +117,7 @@ impl QueueSet {
         }
         self.run_effects(cx, slot);
         self.prefixes.submit_reads(cx);
+        self.request_page(cx, slot);
         Some(result)
     }
 

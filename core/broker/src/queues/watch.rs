@@ -123,6 +123,7 @@ impl QueueSet {
         if !self.effects.is_empty() {
             self.run_effects(cx, slot);
         }
+        self.request_page(cx, slot);
         result
     }
 }

@@ -47,9 +47,11 @@ impl Owners {
             outbox: Outbox::new(id, shards),
             config,
         };
+        let mut queues = QueueSet::new(seed);
+        queues.configure_paging(&cx, None);
         Owners {
             topology: Topology::new(shards, seed),
-            queues: QueueSet::new(seed),
+            queues,
             transactions: Transactions::new(&cx, store.run()),
             lanes: Lanes::default(),
             peers: Peers::default(),

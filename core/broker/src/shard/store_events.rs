@@ -66,7 +66,7 @@ impl StoreEvents {
                 Some(id) => cx.outbox.post(Body::Admin(AdminMail::Peeked { id, loaded })),
                 None => queues.on_loaded(cx, &loaded),
             },
-            Event::EntriesLoaded(_) => {}
+            Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),
             Event::LargeWritten { id, written } => cx.storage.large().on_written(id, written, &mut cx.outbox),
             Event::LargeSynced { id, .. } => cx.storage.large().on_synced(id, &mut cx.outbox),
             Event::LargeLoaded { token, bytes } => cx.storage.large().on_read(token, bytes, &mut cx.outbox),

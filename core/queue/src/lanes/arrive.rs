@@ -100,7 +100,7 @@ impl Queue {
                 || (level, packed.length(), packed.persistent())
                     != (message.head.level(), message.content.length(), message.head.persistent())
         });
-        if is_other_message || sequence >= self.next || self.is_drawn_for_commit(sequence) {
+        if is_other_message || self.is_paged(sequence) || sequence >= self.next || self.is_drawn_for_commit(sequence) {
             return Some(Position::Tail);
         }
         // A late answer to any handover of this entry must not remove what may now be the only copy.
@@ -125,7 +125,7 @@ impl Queue {
         self.transactions.drawn.first().is_some_and(|first| *first <= sequence)
     }
 
-    fn handover_of(&self, sequence: Sequence) -> Option<(LaneId, u64, u64)> {
+    pub(crate) fn handover_of(&self, sequence: Sequence) -> Option<(LaneId, u64, u64)> {
         self.lanes.handovers.iter().find_map(|(&(lane, epoch), runs)| {
             runs.iter_from(0).find_map(|run| run.key_of(sequence)).map(|number| (lane, epoch, number))
         })

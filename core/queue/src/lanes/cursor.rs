@@ -1,6 +1,5 @@
 //! Finds the next entry for a lane in queue order, without looking at the same ineligible entries again.
 
-use crate::entry::State;
 use crate::list::{List, Place, Seen};
 use crate::queue::Queue;
 use crate::slot::Slot;
@@ -65,7 +64,7 @@ struct LevelCursor {
 pub enum Backlog {
     /// No eligible entry is ready.
     Empty,
-    /// An eligible entry is ready.
+    /// An eligible entry is ready, or a page that may have one is being loaded.
     Ready,
     /// The search has used up its budget. Ask again in the next turn.
     Searching,
@@ -101,20 +100,23 @@ impl LevelCursor {
         }
     }
 
-    /// Returns the first eligible entry, or why there is none.
+    /// Returns the first eligible entry, or why there is none. Calls `want` with a position that must be loaded.
     fn seek(
         &mut self,
         list: &List,
         budget: &mut u32,
         mut eligible: impl FnMut(&Slot) -> bool,
+        want: impl FnOnce(Sequence),
     ) -> Result<Place, Backlog> {
         self.catch_up(list);
         while let Some(&sequence) = self.revisit.first() {
-            if let Some(place) = list.find(sequence)
-                && list.slot(place).packed.state() == State::Available
-                && eligible(list.slot(place))
-            {
-                return Ok(place);
+            match list.ready_at(sequence) {
+                Some(place) if eligible(list.slot(place)) => return Ok(place),
+                None if list.pages.may_be_ready(sequence) => {
+                    want(sequence);
+                    return Err(Backlog::Ready);
+                }
+                _ => {}
             }
             self.revisit.pop_first();
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
@@ -126,6 +128,10 @@ impl LevelCursor {
                     return Ok(place);
                 }
                 Seen::Ready(sequence, _) => self.from = sequence + 1,
+                Seen::Paged(sequence) => {
+                    want(sequence);
+                    return Err(Backlog::Ready);
+                }
                 Seen::Waits | Seen::End => return Err(Backlog::Empty),
             }
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
@@ -153,11 +159,12 @@ impl Queue {
     ) -> Result<(u8, Place), Backlog> {
         for level in (0..10).rev() {
             let list = self.levels[usize::from(level)].as_mut().map(|level| &mut level.list);
-            let Some(list) = list.filter(|list| list.ready() > 0) else { continue };
+            let Some(list) = list.filter(|list| list.may_have_ready()) else { continue };
             let cursor = cursor.level(level);
-            let found = cursor.seek(list, budget, |slot| {
-                eligible(slot.sequence, slot.packed.length(), self.lanes.origin(slot.sequence).as_ref())
-            });
+            let is_eligible =
+                |slot: &Slot| eligible(slot.sequence, slot.packed.length(), self.lanes.origin(slot.sequence).as_ref());
+            let want = |sequence| self.pager.get_or_insert_default().want(level, sequence);
+            let found = cursor.seek(list, budget, is_eligible, want);
             // The caller may advance past the entry that was found.
             list.returns.horizon = list.returns.horizon.max(cursor.from + u64::from(found.is_ok()));
             if found != Err(Backlog::Empty) {

@@ -1,11 +1,14 @@
 //! Visits ready entries in delivery order, each once for every time that it becomes ready.
 
+use super::fingerprints::Probe;
 use super::scan::{Pause, Scan};
 use crate::entry::State;
 use alloc::collections::{BTreeSet, VecDeque};
 use packhorse_model::Sequence;
 
 const SEQUENCE_BITS: u32 = 60;
+/// Maximum returns that are tracked at any depth.
+const MAX_RETURNS: usize = 1 << 18;
 
 /// An entry's place in delivery order: by descending priority level, then by sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +51,7 @@ impl ReadyLog {
     }
 
     pub(super) fn push(&mut self, position: Position, depth: u64) {
-        self.limit = (depth as usize / 4).max(64);
+        self.limit = (depth as usize / 4).clamp(64, MAX_RETURNS);
         let end = &mut self.end[usize::from(position.level())];
         if position.sequence() >= *end {
             *end = position.sequence() + 1;
@@ -88,19 +91,23 @@ impl Cursor {
         }
     }
 
-    /// Returns the next of all ready entries.
+    /// Returns the next of all ready entries, or the position of a page that may have it.
     pub(super) fn peek(&mut self, log: &ReadyLog, scan: &mut Scan<'_>) -> Result<Option<Position>, Pause> {
         self.catch_up(log, scan)?;
         let returned = self.first_returned(scan)?;
         for level in (0..10).rev() {
             let (from, end) = (&mut self.from[usize::from(level)], log.end[usize::from(level)]);
-            if let Some(list) = scan.list(level).filter(|list| *from < end && list.ready() > 0) {
-                for slot in list.from(*from).take_while(|slot| slot.sequence < end) {
+            if let Some(list) = scan.list(level).filter(|list| *from < end && list.may_have_ready()) {
+                let barrier = list.pages.barrier_from(*from).filter(|barrier| *barrier < end);
+                for slot in list.from(*from).take_while(|slot| slot.sequence < barrier.unwrap_or(end)) {
                     if slot.packed.state() == State::Available {
                         return Ok(earlier(returned, Some(Position::new(level, slot.sequence))));
                     }
                     *from = slot.sequence + 1;
                     scan.spend(1)?;
+                }
+                if let Some(barrier) = barrier {
+                    return Ok(earlier(returned, Some(Position::new(level, barrier))));
                 }
             }
             *from = end;
@@ -111,13 +118,22 @@ impl Cursor {
     /// Returns the next entry of a subset, whose additions the caller passes to [`Cursor::reconsider`].
     pub(super) fn peek_among(
         &mut self,
-        first_from: impl Fn(Position) -> Option<Position>,
+        probe: impl Fn(Position) -> Option<Probe>,
         scan: &mut Scan<'_>,
     ) -> Result<Option<Position>, Pause> {
-        let mut next = first_from(Position::FIRST);
-        while let Some(passed) = next.filter(|next| *next < self.start_of(next.level())) {
-            next = first_from(self.start_of(passed.level()));
-        }
+        let mut from = Position::FIRST;
+        let next = loop {
+            let Some(found) = probe(from) else { break None };
+            let start = self.start_of(found.position().level());
+            match found {
+                Probe::Candidate(next) if next >= start => break Some(next),
+                Probe::Skip(next) if next > start => {
+                    (from, self.from[usize::from(next.level())]) = (next, next.sequence());
+                    scan.spend(1)?;
+                }
+                _ => from = start,
+            }
+        };
         Ok(earlier(self.first_returned(scan)?, next))
     }
 
@@ -140,7 +156,7 @@ impl Cursor {
     }
 
     fn first_returned(&mut self, scan: &mut Scan<'_>) -> Result<Option<Position>, Pause> {
-        while self.revisit.first().is_some_and(|position| scan.ready(*position).is_none()) {
+        while self.revisit.first().is_some_and(|position| !scan.may_be_ready(*position)) {
             self.revisit.pop_first();
             scan.spend(1)?;
         }

@@ -47,6 +47,9 @@ impl Matcher {
                 self.announce(position, depth);
             }
         }
+        if self.groups.take_restart() {
+            self.searches.restart();
+        }
         if self.groups.is_releasing() {
             return true;
         }
@@ -79,10 +82,10 @@ impl Matcher {
             if self.searches.frontier(search).is_some_and(|frontier| frontier < position) {
                 return Err(Pause::Index);
             }
-            let slot = scan.ready(position).expect("a search visits ready entries");
+            let slot = scan.ready(position).ok_or(Pause::Body(position))?;
             if eligible(slot)
                 && let Some(found) = self.examine(search, slot, scan)?
-                && self.may_take(found, taker, scan)
+                && self.may_take(found, taker, search, scan)?
             {
                 return Ok(Some(found));
             }
@@ -111,17 +114,28 @@ impl Matcher {
         })
     }
 
-    /// Parks the entry if its group belongs to another.
-    fn may_take(&mut self, Found { position, membership }: Found, taker: Owner, scan: &Scan<'_>) -> bool {
-        let Some(Membership { group, .. }) = membership else { return true };
-        let Some(owner) = self.groups.owner(group).filter(|owner| !owner.includes(taker)) else { return true };
-        if let Some(consumer) = self.groups.park(position, group, owner) {
+    /// Parks or skips the entry if its group belongs to another.
+    fn may_take(
+        &mut self,
+        Found { position, membership }: Found,
+        taker: Owner,
+        search: SearchId,
+        scan: &Scan<'_>,
+    ) -> Result<bool, Pause> {
+        let Some(Membership { group, .. }) = membership else { return Ok(true) };
+        let Some(owner) = self.groups.owner(group).filter(|owner| !owner.includes(taker)) else { return Ok(true) };
+        if self.groups.parked() > scan.parking_limit() {
+            if self.searches.get_mut(search).is_shared {
+                return Err(Pause::Shared);
+            }
+            self.groups.skip(position, group);
+        } else if let Some(consumer) = self.groups.park(position, group, owner) {
             self.members.wake(consumer);
         }
         if owner.peer().is_some_and(|peer| self.was_given_back(peer, group, position, scan)) {
             self.groups.close(group);
         }
-        false
+        Ok(false)
     }
 
     /// Returns whether no ready entry is left for a consumer.
@@ -202,6 +216,7 @@ impl Queue {
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
             Ok(Some(found)) => return self.deliver_found(found, (id, index, search), turn, out),
             Ok(None) => matcher.members.sleep(id),
+            Err(Pause::Shared) => matcher.members.rotate(id, matcher.searches.unshare(search).unwrap_or(search)),
             Err(Pause::Index) => matcher.members.defer(id),
             Err(Pause::Prefix) => matcher.members.stall(id),
             Err(Pause::Body(position)) => {
@@ -239,6 +254,7 @@ impl Queue {
             let list = self.levels[usize::from(position.level())].as_ref().map(|level| &level.list);
             let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
             slot.is_some_and(|slot| slot.packed.state() != State::Gone)
+                || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
         });
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A search that meets a message of another owner *parks* it and moves on. The owner finds it among its parked messages,
 //! and when the group is released, all searches see it again.
+//!
+//! A paged queue parks only so many. Beyond that a search *skips* the message, and the release restarts all searches.
 
 use super::Digest;
 use super::cursor::Position;
@@ -56,6 +58,8 @@ struct Group {
     owner: Owner,
     /// The latest message that the owner got.
     latest: Position,
+    /// The latest message that a search has skipped.
+    skipped: Option<Position>,
     claimed_at: u64,
     used_at: u64,
 }
@@ -74,6 +78,10 @@ pub(super) struct Groups {
     /// Owners and groups that are being released, in slices. Nothing is dispatched meanwhile, which keeps the order.
     leaving: Vec<Owner>,
     closing: Vec<Digest>,
+    /// A group with skipped messages was released.
+    needs_restart: bool,
+    /// Groups with skipped messages.
+    skipping: usize,
     /// Orders claims, uses and arrivals.
     clock: u64,
 }
@@ -84,7 +92,21 @@ impl Groups {
     }
 
     pub(super) fn has_parked(&self) -> bool {
-        !self.parked.is_empty()
+        !self.parked.is_empty() || self.skipping > 0
+    }
+
+    pub(super) fn parked(&self) -> u64 {
+        self.parked.len() as u64
+    }
+
+    pub(super) fn skip(&mut self, position: Position, group: Digest) {
+        let group = self.all.get_mut(&group).expect("a skipped message has an owner");
+        self.skipping += usize::from(group.skipped.is_none());
+        group.skipped = group.skipped.max(Some(position));
+    }
+
+    pub(super) fn take_restart(&mut self) -> bool {
+        core::mem::take(&mut self.needs_restart)
     }
 
     pub(super) fn owner(&self, group: Digest) -> Option<Owner> {
@@ -143,7 +165,7 @@ impl Groups {
             self.forget_oldest(&is_live);
             self.forget_oldest(&is_live);
             self.by_owner.insert((owner, of.group));
-            self.all.insert(of.group, Group { owner, latest, claimed_at: self.clock, used_at: 0 });
+            self.all.insert(of.group, Group { owner, latest, skipped: None, claimed_at: self.clock, used_at: 0 });
         }
         self.touch(of.group).latest = latest;
     }
@@ -158,7 +180,8 @@ impl Groups {
 
     fn forget_oldest(&mut self, is_live: impl Fn(Position) -> bool) {
         let Some((_, &oldest)) = self.by_use.first_key_value().filter(|_| self.len() >= MAX_GROUPS) else { return };
-        if !is_live(self.touch(oldest).latest) && self.first_parked(oldest).is_none() {
+        let Group { latest, skipped, .. } = *self.touch(oldest);
+        if !is_live(latest) && !skipped.is_some_and(is_live) && self.first_parked(oldest).is_none() {
             self.close(oldest);
         }
     }
@@ -167,6 +190,8 @@ impl Groups {
         if let Some(group) = self.all.remove(&id) {
             self.by_owner.remove(&(group.owner, id));
             self.by_use.remove(&group.used_at);
+            self.needs_restart |= group.skipped.is_some();
+            self.skipping -= usize::from(group.skipped.is_some());
             self.closing.extend(self.first_parked(id).map(|_| id));
         }
     }
@@ -176,7 +201,7 @@ impl Groups {
     }
 
     pub(super) fn is_releasing(&self) -> bool {
-        !self.leaving.is_empty() || !self.closing.is_empty()
+        !self.leaving.is_empty() || !self.closing.is_empty() || self.needs_restart
     }
 
     /// Takes one step of releasing. Returns an entry that is no longer parked.

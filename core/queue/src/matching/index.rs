@@ -2,18 +2,24 @@
 
 use super::Digest;
 use super::cursor::{Cursor, Position, ReadyLog};
+use super::fingerprints::{Fingerprints, Probe};
 use super::scan::{Pause, Scan, cost};
 use crate::dispatch::{LOAD_BYTES, LOAD_COUNT};
 use crate::input::Effect;
+use crate::paging::Window;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use packhorse_selector::Fields;
 use packhorse_store::Load;
 
+/// Fingerprints that an index keeps for each entry of its queue's window.
+const FINGERPRINTS_PER_ENTRY: u64 = 32;
+
 #[derive(Debug, Default)]
 pub(super) struct Index {
     by_value: BTreeSet<(Digest, Position)>,
     by_entry: BTreeMap<Position, Digest>,
+    paged: Fingerprints,
     cursor: Cursor,
     /// Ready entries from here on may be missing. `None` if the index is complete.
     frontier: Option<Position>,
@@ -34,10 +40,27 @@ impl Index {
         self.by_value.range((value, from)..).take_while(move |entry| entry.0 == value).map(|entry| entry.1)
     }
 
-    pub(super) fn remove(&mut self, position: Position) {
-        if let Some(value) = self.by_entry.remove(&position) {
-            self.by_value.remove(&(value, position));
+    /// Takes one step towards the first entry at or after `from` that may have `value`.
+    pub(super) fn probe(&self, value: Digest, from: Position) -> Option<Probe> {
+        let exact = self.entries(value, from).next().map(Probe::Candidate);
+        exact.into_iter().chain(self.paged.probe(value, from)).min_by_key(|probe| probe.position())
+    }
+
+    pub(super) fn page_out(&mut self, position: Position, window: Window) {
+        if let Some(value) = self.take(position) {
+            self.paged.insert(position, value, window.entries * FINGERPRINTS_PER_ENTRY);
         }
+    }
+
+    pub(super) fn remove(&mut self, position: Position) {
+        self.take(position);
+        self.paged.remove(position);
+    }
+
+    fn take(&mut self, position: Position) -> Option<Digest> {
+        let value = self.by_entry.remove(&position)?;
+        self.by_value.remove(&(value, position));
+        Some(value)
     }
 
     pub(super) fn on_loaded(&mut self, load: Option<Load>) {
@@ -59,7 +82,10 @@ impl Index {
             scan.spend(cost(None))?;
             let value = match self.by_entry.get(&position) {
                 Some(known) => Ok(Some(*known)),
-                None => scan.read(scan.ready(position).expect("a cursor returns ready entries"), &value_of),
+                None => {
+                    let slot = scan.ready(position).ok_or_else(|| scan.want_page(position))?;
+                    scan.read(slot, &value_of)
+                }
             };
             if let (Err(Pause::Body(_)), None) = (value, self.loading) {
                 let (level, from) = (position.level(), position.sequence());

@@ -82,7 +82,7 @@ impl<F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'_, F> {
                 queue.load(position.level(), position.sequence(), out);
                 Err(Backlog::Ready)
             }
-            Ok(None) | Err(Pause::Index | Pause::Prefix) => Err(Backlog::Ready),
+            Ok(None) | Err(Pause::Index | Pause::Prefix | Pause::Shared) => Err(Backlog::Ready),
         }
     }
 

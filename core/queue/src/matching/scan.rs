@@ -8,6 +8,7 @@ use crate::history::{Histories, NONE};
 use crate::input::{Effect, Turn};
 use crate::lanes::Lanes;
 use crate::list::List;
+use crate::paging::Pager;
 use crate::queue::{Level, Queue};
 use crate::slot::Slot;
 use alloc::boxed::Box;
@@ -71,12 +72,14 @@ impl Contents for NoContents {
 pub(super) enum Pause {
     /// It can continue in the next dispatch.
     Yield,
-    /// This entry's body must be loaded.
+    /// This entry's body must be loaded, or the page at this position.
     Body(Position),
     /// The start of a large message is being read.
     Prefix,
     /// Its index may yet find an earlier entry.
     Index,
+    /// It must pass an entry that others who share it may take.
+    Shared,
 }
 
 pub(super) struct Scan<'a> {
@@ -89,6 +92,7 @@ pub(super) struct Scan<'a> {
     levels: &'a [Option<Box<Level>>; 10],
     histories: &'a Histories,
     oldest_resident: u64,
+    pager: &'a mut Option<Box<Pager>>,
     examined: &'a mut u64,
 }
 
@@ -99,7 +103,22 @@ impl<'a> Scan<'a> {
 
     pub(super) fn ready(&self, position: Position) -> Option<&'a Slot> {
         let list = self.list(position.level())?;
-        Some(list.slot(list.find(position.sequence())?)).filter(|slot| slot.packed.state() == State::Available)
+        Some(list.slot(list.ready_at(position.sequence())?))
+    }
+
+    pub(super) fn may_be_ready(&self, position: Position) -> bool {
+        self.ready(position).is_some()
+            || self.list(position.level()).is_some_and(|list| list.pages.may_be_ready(position.sequence()))
+    }
+
+    pub(super) fn want_page(&mut self, position: Position) -> Pause {
+        self.pager.get_or_insert_default().want(position.level(), position.sequence());
+        Pause::Body(position)
+    }
+
+    /// Returns how many entries of groups may be parked.
+    pub(super) fn parking_limit(&self) -> u64 {
+        self.pager.as_ref().map_or(u64::MAX, |pager| pager.window_entries / 2)
     }
 
     /// Charges for work that is done, so that every scan makes progress.
@@ -175,9 +194,20 @@ impl Queue {
         steps: &'a mut u32,
     ) -> (Option<&'a mut Matcher>, Scan<'a>) {
         let (queue, seed) = (self.id, self.seed);
-        let Queue { matcher, exclusions, lanes, levels, histories, examined, .. } = self;
-        let scan =
-            Scan { queue, seed, exclusions, lanes, contents, steps, levels, histories, oldest_resident, examined };
+        let Queue { matcher, exclusions, lanes, levels, histories, examined, pager, .. } = self;
+        let scan = Scan {
+            queue,
+            seed,
+            exclusions,
+            lanes,
+            contents,
+            steps,
+            levels,
+            histories,
+            oldest_resident,
+            pager,
+            examined,
+        };
         (matcher.as_deref_mut(), scan)
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Search {
     /// The index, and the value to look up in it.
     lookup: Option<(usize, Digest)>,
     users: usize,
-    is_shared: bool,
+    pub(super) is_shared: bool,
     /// It has found nothing, and nothing has become ready for it since.
     is_exhausted: bool,
 }
@@ -214,7 +214,7 @@ impl Searches {
     ) -> Result<Option<Position>, Pause> {
         let Search { cursor, lookup, is_exhausted, .. } = &mut self.all[id];
         let next = match *lookup {
-            Some((at, value)) => cursor.peek_among(|from| self.indexes[at].index.entries(value, from).next(), scan)?,
+            Some((at, value)) => cursor.peek_among(|from| self.indexes[at].index.probe(value, from), scan)?,
             None => cursor.peek(log, scan)?,
         };
         *is_exhausted = next.is_none();
@@ -222,6 +222,14 @@ impl Searches {
             self.sleeping.insert(id);
         }
         Ok(next)
+    }
+
+    /// Makes every search start over.
+    pub(super) fn restart(&mut self) {
+        for (id, search) in &mut self.all {
+            (search.cursor, search.is_exhausted) = (Cursor::default(), false);
+            self.woken.push(id);
+        }
     }
 
     pub(super) fn wake_sleeping(&mut self) {

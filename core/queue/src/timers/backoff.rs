@@ -61,6 +61,9 @@ impl Queue {
         if let Some((level, place, State::Available)) = self.find_live(sequence) {
             self.timers.backoffs.insert(sequence, due_ms);
             self.schedule((due_ms, sequence, level), place, turn);
+        } else if self.is_paged(sequence) {
+            self.timers.backoffs.insert(sequence, due_ms);
+            self.need(sequence);
         } else {
             // Another shard's transaction record took the entry before the end of its delay was durable.
             turn.batch.push(record(self.id, sequence, None));
@@ -70,9 +73,7 @@ impl Queue {
     /// Deletes the stored delays along with the queue.
     pub(crate) fn delete_backoffs(&self, turn: &mut Turn<'_>) {
         for &sequence in self.timers.backoffs.keys() {
-            if self
-                .find_live(sequence)
-                .is_some_and(|(level, place, _)| self.list(level).slot(place).packed.persistent())
+            if self.find_live(sequence).is_none_or(|(level, place, _)| self.list(level).slot(place).packed.persistent())
             {
                 turn.batch.push(record(self.id, sequence, None));
             }

@@ -1,0 +1,110 @@
+//! The part of an index for entries that were paged out: four bytes each within a budget, and one bit beyond it.
+//!
+//! It yields candidates, on which the search still evaluates its selector.
+
+use super::Digest;
+use super::cursor::Position;
+use crate::paging::{Bitmap, SPAN};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// The entries of one level in [`SPAN`] sequence numbers.
+#[derive(Debug, Default)]
+struct Block {
+    members: Bitmap,
+    end: u64,
+    /// Sorted [`key`]s, also of former members. If there are none, every member is a candidate.
+    keys: Vec<u32>,
+}
+
+/// Combines some bits of a value with an offset in a block.
+fn key(value: Digest, offset: u64) -> u32 {
+    (value.0.wrapping_mul(SPAN) + offset) as u32
+}
+
+/// Returns the start of a position's block, and its offset there.
+fn split(position: Position) -> (Position, u64) {
+    (Position::new(position.level(), position.sequence() / SPAN * SPAN), position.sequence() % SPAN)
+}
+
+/// One step of a lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    Candidate(Position),
+    /// There is no candidate before this position.
+    Skip(Position),
+}
+
+impl Probe {
+    pub(super) fn position(self) -> Position {
+        let (Probe::Candidate(position) | Probe::Skip(position)) = self;
+        position
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Fingerprints {
+    blocks: BTreeMap<Position, Block>,
+    keys: u64,
+}
+
+impl Fingerprints {
+    /// A block that begins after `max_keys` is reached gets no keys.
+    pub(super) fn insert(&mut self, position: Position, value: Digest, max_keys: u64) {
+        let (start, offset) = split(position);
+        let block = self.blocks.entry(start).or_default();
+        let has_keys = if block.end == 0 { self.keys < max_keys } else { !block.keys.is_empty() };
+        if has_keys && let Err(at) = block.keys.binary_search(&key(value, offset)) {
+            block.keys.insert(at, key(value, offset));
+            self.keys += 1;
+        }
+        block.members.insert(offset);
+        block.end = block.end.max(offset + 1);
+    }
+
+    pub(super) fn remove(&mut self, position: Position) {
+        let (start, offset) = split(position);
+        let Some(block) = self.blocks.get_mut(&start) else { return };
+        block.members.remove(offset);
+        if block.members.is_empty() {
+            self.keys -= block.keys.len() as u64;
+            self.blocks.remove(&start);
+        }
+    }
+
+    /// Looks for `value` in the first block that reaches `from`.
+    pub(super) fn probe(&self, value: Digest, from: Position) -> Option<Probe> {
+        let (first, offset) = split(from);
+        let (start, block) = self.blocks.range(first..).find(|(start, block)| **start > first || block.end > offset)?;
+        let offset = if *start == first { offset } else { 0 };
+        let found = if block.keys.is_empty() {
+            block.members.first_from(offset)
+        } else {
+            let keys = &block.keys[block.keys.partition_point(|other| *other < key(value, offset))..];
+            let same_value = keys.iter().take_while(|other| **other <= key(value, SPAN - 1));
+            same_value.map(|key| u64::from(*key) % SPAN).find(|offset| block.members.contains(*offset))
+        };
+        let at = |offset| Position::new(start.level(), start.sequence() + offset);
+        Some(found.map_or(Probe::Skip(at(block.end)), |offset| Probe::Candidate(at(offset))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookups_are_exact_within_the_budget_and_complete_beyond_it() {
+        let (mut index, at) = (Fingerprints::default(), |sequence| Position::new(4, sequence));
+        (0..2 * SPAN).for_each(|n| index.insert(at(n), (n % 500, 0), SPAN));
+        index.remove(at(507));
+        let probes = [0, 8, 1_008, SPAN].map(|from| index.probe((7, 0), at(from)).unwrap());
+        assert_eq!(
+            probes,
+            [Probe::Candidate(at(7)), Probe::Candidate(at(1_007)), Probe::Skip(at(SPAN)), Probe::Candidate(at(SPAN))]
+        );
+        assert_eq!(index.keys, SPAN);
+        (0..2 * SPAN).for_each(|n| index.remove(at(n)));
+        assert_eq!((index.keys, index.probe((7, 0), at(0))), (0, None));
+    }
+}

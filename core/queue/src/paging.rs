@@ -1,0 +1,238 @@
+//! Keeps most entries of a deep queue in the store only (`docs/decisions/0030-queue-paging.md`).
+//!
+//! A *paged* entry is ready or delayed, has no slot, and is counted in a [`Page`] of its level. A reader that reaches a
+//! page which may have a ready entry asks for it and waits, so no entry is overtaken.
+
+mod page_in;
+mod page_out;
+mod pages;
+mod sequences;
+
+pub(crate) use pages::Pages;
+pub(crate) use sequences::{Bitmap, SPAN};
+
+use crate::entry::State;
+use crate::input::Turn;
+use crate::queue::Queue;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use packhorse_model::Sequence;
+use packhorse_store::{LoadEntries, RecoveredPage, Ticket};
+use page_out::Sweep;
+use pages::Page;
+use sequences::SequenceSet;
+
+/// How much of a queue stays in memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Window {
+    /// Paging begins when more waiting entries than this are in memory.
+    pub entries: u64,
+    /// Entries per page, which is also the size of the largest load.
+    pub page_entries: u64,
+}
+
+impl Window {
+    /// Returns a window. Both sizes are at least 1.
+    pub fn new(entries: u64, page_entries: u64) -> Window {
+        Window { entries: entries.max(1), page_entries: page_entries.clamp(1, u32::MAX.into()) }
+    }
+
+    /// The entries kept for each of the head, the tail and the next timers.
+    fn part(self) -> u64 {
+        self.entries.div_ceil(8)
+    }
+
+    fn load_entries(self) -> u64 {
+        self.part().clamp(self.page_entries.div_ceil(8), self.page_entries)
+    }
+}
+
+/// Exists while a queue exceeds its window, or has paged or pinned entries.
+#[derive(Debug, Default)]
+pub(crate) struct Pager {
+    /// The paged entries of all levels. The store may also return resident entries and ones that are gone.
+    paged: SequenceSet,
+    count: u64,
+    bytes: u64,
+    /// The levels and positions at which readers wait, oldest first.
+    wanted: VecDeque<(u8, Sequence)>,
+    /// Paged entries that must be loaded although no reader waits.
+    needed: BTreeSet<Sequence>,
+    /// Pages whose timer has run out: whether that is only for expiry, their last sequence number and their level.
+    overdue: BTreeSet<(bool, Sequence, u8)>,
+    loading: Option<LoadEntries>,
+    /// Entries that stay in memory, by the token of the operation that uses them.
+    pins: BTreeMap<u64, SequenceSet>,
+    sweep: Option<Sweep>,
+    /// The resident entries that the last sweep had to leave, and the window that it used.
+    left: u64,
+    swept_for: u64,
+    /// The size of the current window, and that of a reader's load.
+    pub(crate) window_entries: u64,
+    load_entries: u64,
+}
+
+impl Pager {
+    /// Asks for the page that covers a position.
+    #[cold]
+    pub(crate) fn want(&mut self, level: u8, sequence: Sequence) {
+        if !self.wanted.contains(&(level, sequence)) {
+            self.wanted.push_back((level, sequence));
+        }
+    }
+
+    /// The store now has an entry that the last sweep may have had to leave.
+    pub(crate) fn on_spilled(&mut self) {
+        self.left = self.left.saturating_sub(1);
+    }
+}
+
+impl Queue {
+    /// Returns the number of entries that only the store has, and the length of their contents.
+    pub fn paged(&self) -> (u64, u64) {
+        self.pager.as_ref().map_or((0, 0), |pager| (pager.count, pager.bytes))
+    }
+
+    /// Returns the number of ready and scheduled entries in memory, which is what a [`Window`] limits.
+    #[inline]
+    pub fn resident(&self) -> u64 {
+        self.counts.of(State::Available) + self.counts.of(State::Scheduled) - self.paged().0
+    }
+
+    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
+    pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
+        self.pager.as_ref()?.paged.first_from(from)
+    }
+
+    /// Returns whether only the store has this entry.
+    pub fn is_paged(&self, sequence: Sequence) -> bool {
+        self.pager.as_ref().is_some_and(|pager| pager.paged.contains(sequence))
+    }
+
+    /// Loads entries, and keeps them in memory until [`Queue::unpin`].
+    pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
+        for sequence in sequences {
+            self.pager().pins.entry(token).or_default().insert(sequence..sequence.saturating_add(1));
+            self.need(sequence);
+        }
+    }
+
+    /// Releases the entries that were pinned with this token.
+    pub fn unpin(&mut self, token: u64) {
+        if let Some(pager) = &mut self.pager {
+            pager.left = pager.left.saturating_sub(pager.pins.remove(&token).map_or(0, |pinned| pinned.len()));
+        }
+    }
+
+    /// Returns whether a pinned entry may not be loaded yet.
+    pub fn is_loading_pins(&self) -> bool {
+        self.pager.as_ref().is_some_and(|pager| !pager.needed.is_empty())
+    }
+
+    /// Restores entries that stay in the store.
+    pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
+        page.sequences.into_iter().for_each(|range| self.pager().paged.insert(range));
+        for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
+            if !self.runs_timers() || summary.last_due_ms <= turn.broker_ms {
+                (summary.delayed, summary.first_due_ms) = (0, u64::MAX);
+            }
+            if !self.runs_timers() || self.policy.expiry.is_none() {
+                summary.expires_ms = u64::MAX;
+            }
+            summary.delayed = summary.delayed.min(summary.count);
+            self.counts.recovered(summary.count, summary.bytes);
+            self.counts.shift(State::Available, State::Scheduled, summary.delayed);
+            self.next = self.next.max(summary.last + 1);
+            while let Some(other) = self.level_mut(summary.level).list.pages.at_or_after(summary.first).copied()
+                && other.summary.first <= summary.last
+            {
+                summary.merge(&self.take_page(summary.level, other.summary.last).summary);
+            }
+            self.put_page(Page { summary, stored_by: Ticket(0), is_overdue: false }, turn);
+        }
+    }
+
+    pub(crate) fn pager(&mut self) -> &mut Pager {
+        self.pager.get_or_insert_default()
+    }
+
+    /// Has an entry loaded if it is paged.
+    pub(crate) fn need(&mut self, sequence: Sequence) {
+        if self.is_paged(sequence) {
+            self.pager().needed.insert(sequence);
+        }
+    }
+
+    /// Returns whether the delay of a paged entry may have ended.
+    pub(crate) fn has_due_pages(&self) -> bool {
+        matches!(self.pager.as_ref().and_then(|pager| pager.overdue.first()), Some((false, ..)))
+    }
+
+    /// Asks for a page that begins below `below`. Returns whether there is one.
+    pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
+        let firsts = self.used_levels().filter_map(|level| level.list.pages.summaries().next());
+        let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
+        first.inspect(|&(first, level)| self.pager().want(level, first)).is_some()
+    }
+
+    /// Follows the end of the first delay or time to live in a page.
+    pub(crate) fn on_page_timer(&mut self, level: u8, last: Sequence, turn: &Turn<'_>) {
+        let page = self.take_page(level, last);
+        self.put_page(Page { is_overdue: true, ..page }, turn);
+    }
+
+    fn take_page(&mut self, level: u8, last: Sequence) -> Page {
+        let page = self.list_mut(level).pages.remove(last);
+        if let Some(timer) = page.timer() {
+            self.timers.pages.remove(&timer);
+        }
+        let pager = self.pager();
+        pager.overdue.remove(&(page.summary.delayed == 0, last, level));
+        pager.count -= page.summary.count;
+        pager.bytes -= page.summary.bytes;
+        page
+    }
+
+    fn put_page(&mut self, page: Page, turn: &Turn<'_>) {
+        let (summary, pager) = (page.summary, self.pager());
+        pager.count += summary.count;
+        pager.bytes += summary.bytes;
+        pager.overdue.extend(page.is_overdue.then_some((summary.delayed == 0, summary.last, summary.level)));
+        self.list_mut(summary.level).pages.insert(page);
+        if let Some(timer) = page.timer() {
+            self.timers.set_time(turn);
+            self.timers.pages.insert(timer);
+        } else if summary.delayed > 0 {
+            self.recall_cursors(summary.level, summary.first);
+        }
+    }
+
+    /// Makes the lanes and searches that have passed a position look at it again.
+    fn recall_cursors(&mut self, level: u8, sequence: Sequence) {
+        self.list_mut(level).announce(sequence);
+        if let Some(matcher) = &mut self.matcher {
+            matcher.recall(level, sequence, self.counts.live().0);
+        }
+    }
+
+    /// Returns the number of paged entries that count as scheduled. Visits every page.
+    pub(crate) fn paged_delayed(&self) -> u64 {
+        self.used_levels().flat_map(|level| level.list.pages.summaries()).map(|page| page.delayed).sum()
+    }
+
+    pub(crate) fn audit_pages(&self) -> Result<(), &'static str> {
+        let lists = || self.used_levels().map(|level| &level.list);
+        let pages = lists().flat_map(|list| list.pages.summaries());
+        let sums = pages.fold((0, 0), |(count, bytes), page| (count + page.count, bytes + page.bytes));
+        if sums != self.paged() || sums.0 != self.pager.as_ref().map_or(0, |pager| pager.paged.len()) {
+            return Err("the paged entries are miscounted");
+        }
+        if !lists().all(|list| list.pages.summaries().is_sorted_by(|page, next| page.last < next.first)) {
+            return Err("pages overlap");
+        }
+        if sums.0 > 0 && lists().flat_map(|list| list.live()).any(|slot| self.is_paged(slot.sequence)) {
+            return Err("an entry is both paged and resident");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,174 @@
+//! Loads paged entries. A queue has one load in flight, which takes entries from the front of a page.
+
+use super::Window;
+use crate::entry::State;
+use crate::input::Turn;
+use crate::queue::Queue;
+use crate::slot::Slot;
+use packhorse_model::{HeadFlags, Sequence};
+use packhorse_store::{LoadEntries, LoadedEntries, RecoveredEntry, Summary, Ticket};
+
+impl Queue {
+    /// Returns the next load, which the caller passes to the store when the ticket is durable.
+    ///
+    /// Call it after each dispatch, and after every other call that searches or pins entries.
+    #[inline]
+    pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+        if self.pager.as_ref()?.loading.is_some() { None } else { self.begin_page_load(window) }
+    }
+
+    #[inline(never)]
+    fn begin_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+        // Expired entries stay in memory until the expiry queue has them, and are loaded faster than it takes them.
+        let expiry_lags = self.timers.expired.waiting() as u64 > window.load_entries();
+        if expiry_lags && !self.timers.expiry_queue_full {
+            return None;
+        }
+        // A damaged store may have lost such an entry.
+        while let Some(&sequence) = self.pager().needed.first()
+            && !self.is_in_a_page(sequence)
+        {
+            self.pager().needed.pop_first();
+            self.pager().paged.remove(sequence);
+        }
+        if let Some(&sequence) = self.pager().needed.first() {
+            let used = self.used;
+            // The entry's level is unknown.
+            for level in (0..10).filter(|level| used & (1 << level) != 0) {
+                self.pager().want(level, sequence);
+            }
+        }
+        if let Some(&(only_expires, last, level)) = self.pager().overdue.first()
+            && !(only_expires && expiry_lags)
+        {
+            let first = self.list(level).pages.covering(last)?.summary.first;
+            self.pager().want(level, first);
+        }
+        loop {
+            let (level, sequence) = self.pager().wanted.pop_front()?;
+            let Some(&page) = self.list(level).pages.covering(sequence) else { continue };
+            let Summary { first, last, .. } = page.summary;
+            let count = (sequence - first + window.load_entries()).min(window.page_entries) as u32;
+            let load = LoadEntries { queue: self.id, level, first, last, count };
+            self.pager().loading = Some(load);
+            return Some((load, page.stored_by));
+        }
+    }
+
+    fn is_in_a_page(&self, sequence: Sequence) -> bool {
+        self.used_levels().any(|level| level.list.pages.covering(sequence).is_some())
+    }
+
+    /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
+    pub fn on_page_loaded(&mut self, LoadedEntries { load, entries }: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
+        if self.pager().loading.take_if(|loading| *loading == load).is_none() {
+            return 0;
+        }
+        let mut page = self.take_page(load.level, load.last);
+        let end = entries
+            .last()
+            .filter(|_| entries.len() >= load.count as usize)
+            .map_or(load.last, |entry| entry.key.sequence);
+        for entry in entries {
+            if page.summary.count > 0 && self.pager().paged.remove(entry.key.sequence) {
+                self.restore(entry, &mut page.summary, turn);
+            }
+        }
+        self.list_mut(load.level).pages.touch(load.first..=end);
+        self.restart_purge_of_delayed();
+        if let Some(matcher) = &mut self.matcher {
+            matcher.on_page_loaded();
+        }
+        match self.first_paged(end + 1).filter(|first| *first <= load.last) {
+            _ if page.summary.count == 0 => {}
+            Some(first) => {
+                page.summary.first = first;
+                self.put_page(page, turn);
+            }
+            None => return self.write_off(&page.summary),
+        }
+        0
+    }
+
+    /// Moves an entry from its page into its list.
+    fn restore(&mut self, entry: RecoveredEntry, page: &mut Summary, turn: &mut Turn<'_>) {
+        let (sequence, head) = (entry.key.sequence, entry.head);
+        let was_delayed = head.due_ms().is_some_and(|due_ms| due_ms >= page.first_due_ms);
+        // A recovered summary may count too many entries as delayed. The last ones then make up for it.
+        let counts_as_delayed = page.delayed == page.count || page.delayed > 0 && was_delayed;
+        page.delayed -= u64::from(counts_as_delayed);
+        page.count -= 1;
+        page.bytes = page.bytes.saturating_sub(entry.content.length());
+        if head.due_ms().is_none() {
+            page.arrived_ms = head.arrived_ms;
+        }
+        let is_delayed = self.resume_delay(sequence, &head, turn);
+        let state = |is_delayed| if is_delayed { State::Scheduled } else { State::Available };
+        self.counts.shift(state(counts_as_delayed), state(is_delayed), 1);
+        let mut packed = self.unpack(RecoveredEntry { suspect: None, ..entry }, state(is_delayed));
+        if is_delayed {
+            packed.set_delayed(true);
+        }
+        self.list_mut(page.level).page_in(Slot { sequence, packed });
+        self.pager().needed.remove(&sequence);
+        if is_delayed {
+            return;
+        }
+        self.on_paged_in(head.flags);
+        if was_delayed || counts_as_delayed {
+            self.recall_cursors(page.level, sequence);
+        }
+        if packed.is_timed() {
+            self.start_timers(page.level, sequence, turn);
+        }
+    }
+
+    /// Forgets the rest of a page, which the store does not have. Returns the number of entries.
+    #[cold]
+    fn write_off(&mut self, page: &Summary) -> u64 {
+        self.counts.shift(State::Scheduled, State::Available, page.delayed);
+        self.counts.lost(page.count, page.bytes);
+        let mut from = 0;
+        while let Some(sequence) = self.first_paged(from).filter(|sequence| *sequence <= page.last) {
+            from = sequence + 1;
+            if !self.is_in_a_page(sequence) {
+                self.pager().paged.remove(sequence);
+            }
+            if self.list(page.level).pages.covering(sequence).is_none()
+                && let Some(matcher) = &mut self.matcher
+            {
+                matcher.on_unready(page.level, sequence, HeadFlags::default());
+            }
+        }
+        page.count
+    }
+
+    /// Returns how many bodies to load at `from`, up to `max`, and keeps their entries in memory meanwhile.
+    /// If the entry itself must be loaded first, asks for that and returns `None`.
+    pub(crate) fn resident_run(&mut self, level: u8, from: Sequence, max: u32) -> Option<u32> {
+        let Some(pager) = &mut self.pager else { return Some(max) };
+        let list = &mut self.levels[usize::from(level)].as_mut()?.list;
+        if list.ready_at(from).is_none() {
+            pager.want(level, from);
+            return None;
+        }
+        let barrier = list.pages.barrier_from(from).unwrap_or(Sequence::MAX);
+        let run = list.from(from).take_while(|slot| slot.sequence <= barrier);
+        let (count, last) = (1..=max.min(pager.load_entries.max(1) as u32)).zip(run).last()?;
+        let last = last.sequence;
+        list.pages.touch(from..=last);
+        Some(count)
+    }
+
+    /// Keeps the entries whose bodies have arrived, and asks for the next page if their reader is close to it.
+    pub(crate) fn read_ahead(&mut self, level: u8, from: Sequence) {
+        let (Some(pager), Some(lists)) = (&mut self.pager, &mut self.levels[usize::from(level)]) else { return };
+        let list = &mut lists.list;
+        list.pages.touch(from..=from);
+        if let Some(barrier) = list.pages.barrier_from(from)
+            && list.from(from).nth(pager.load_entries as usize).is_none_or(|slot| slot.sequence >= barrier)
+        {
+            pager.want(level, barrier);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Drops entries from memory. A *sweep* visits all resident entries in slices, and leaves those that are in use or
+//! will be soon.
+
+use super::Window;
+use super::pages::Page;
+use crate::entry::State;
+use crate::history::NONE;
+use crate::input::Turn;
+use crate::queue::Queue;
+use crate::slot::{Flag, Slot};
+use crate::timers::Horizon;
+use alloc::vec::Vec;
+use packhorse_model::{EntryKey, Sequence};
+use packhorse_store::{Op, Summary, Ticket};
+
+/// Slots that one call visits.
+const SLICE: usize = 1024;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sweep {
+    level: u8,
+    from: Sequence,
+    /// Ready entries at the head of this level that were left so far.
+    head: u64,
+    /// Where the tail begins.
+    tail: Sequence,
+    horizon: Horizon,
+}
+
+impl Queue {
+    /// Drops entries that exceed `window` from memory. Returns whether more can be done at once.
+    ///
+    /// Call it after the effects of each dispatch have run, and only with a paged store.
+    #[inline]
+    pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+        (self.pager.is_some() || self.resident() > window.entries) && self.sweep(window, turn)
+    }
+
+    #[inline(never)]
+    fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+        // The index of last values needs every entry.
+        let resident = if self.keeps_last_values() { 0 } else { self.resident() };
+        let pager = self.pager();
+        pager.left = pager.left.min(resident);
+        (pager.window_entries, pager.load_entries) = (window.entries, window.load_entries());
+        // The margin keeps the cost of sweeps proportional to new entries, however many must stay.
+        let is_worthwhile = resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
+        let mut sweep = match pager.sweep.take() {
+            Some(sweep) if resident > 0 => sweep,
+            _ if resident > window.entries && is_worthwhile => self.begin_sweep(window),
+            _ => {
+                self.pager.take_if(|pager| pager.count == 0 && pager.pins.is_empty() && resident <= window.entries);
+                return false;
+            }
+        };
+        if !self.sweep_slice(&mut sweep, window, turn) {
+            let higher = self.used >> (sweep.level + 1);
+            if higher == 0 {
+                return true;
+            }
+            sweep = Sweep { level: sweep.level + 1 + higher.trailing_zeros() as u8, from: 0, head: 0, ..sweep };
+        }
+        self.pager().sweep = Some(sweep);
+        true
+    }
+
+    fn begin_sweep(&mut self, window: Window) -> Sweep {
+        self.pager().left = self.resident();
+        let has_shrunk = core::mem::replace(&mut self.pager().swept_for, window.entries) > window.entries;
+        let ranges = 2 * window.part() / window.load_entries() / u64::from(self.used.count_ones());
+        for pages in self.levels.iter_mut().flatten().map(|level| &mut level.list.pages) {
+            if has_shrunk { pages.clear_recent() } else { pages.limit_recent(ranges) }
+        }
+        let (tail, horizon) = (self.next.saturating_sub(window.part()), self.timers.horizon(window.part()));
+        Sweep { level: self.used.trailing_zeros() as u8, from: 0, head: 0, tail, horizon }
+    }
+
+    /// Returns whether the level has more to visit.
+    fn sweep_slice(&mut self, sweep: &mut Sweep, window: Window, turn: &mut Turn<'_>) -> bool {
+        let (list, head) = (self.list(sweep.level), window.part().div_ceil(self.used.count_ones().into()));
+        let (mut victims, mut recent, start) = (Vec::new(), 0, sweep.from);
+        for slot in list.from(start).take(SLICE).take_while(|slot| slot.sequence < sweep.tail) {
+            sweep.from = slot.sequence + 1;
+            if recent <= slot.sequence {
+                recent = list.pages.recent_from(slot.sequence);
+            }
+            if slot.packed.state() == State::Available && sweep.head < head {
+                sweep.head += 1;
+            } else if slot.sequence < recent && self.may_page(slot) && !self.timers.is_near(slot, sweep.horizon, turn) {
+                victims.push(*slot);
+            }
+        }
+        let mut rest = &victims[..];
+        while !rest.is_empty() {
+            rest = &rest[self.fill_page(sweep.level, rest, window, turn)..];
+        }
+        sweep.from > start
+    }
+
+    /// Returns whether the store can restore an entry, and nothing else refers to its slot.
+    fn may_page(&self, &Slot { sequence, ref packed }: &Slot) -> bool {
+        let is_waiting = match packed.state() {
+            State::Available => true,
+            State::Scheduled => {
+                !self.doomed.contains_key(&(packed.level(), sequence)) && !self.timers.backs_off(sequence)
+            }
+            _ => false,
+        };
+        is_waiting
+            && packed.has(Flag::Stored)
+            && ![Flag::Large, Flag::Held, Flag::Restricted].into_iter().any(|flag| packed.has(flag))
+            && !self.suspected(sequence, packed.history)
+            && (packed.history == NONE || self.handover_of(sequence).is_none())
+            && !self.pager.iter().flat_map(|pager| pager.pins.values()).any(|pinned| pinned.contains(sequence))
+    }
+
+    /// Moves the first of `victims` into one page. Returns how many it has dealt with.
+    fn fill_page(&mut self, level: u8, victims: &[Slot], window: Window, turn: &mut Turn<'_>) -> usize {
+        let loading = self.pager().loading.filter(|load| load.level == level).map(|load| load.last);
+        let is_busy = |page: &Page| page.is_overdue || Some(page.summary.last) == loading;
+        let (pages, first) = (&self.list(level).pages, victims[0].sequence);
+        let below = |end| victims.partition_point(|slot| slot.sequence < end);
+        let (page, count) = match pages.covering(first) {
+            Some(page) if is_busy(page) => return below(page.summary.last + 1),
+            Some(page) => (Some(page), below(page.summary.last + 1)),
+            None => {
+                // A page must not grow across a reader, which would have to load it.
+                let page = pages.before(first).filter(|page| {
+                    page.summary.count < window.page_entries
+                        && !is_busy(page)
+                        && pages.recent_from(page.summary.last) > first
+                });
+                let next = pages.at_or_after(first).map_or(Sequence::MAX, |next| next.summary.first);
+                let free = window.page_entries - page.map_or(0, |page| page.summary.count);
+                (page, below(next.min(pages.recent_from(first))).min(free as usize))
+            }
+        };
+        let last = page.map(|page| page.summary.last);
+        let mut summary = last.map_or(Summary::new(level), |last| self.take_page(level, last).summary);
+        for slot in &victims[..count] {
+            summary.add(slot.sequence, &self.timers.suspend(slot), slot.packed.length());
+            self.drop_slot(slot, window, turn);
+        }
+        let stored_by = Ticket(turn.ticket.0 - u64::from(turn.batch.is_empty()));
+        self.put_page(Page { summary, stored_by, is_overdue: false }, turn);
+        count
+    }
+
+    fn drop_slot(&mut self, &Slot { sequence, ref packed }: &Slot, window: Window, turn: &mut Turn<'_>) {
+        if packed.history != NONE {
+            let history = self.histories.get(packed.history);
+            let (entry, deliveries, attempts) =
+                (EntryKey { queue: self.id, sequence }, history.deliveries, history.attempts);
+            let overlay = self.histories.remove(packed.history);
+            // The history of a persistent entry is stored whenever it changes.
+            if !packed.persistent() {
+                turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay });
+            }
+        }
+        if let Some(matcher) = self.matcher.as_mut().filter(|_| packed.state() == State::Available) {
+            matcher.on_paged_out(packed.level(), sequence, packed.head().flags, window);
+        }
+        self.list_mut(packed.level()).page_out(sequence);
+        let pager = self.pager();
+        pager.paged.insert(sequence..sequence + 1);
+        pager.left = pager.left.saturating_sub(1);
+    }
+}

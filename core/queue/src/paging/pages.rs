@@ -1,0 +1,119 @@
+//! The pages of one priority level. Their ranges are disjoint, but may include resident entries.
+
+use crate::timers::Timer;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use core::ops::RangeInclusive;
+use packhorse_model::Sequence;
+use packhorse_store::{Summary, Ticket};
+
+/// Bounds of the number of recently read ranges that stay in memory.
+const MIN_RECENT: usize = 4;
+const MAX_RECENT: usize = 32;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Page {
+    /// `delayed` counts the scheduled entries. The others are ready.
+    pub(super) summary: Summary,
+    /// The store has the entries as they are once this ticket is durable.
+    pub(super) stored_by: Ticket,
+    /// Its timer has run out.
+    pub(super) is_overdue: bool,
+}
+
+impl Page {
+    pub(super) fn timer(&self) -> Option<Timer> {
+        let at_ms = self.summary.first_due_ms.min(self.summary.expires_ms);
+        (at_ms != u64::MAX && !self.is_overdue).then_some((at_ms, self.summary.last, self.summary.level))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Pages {
+    by_last: BTreeMap<Sequence, Page>,
+    /// The keys of the *open* pages, which may have a ready entry.
+    open: BTreeSet<Sequence>,
+    /// Where the first of them begins.
+    barrier: Option<Sequence>,
+    /// Ranges that were read, the latest first.
+    recent: VecDeque<RangeInclusive<Sequence>>,
+}
+
+impl Pages {
+    /// Returns the first position that may be a paged, ready entry.
+    #[inline]
+    pub(crate) fn barrier(&self) -> Option<Sequence> {
+        self.barrier
+    }
+
+    /// Returns the first such position at or above `from`.
+    #[inline]
+    pub(crate) fn barrier_from(&self, from: Sequence) -> Option<Sequence> {
+        if self.barrier? >= from {
+            return self.barrier;
+        }
+        self.open.range(from..).next().map(|last| self.by_last[last].summary.first.max(from))
+    }
+
+    pub(crate) fn may_be_ready(&self, sequence: Sequence) -> bool {
+        self.barrier_from(sequence) == Some(sequence)
+    }
+
+    pub(crate) fn summaries(&self) -> impl Iterator<Item = &Summary> {
+        self.by_last.values().map(|page| &page.summary)
+    }
+
+    /// Returns the earliest arrival in the first page and in the first open one.
+    pub(crate) fn arrived_ms(&self) -> Option<u64> {
+        let open = self.open.first().map(|last| &self.by_last[last].summary);
+        self.summaries().take(1).chain(open).map(|page| page.arrived_ms).min()
+    }
+
+    pub(super) fn at_or_after(&self, sequence: Sequence) -> Option<&Page> {
+        self.by_last.range(sequence..).next().map(|(_, page)| page)
+    }
+
+    pub(super) fn covering(&self, sequence: Sequence) -> Option<&Page> {
+        self.at_or_after(sequence).filter(|page| page.summary.first <= sequence)
+    }
+
+    pub(super) fn before(&self, sequence: Sequence) -> Option<&Page> {
+        self.by_last.range(..sequence).next_back().map(|(_, page)| page)
+    }
+
+    pub(super) fn insert(&mut self, page: Page) {
+        let Summary { first, last, count, delayed, .. } = page.summary;
+        self.by_last.insert(last, page);
+        if count > delayed || page.is_overdue {
+            self.open.insert(last);
+            self.barrier = Some(self.barrier.map_or(first, |barrier| barrier.min(first)));
+        }
+    }
+
+    pub(super) fn remove(&mut self, last: Sequence) -> Page {
+        self.open.remove(&last);
+        self.barrier = self.open.first().map(|last| self.by_last[last].summary.first);
+        self.by_last.remove(&last).expect("a page is named by its last sequence number")
+    }
+
+    /// Notes that a range is being read.
+    pub(super) fn touch(&mut self, range: RangeInclusive<Sequence>) {
+        let known = self.recent.iter().position(|known| known.contains(range.start()) && known.contains(range.end()));
+        let range = known.and_then(|at| self.recent.remove(at)).unwrap_or(range);
+        self.recent.truncate(MAX_RECENT - 1);
+        self.recent.push_front(range);
+    }
+
+    pub(super) fn limit_recent(&mut self, ranges: u64) {
+        self.recent.truncate(MIN_RECENT.max(ranges as usize));
+    }
+
+    pub(super) fn clear_recent(&mut self) {
+        self.recent.clear();
+    }
+
+    /// Returns the first recently read position at or above `from`.
+    pub(super) fn recent_from(&self, from: Sequence) -> Sequence {
+        let ranges = self.recent.iter().filter(|range| *range.end() >= from);
+        ranges.map(|range| from.max(*range.start())).min().unwrap_or(Sequence::MAX)
+    }
+}

@@ -1,0 +1,101 @@
+//! Sets of sequence numbers at one bit each.
+
+use alloc::collections::BTreeMap;
+use core::ops::Range;
+use packhorse_model::Sequence;
+
+/// The numbers that one [`Bitmap`] covers.
+pub(crate) const SPAN: u64 = 1024;
+
+/// A set of offsets below [`SPAN`].
+#[derive(Debug, Default)]
+pub(crate) struct Bitmap([u64; SPAN as usize / 64]);
+
+impl Bitmap {
+    fn word(&mut self, offset: u64) -> &mut u64 {
+        &mut self.0[offset as usize / 64]
+    }
+
+    pub(crate) fn insert(&mut self, offset: u64) {
+        *self.word(offset) |= 1 << (offset % 64);
+    }
+
+    pub(crate) fn remove(&mut self, offset: u64) {
+        *self.word(offset) &= !(1 << (offset % 64));
+    }
+
+    pub(crate) fn contains(&self, offset: u64) -> bool {
+        self.0[offset as usize / 64] & (1 << (offset % 64)) != 0
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.iter().rev().all(|word| *word == 0)
+    }
+
+    pub(crate) fn first_from(&self, from: u64) -> Option<u64> {
+        (from / 64..SPAN / 64).find_map(|at| {
+            let word = self.0[at as usize] & (u64::MAX << from.saturating_sub(at * 64));
+            (word != 0).then(|| at * 64 + u64::from(word.trailing_zeros()))
+        })
+    }
+}
+
+/// Non-empty bitmaps by sequence number divided by [`SPAN`].
+#[derive(Debug, Default)]
+pub(super) struct SequenceSet(BTreeMap<u64, Bitmap>);
+
+impl SequenceSet {
+    pub(super) fn insert(&mut self, Range { mut start, end }: Range<Sequence>) {
+        while start < end {
+            let count = (end - start).min(64 - start % 64);
+            *self.0.entry(start / SPAN).or_default().word(start % SPAN) |= (u64::MAX >> (64 - count)) << (start % 64);
+            start += count;
+        }
+    }
+
+    /// Returns whether the number was in the set.
+    pub(super) fn remove(&mut self, sequence: Sequence) -> bool {
+        let Some(bitmap) = self.0.get_mut(&(sequence / SPAN)).filter(|bitmap| bitmap.contains(sequence % SPAN)) else {
+            return false;
+        };
+        bitmap.remove(sequence % SPAN);
+        if bitmap.is_empty() {
+            self.0.remove(&(sequence / SPAN));
+        }
+        true
+    }
+
+    pub(super) fn contains(&self, sequence: Sequence) -> bool {
+        self.0.get(&(sequence / SPAN)).is_some_and(|bitmap| bitmap.contains(sequence % SPAN))
+    }
+
+    pub(super) fn first_from(&self, from: Sequence) -> Option<Sequence> {
+        let mut bitmaps = self.0.range(from / SPAN..);
+        bitmaps.find_map(|(at, bitmap)| Some(at * SPAN + bitmap.first_from(from.saturating_sub(at * SPAN))?))
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.0.values().flat_map(|bitmap| bitmap.0).map(|word| u64::from(word.count_ones())).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::collections::BTreeSet;
+
+    #[test]
+    fn a_sequence_set_equals_a_plain_set() {
+        let (mut set, mut plain) = (SequenceSet::default(), BTreeSet::new());
+        for range in [0..1, 63..65, 128..192, 1_000..2_100, 4_095..4_096, 7..7] {
+            set.insert(range.clone());
+            plain.extend(range);
+        }
+        for sequence in (0..5_000).map(|n| n * 37 % 5_000) {
+            assert_eq!((set.len(), set.contains(sequence)), (plain.len() as u64, plain.contains(&sequence)));
+            assert_eq!(set.first_from(sequence), plain.range(sequence..).next().copied());
+            assert_eq!(set.remove(sequence), plain.remove(&sequence));
+        }
+        assert!(set.0.is_empty());
+    }
+}

@@ -1,0 +1,65 @@
+//! The timers of entries that are paged out and in.
+
+use super::{Timer, Timers};
+use crate::entry::State;
+use crate::input::Turn;
+use crate::queue::Queue;
+use crate::slot::Slot;
+use packhorse_model::{Head, Sequence};
+
+/// Entries with earlier timers stay in memory. Otherwise, times in random order would cost a page load each.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Horizon {
+    delayed: Option<Timer>,
+    expiring: Option<Timer>,
+}
+
+/// Returns the timer that a ready entry may have, or that of a delayed one.
+fn timer_of(Slot { sequence, packed }: &Slot) -> Option<Timer> {
+    let at_ms = if packed.state() == State::Scheduled { packed.head().due_ms() } else { packed.head().expires_ms() };
+    Some((at_ms?, *sequence, packed.level()))
+}
+
+impl Timers {
+    /// Returns the horizon after `count` timers of each kind.
+    pub(crate) fn horizon(&self, count: u64) -> Horizon {
+        let [delayed, expiring] =
+            [&self.delayed, &self.expiring].map(|timers| timers.iter().take(count as usize).last().copied());
+        Horizon { delayed, expiring }
+    }
+
+    pub(crate) fn is_near(&self, slot: &Slot, horizon: Horizon, turn: &Turn<'_>) -> bool {
+        let (timers, horizon) = match slot.packed.state() {
+            State::Scheduled => (&self.delayed, horizon.delayed),
+            _ => (&self.expiring, horizon.expiring),
+        };
+        timer_of(slot)
+            .is_some_and(|timer| (Some(timer) <= horizon || timer.0 <= turn.broker_ms) && timers.contains(&timer))
+    }
+
+    pub(crate) fn backs_off(&self, sequence: Sequence) -> bool {
+        self.backoffs.contains_key(&sequence)
+    }
+
+    /// Removes an entry's timer. Returns its head with only the time that its page must watch.
+    pub(crate) fn suspend(&mut self, slot: &Slot) -> Head {
+        let (mut packed, is_delayed) = (slot.packed, slot.packed.state() == State::Scheduled);
+        let timers = if is_delayed { &mut self.delayed } else { &mut self.expiring };
+        if !timer_of(slot).is_some_and(|timer| timers.remove(&timer)) || is_delayed {
+            packed.clear_ttl();
+        }
+        packed.set_delayed(is_delayed);
+        packed.head()
+    }
+}
+
+impl Queue {
+    /// Starts the timer of a loaded entry whose delay or back-off continues. Returns whether it does.
+    pub(crate) fn resume_delay(&mut self, sequence: Sequence, head: &Head, turn: &Turn<'_>) -> bool {
+        let delay = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms && self.runs_timers());
+        let Some(due_ms) = self.timers.backoffs.get(&sequence).copied().or(delay) else { return false };
+        self.timers.set_time(turn);
+        self.timers.delayed.insert((due_ms, sequence, head.level()));
+        true
+    }
+}
