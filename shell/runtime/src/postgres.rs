@@ -169,6 +169,7 @@ fn wait_for_lease(mut standby: Standby, cluster: &mut Cluster, context: &OpenCon
 
 fn options(config: &ServeConfig, lease: &Lease) -> OpenOptions {
     let mut options = OpenOptions::new(config.broker.shards);
+    options.page_entries = Some(1024);
     options.remember.branches_ms = config.broker.transactions.remember_ms;
     options.remember.branches_max = config.broker.transactions.max_remembered;
     let crashed = lease.previous_run_crashed() || config.effective.flag("queues.count_kills_as_crashes");

@@ -17,6 +17,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration { sql: include_str!("../migrations/0004_cluster.sql"), additive: true },
     Migration { sql: include_str!("../migrations/0005_outbox.sql"), additive: true },
     Migration { sql: include_str!("../migrations/0006_migrate.sql"), additive: true },
+    Migration { sql: include_str!("../migrations/0007_pages.sql"), additive: true },
 ];
 
 /// The schema version that this build writes.

@@ -7,11 +7,14 @@ mod block;
 mod ledger;
 mod loader;
 mod maintenance;
+mod message;
 mod outbox;
+mod pages;
 mod ranges;
 mod reader;
 mod recovered;
 mod shared;
+mod summary;
 mod table;
 mod uploads;
 mod writer;
@@ -23,8 +26,8 @@ use crate::{Error, ErrorKind, Lease};
 use loader::Read;
 use packhorse_model::{BrokerId, ShardId, TxnId};
 use packhorse_store::{
-    Batch, Event, Failure, LargeOp, Load, LoadLarge, OutboxRequest, Recovered, Remember, Store, StoreStatus, Ticket,
-    UncleanExit,
+    Batch, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, OutboxRequest, Recovered, Remember, Store,
+    StoreStatus, Ticket, UncleanExit,
 };
 use reader::Reader;
 use recovered::{Recovery, ShardRecovery};
@@ -48,6 +51,8 @@ pub struct OpenOptions {
     pub exit: UncleanExit,
     /// How long something may hold back vacuum before that raises an alarm.
     pub vacuum_alarm_after: Duration,
+    /// Makes the store [paged](Store::is_paged), with so many sequence numbers per page.
+    pub page_entries: Option<u64>,
 }
 
 impl OpenOptions {
@@ -58,6 +63,7 @@ impl OpenOptions {
             remember: Remember::default(),
             exit: UncleanExit::Kill,
             vacuum_alarm_after: Duration::from_secs(300),
+            page_entries: None,
         }
     }
 }
@@ -81,6 +87,7 @@ impl SqlStore {
         let (shared, alarms) = (Arc::new(Shared::new(options.shards, wake)), Alarms::default());
         let ((writes, write_queue), (reads, read_queue)) = (unbounded_channel(), unbounded_channel());
         let (outbox, outbox_queue) = unbounded_channel();
+        let is_paged = options.page_entries.is_some();
         let tasks = Tasks {
             lease: lease.clone(),
             options,
@@ -109,6 +116,7 @@ impl SqlStore {
             shard: ShardId(shard),
             next_ticket: Ticket(1),
             recovery,
+            is_paged,
             broker: lease.broker(),
             run: lease.run(),
             started_at_ms,
@@ -193,6 +201,7 @@ pub struct ShardStore {
     shard: ShardId,
     next_ticket: Ticket,
     recovery: ShardRecovery,
+    is_paged: bool,
     broker: BrokerId,
     run: u64,
     started_at_ms: u64,
@@ -232,6 +241,14 @@ impl Store for ShardStore {
 
     fn load(&mut self, load: Load) {
         self.read(Read::Bodies(load));
+    }
+
+    fn is_paged(&self) -> bool {
+        self.is_paged
+    }
+
+    fn load_entries(&mut self, load: LoadEntries) {
+        self.read(Read::Entries(load));
     }
 
     fn load_large(&mut self, load: LoadLarge) {

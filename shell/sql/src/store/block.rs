@@ -4,6 +4,7 @@
 //! last one that touches the same message, so ordinary traffic needs one insert and one delete per block.
 
 use super::outbox::Settlement;
+use super::pages::PageChanges;
 use super::ranges::Ranges;
 use crate::codec::{HeadBytes, Hex, StoredOverlay, StoredRedelivery, checksum, head_bytes};
 use crate::connection::Param;
@@ -15,7 +16,7 @@ use packhorse_store::{Run, Runs};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use std::ops::Not;
+use std::ops::{Not, Range};
 use tokio_postgres::types::Type;
 
 const APPLY: &str = "SELECT packhorse.apply($1, $2, $3, $4, $5, $6::jsonb, $7, $8, $9, $10, $11, $12, $13, $14, $15, \
@@ -161,6 +162,8 @@ pub(super) struct More {
     pub(super) sweep: bool,
     #[serde(skip_serializing_if = "Settlement::is_empty")]
     pub(super) outbox: Settlement,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) pages: Option<PageChanges>,
 }
 
 pub(super) fn json(value: &impl Serialize) -> Box<RawValue> {
@@ -184,6 +187,12 @@ impl Block {
     /// Returns whether the block should take no further batch, because it is much work for its size.
     pub(super) fn is_full(&self) -> bool {
         self.rounds >= MAX_ROUNDS || self.rows >= MAX_ROWS
+    }
+
+    /// Returns the queue and range of all touched messages, and whether they end up deleted.
+    pub(super) fn touched(&self) -> impl Iterator<Item = (u64, Range<Sequence>, bool)> {
+        let runs = self.touched.iter().flat_map(|(queue, runs)| runs.iter_from(0).map(|run| (*queue, run)));
+        runs.map(|(queue, run)| (queue, run.keys(), run.tag % STEPS == Step::Delete as i32))
     }
 
     /// Returns the first round whose `step` follows everything that has touched `spans`.
@@ -267,6 +276,8 @@ impl Block {
         on_full: impl FnMut(bool),
     ) -> Result<(), Error> {
         let Block { rounds, inserts, deletes, pieces, more, .. } = &self;
+        let with_pages =
+            more.pages.as_ref().map(|_| format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')"));
         let more = json(more);
         let heads: Vec<&[u8]> = inserts.head.iter().map(HeadBytes::as_slice).collect();
         let (insert_sums, insert_bytes) = with_checksums(&inserts.bytes);
@@ -298,7 +309,7 @@ impl Block {
             (&piece_sums, Type::INT4_ARRAY),
             (&piece_bytes, Type::BYTEA_ARRAY),
         ];
-        fence.commit(APPLY, &params, on_full).await
+        fence.commit(with_pages.as_deref().unwrap_or(APPLY), &params, on_full).await
     }
 }
 

@@ -7,6 +7,7 @@ mod bodies;
 mod branches;
 mod history;
 mod lanes;
+mod messages;
 mod queues;
 mod recovery;
 mod work;
@@ -14,6 +15,7 @@ mod work;
 pub(super) use recovery::Start;
 
 use super::block::{Block, Change, Span};
+use super::pages::Pages;
 use super::table::{Row, Table};
 use crate::codec::{Hex, StoredOverlay, StoredRedelivery};
 use bodies::Bodies;
@@ -46,6 +48,8 @@ impl Row for Definition {
 pub(super) struct Ledger {
     /// The block that is being built.
     block: Block,
+    /// Set if the store is paged.
+    pub(super) pages: Option<Pages>,
     bodies: Bodies,
     queues: Queues,
     parts: Parts,
@@ -68,6 +72,9 @@ impl Ledger {
         self.history.write(&mut block);
         self.lanes.write(&mut block);
         self.definitions.write(&mut block);
+        if let Some(pages) = &mut self.pages {
+            pages.write(&mut block);
+        }
         block
     }
 

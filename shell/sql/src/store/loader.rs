@@ -1,18 +1,20 @@
 //! Reads message contents and verifies their checksums.
 
+use super::message::Message;
 use super::reader::Reader;
 use super::shared::{Completion, Shared};
 use crate::codec::checksum;
 use crate::{Error, Param};
 use bytes::Bytes;
 use packhorse_model::{ShardId, TxnId};
-use packhorse_store::{Event, Load, LoadLarge, Loaded, LoadedBody};
+use packhorse_store::{Event, Load, LoadEntries, LoadLarge, Loaded, LoadedBody, LoadedEntries};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 pub(super) enum Read {
     Bodies(Load),
+    Entries(LoadEntries),
     Export(Load, Option<TxnId>),
     Large(LoadLarge),
 }
@@ -25,6 +27,11 @@ pub(super) async fn run(
     while let Some((shard, read)) = reads.recv().await {
         let event = match read {
             Read::Bodies(load) => loaded(load, &read_bodies(&mut reader, load, Some(load.level.into()), None).await?),
+            Read::Entries(load @ LoadEntries { queue, level, first, last, count }) => {
+                let messages = Message::read(&mut reader, queue, Some(level), first..=last, count).await?;
+                let entries = messages.into_iter().map(|message| message.entry).collect();
+                Event::EntriesLoaded(Box::new(LoadedEntries { load, entries }))
+            }
             Read::Export(load, txn) => loaded(load, &read_bodies(&mut reader, load, None, txn).await?),
             Read::Large(load) => Event::LargeLoaded { token: load.token, bytes: read_large(&mut reader, load).await? },
         };

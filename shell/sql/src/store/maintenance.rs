@@ -1,8 +1,8 @@
-//! Polls the database for garbage to sweep, for the outbox, and for whatever holds back vacuum.
+//! Polls the database for garbage to sweep, for pages to summarize, for the outbox, and for whatever holds back vacuum.
 
 use super::reader::Reader;
 use super::writer::Write;
-use super::{Tasks, outbox};
+use super::{Tasks, outbox, pages};
 use crate::Error;
 use packhorse_store::OutboxRequest;
 use std::collections::BTreeMap;
@@ -56,6 +56,7 @@ pub(super) async fn run(tasks: &Tasks, requests: UnboundedReceiver<(Arc<str>, Ou
     tokio::try_join!(
         sweep(tasks, &reader),
         watch_vacuum(tasks, &reader),
+        pages::summarize(tasks, &reader),
         outbox::run(tasks, &reader, requests),
         outbox::watch_refusals(tasks, &reader)
     )

@@ -15,8 +15,8 @@ impl Ranges {
         self.0.is_empty()
     }
 
-    pub(super) fn contains(&self, number: u64) -> bool {
-        self.0.get(self.0.partition_point(|range| range.1 < number)).is_some_and(|range| range.0 <= number)
+    pub(super) fn overlaps(&self, first: u64, last: u64) -> bool {
+        self.0.get(self.0.partition_point(|range| range.1 < first)).is_some_and(|range| range.0 <= last)
     }
 
     pub(super) fn insert(&mut self, first: u64, last: u64) {
@@ -52,7 +52,10 @@ mod tests {
             ranges.insert(first, last);
         }
         assert_eq!(ranges.as_slice(), [(1, 8), (12, 20), (u64::MAX, u64::MAX)]);
-        assert_eq!([0, 1, 8, 9, u64::MAX].map(|number| ranges.contains(number)), [false, true, true, false, true]);
+        assert_eq!(
+            [0, 1, 8, 9, u64::MAX].map(|number| ranges.overlaps(number, number)),
+            [false, true, true, false, true]
+        );
         assert_eq!((ranges.limit_gaps(2), ranges.limit_gaps(1)), (0, 9));
         ranges.remove_below(15);
         assert_eq!(ranges.as_slice(), [(15, 20), (u64::MAX, u64::MAX)]);

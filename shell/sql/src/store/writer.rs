@@ -6,12 +6,14 @@ use super::outbox::{InFlight, Update};
 use super::reader::Reader;
 use super::recovered::Recovery;
 use super::shared::Completion;
+use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
 use crate::{Error, Fence};
 use packhorse_model::{QueueId, ShardId};
 use packhorse_store::{BLAME_MS, Batch, Event, LargeOp, Op, StoreStatus, Ticket, UncleanExit};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 /// A block takes no further batch once it has this size.
@@ -39,6 +41,8 @@ pub(super) enum Write {
     /// Removes a slice of garbage.
     Sweep,
     Outbox(Update),
+    /// Stores summaries, and asks which pages to read next.
+    Summaries(Vec<PageSummary>, oneshot::Sender<Vec<PageKey>>),
 }
 
 pub(super) struct Writer<'a> {
@@ -69,6 +73,7 @@ impl<'a> Writer<'a> {
         let has_crashed = options.exit == UncleanExit::Crash && !lease.previous_run_orderly();
         let start = Start {
             remember: options.remember,
+            page_entries: options.page_entries,
             next_queue: QueueId(next_queue as u64),
             now_ms: last_ms as u64 + lease.downtime_ms(),
             crashed_ms: has_crashed.then_some(last_ms as u64),
@@ -126,6 +131,14 @@ impl<'a> Writer<'a> {
             Write::Batch(submitted) => self.add_batch(submitted),
             Write::Large(shard, op) => self.uploads.push(shard, op),
             Write::Sweep => self.ledger.block().more.sweep = true,
+            Write::Summaries(summaries, reply) => {
+                let Some(pages) = &mut self.ledger.pages else { return };
+                let has_changes = pages.finish_round(summaries);
+                let _ = reply.send(pages.begin_round(Instant::now()));
+                if !has_changes {
+                    return;
+                }
+            }
             Write::Outbox(update) => {
                 let settlement = &mut self.ledger.block().more.outbox;
                 self.outbox.update(update, settlement);

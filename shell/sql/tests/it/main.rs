@@ -4,5 +4,6 @@ mod blocks;
 mod contract;
 mod fixture;
 mod node;
+mod pages;
 mod sample;
 mod tables;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 pub(crate) struct Node {
     name: String,
+    page_entries: Option<u64>,
     pub(crate) lease: Lease,
     pub(crate) store: SqlStore,
     pub(crate) shards: Vec<ShardStore>,
@@ -26,15 +27,21 @@ pub(crate) fn database(server: &Postgres) -> Database {
 
 impl Node {
     pub(crate) fn open(database: &Database, name: &str, shards: u16) -> Node {
+        Node::open_paged(database, name, shards, None)
+    }
+
+    pub(crate) fn open_paged(database: &Database, name: &str, shards: u16, page_entries: Option<u64>) -> Node {
         let mut options = OpenOptions::new(shards);
+        options.page_entries = page_entries;
         (options.remember, options.exit) = (FEW, UncleanExit::Crash);
         Node::open_with(database, name, options)
     }
 
     pub(crate) fn open_with(database: &Database, name: &str, options: OpenOptions) -> Node {
+        let page_entries = options.page_entries;
         let lease = Lease::seize(database, name).unwrap();
         let (store, shards, _) = SqlStore::open(&lease, options, Arc::new(|_| {})).unwrap();
-        Node { name: name.into(), lease, store, shards }
+        Node { name: name.into(), page_entries, lease, store, shards }
     }
 
     /// Makes a batch durable. Returns the events since the last call.
@@ -63,13 +70,13 @@ impl StoreUnderTest for Node {
     fn restart(self, shards: u16) -> Node {
         self.store.shutdown().unwrap();
         self.lease.release().unwrap();
-        Node::open(self.lease.database(), &self.name, shards)
+        Node::open_paged(self.lease.database(), &self.name, shards, self.page_entries)
     }
 
     /// With an odd seed the old writer keeps running, and only the fence stops it.
     fn crash(self, shards: u16, seed: u64) -> Node {
         let _running = (seed % 2 == 1).then_some(self.store);
-        Node::open(self.lease.database(), &self.name, shards)
+        Node::open_paged(self.lease.database(), &self.name, shards, self.page_entries)
     }
 
     fn remember(&self) -> Remember {

@@ -74,7 +74,7 @@ fn a_shared_body_goes_with_its_last_message_and_deleted_queues_are_swept() {
 }
 
 /// Returns the index entries and table rows that all sessions have read, once those of the store have ended.
-fn rows_read(server: &Postgres) -> u64 {
+pub(crate) fn rows_read(server: &Postgres) -> u64 {
     server.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name ~ 'packhorse (writer|reader)'");
     let ours = "relname IN ('ref', 'body', 'producer', 'mark')";
     let sql = format!(

@@ -6,9 +6,10 @@ use crate::store::block::Block;
 use crate::store::ranges::Ranges;
 use crate::store::reader::Reader;
 use crate::store::table::{Row, Table};
-use packhorse_model::{EntryKey, OnFull, QueueId, QueueLimits, QueueName, QueueSettings, Sequence};
+use packhorse_model::{OnFull, QueueId, QueueLimits, QueueName, QueueSettings, Sequence};
 use packhorse_store::{RESERVE, Recovered};
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// Beyond this many marked ranges, a queue's two lowest are joined. At worst that flags more messages as redelivered.
 const MAX_MARKS: usize = 64;
@@ -133,8 +134,8 @@ impl Queues {
         self.marks.insert(Marks { queue: id.0, ranges });
     }
 
-    pub(super) fn is_marked(&self, key: EntryKey) -> bool {
-        self.marks.get(&key.queue).is_some_and(|marks| marks.ranges.contains(key.sequence))
+    pub(super) fn is_marked(&self, queue: QueueId, range: RangeInclusive<Sequence>) -> bool {
+        self.marks.get(&queue).is_some_and(|marks| marks.ranges.overlaps(*range.start(), *range.end()))
     }
 
     /// Begins a run: clears the marks and reserves new sequence numbers for every queue.

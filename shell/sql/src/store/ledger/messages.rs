@@ -1,0 +1,126 @@
+//! Recovers the messages: from their summaries where those are valid, and otherwise row by row.
+
+use super::{Ledger, Start};
+use crate::store::message::Message;
+use crate::store::reader::{PAGE_ROWS, Reader};
+use crate::store::recovered::Recovery;
+use crate::store::summary::page_of;
+use crate::{Error, Param};
+use packhorse_model::{EntryKey, QueueId};
+use packhorse_store::{OriginRun, Recovered};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use tokio_postgres::types::Type;
+
+/// The size of the first read between two summaries, where there may be no row at all.
+const FIRST_ROWS: i64 = 64;
+/// Messages that fill less than this fraction of a page take less memory when they are listed.
+const MIN_FILL_DIVISOR: u64 = 32;
+
+/// What the scan of the messages collects for later.
+#[derive(Default)]
+pub(super) struct Scan {
+    pub(super) held: BTreeSet<EntryKey>,
+    pub(super) origins: BTreeMap<QueueId, Vec<OriginRun>>,
+    /// The rows read so far of one page.
+    page: Vec<Message>,
+}
+
+impl Scan {
+    fn add_origins(&mut self, queue: QueueId, runs: impl IntoIterator<Item = OriginRun>) {
+        runs.into_iter().for_each(|run| run.append_to(self.origins.entry(queue).or_default()));
+    }
+}
+
+impl Ledger {
+    pub(super) async fn recover_messages(
+        &mut self,
+        reader: &mut Reader,
+        start: &Start,
+        out: &mut Recovery,
+    ) -> Result<Scan, Error> {
+        let is_usable = |queue, range| self.queues.contains(queue) && !self.queues.is_marked(queue, range);
+        let summaries = match &mut self.pages {
+            Some(pages) => pages.recover(reader, is_usable).await?,
+            None => Vec::new(),
+        };
+        let (mut scan, mut from) = (Scan::default(), EntryKey { queue: QueueId(0), sequence: 0 });
+        for summary in summaries {
+            let first = EntryKey { queue: QueueId(summary.key.0), sequence: summary.key.1 };
+            self.scan_rows(reader, from..first, start, &mut scan, out).await?;
+            scan.add_origins(first.queue, summary.origins());
+            out.extend([Recovered::Page(Box::new(summary.into_page()))]);
+            from = EntryKey { sequence: first.sequence + self.page_span(), ..first };
+        }
+        self.scan_rows(reader, from..EntryKey { queue: QueueId(u64::MAX), sequence: 0 }, start, &mut scan, out).await?;
+        Ok(scan)
+    }
+
+    fn page_span(&self) -> u64 {
+        self.pages.as_ref().map_or(1, |pages| pages.span())
+    }
+
+    async fn scan_rows(
+        &mut self,
+        reader: &mut Reader,
+        Range { start: mut next, end }: Range<EntryKey>,
+        start: &Start,
+        scan: &mut Scan,
+        out: &mut Recovery,
+    ) -> Result<(), Error> {
+        let mut count = FIRST_ROWS;
+        while next < end {
+            let params: [Param<'_>; _] =
+                [(&(next.queue.0 as i64), Type::INT8), (&(next.sequence as i64), Type::INT8), (&count, Type::INT8)];
+            let rows = reader.query("SELECT * FROM packhorse.scan($1, $4, $5, $6)", &params).await?;
+            for row in &rows {
+                let key = Message::key_of(row);
+                if key < end && self.queues.contains(key.queue) {
+                    next = EntryKey { sequence: key.sequence + 1, ..key };
+                    self.restart_message(Message::parse(row)?, start, scan, out);
+                } else {
+                    // The rest of a deleted queue is left to the sweeper.
+                    next = EntryKey { queue: QueueId(key.queue.0 + 1), sequence: 0 };
+                }
+            }
+            if rows.len() < count as usize {
+                break;
+            }
+            count = (count * 2).min(PAGE_ROWS);
+        }
+        self.finish_page(&mut scan.page, out);
+        Ok(())
+    }
+
+    fn restart_message(&mut self, mut message: Message, start: &Start, scan: &mut Scan, out: &mut Recovery) {
+        let key = message.entry.key;
+        if message.is_volatile() {
+            return self.block.delete(key);
+        }
+        if let Some(change) =
+            message.restart(self.queues.is_marked(key.queue, key.sequence..=key.sequence), start.crashed_ms)
+        {
+            self.block.change(key, change);
+        }
+        scan.held.extend(message.is_held().then_some(key));
+        scan.add_origins(key.queue, message.origin());
+        let page = |key: EntryKey| (key.queue, key.sequence / self.page_span());
+        if scan.page.first().is_some_and(|first| page(first.entry.key) != page(key)) {
+            self.finish_page(&mut scan.page, out);
+        }
+        scan.page.push(message);
+    }
+
+    fn finish_page(&mut self, messages: &mut Vec<Message>, out: &mut Recovery) {
+        if let Some(pages) = &mut self.pages
+            && let Some(key) = messages.first().map(|first| first.entry.key)
+            && let page = page_of(key.queue, messages)
+            && page.count() > pages.span() / MIN_FILL_DIVISOR
+        {
+            pages.note_scanned(key, page.count());
+            messages.retain(|message| !message.is_pageable());
+            out.extend([Recovered::Page(Box::new(page))]);
+        }
+        messages.drain(..).for_each(|message| out.push_entry(message.entry));
+    }
+}

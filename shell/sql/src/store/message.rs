@@ -1,0 +1,124 @@
+//! A row of `ref` without its content.
+
+use super::block::Change;
+use super::reader::{Reader, damaged, parse_row};
+use super::recovered::content;
+use crate::codec::{Binary, Hex, StoredOverlay};
+use crate::{Error, Param};
+use bytes::Bytes;
+use packhorse_model::{EntryKey, Head, QueueId, Sequence};
+use packhorse_store::{Blame, OriginRun, RecoveredEntry, Run};
+use serde::Deserialize;
+use std::ops::RangeInclusive;
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+
+/// The columns of `ref` that are at their defaults for most messages.
+#[derive(Default, Deserialize)]
+struct Details {
+    volatile: bool,
+    held: bool,
+    moving: bool,
+    deliveries: u32,
+    attempts: u32,
+    body: Option<i64>,
+    blame: Option<u32>,
+    marked_ms: Option<i64>,
+    route: Option<Hex<Bytes>>,
+    origin_offset: Option<i64>,
+    overlay: Option<StoredOverlay>,
+}
+
+impl Details {
+    /// Returns the delivery count and blame after a restart. `marked` says whether a dispatch mark covers the message.
+    fn after_restart(&self, marked: bool, crashed_ms: Option<u64>) -> (u32, Option<u32>) {
+        // A suspect is only dispatched under an exact mark.
+        let delivered = if self.blame.is_some() { self.marked_ms.is_some() } else { marked };
+        let blame = crashed_ms.and_then(|crashed_ms| match self.blame {
+            Some(blame) => Some(Blame(blame).after_crash(self.marked_ms.map(i64::cast_unsigned), crashed_ms).0),
+            None => marked.then_some(0),
+        });
+        (self.deliveries.saturating_add(delivered.into()), blame)
+    }
+}
+
+pub(super) struct Message {
+    pub(super) entry: RecoveredEntry,
+    details: Details,
+}
+
+impl Message {
+    pub(super) fn key_of(row: &Row) -> EntryKey {
+        EntryKey { queue: QueueId(row.get::<_, i64>(0) as u64), sequence: row.get::<_, i64>(1) as u64 }
+    }
+
+    /// Takes a row of `packhorse.scan` or `packhorse.scan_range`.
+    pub(super) fn parse(row: &Row) -> Result<Message, Error> {
+        let key = Message::key_of(row);
+        let head = Head::decode(row.get(2)).ok_or_else(|| damaged("ref", format_args!("invalid head of {key}")))?;
+        let mut details =
+            row.get::<_, Option<&str>>(4).map_or_else(|| Ok(Details::default()), |json| parse_row("ref", json))?;
+        let entry = RecoveredEntry {
+            key,
+            head,
+            content: content(details.body, row.get::<_, i64>(3) as u64),
+            deliveries: details.deliveries,
+            attempts: details.attempts,
+            suspect: None,
+            overlay: details.overlay.take().map(StoredOverlay::recover),
+        };
+        Ok(Message { entry, details })
+    }
+
+    /// Reads the first `count` messages of a range, of one level or of all.
+    pub(super) async fn read(
+        reader: &mut Reader,
+        queue: QueueId,
+        level: Option<u8>,
+        range: RangeInclusive<Sequence>,
+        count: u32,
+    ) -> Result<Vec<Message>, Error> {
+        let [first, last] = [range.start(), range.end()].map(|bound| i64::try_from(*bound).unwrap_or(i64::MAX));
+        let params: [Param<'_>; _] = [
+            (&(queue.0 as i64), Type::INT8),
+            (&level.map(i16::from), Type::INT2),
+            (&first, Type::INT8),
+            (&last, Type::INT8),
+            (&i64::from(count), Type::INT8),
+        ];
+        let rows = reader.query("SELECT * FROM packhorse.scan_range($1, $4, $5, $6, $7, $8)", &params).await?;
+        rows.iter().map(Message::parse).collect()
+    }
+
+    pub(super) fn is_volatile(&self) -> bool {
+        self.details.volatile
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.details.held
+    }
+
+    fn is_withheld(&self) -> bool {
+        self.details.held || self.details.moving || self.entry.overlay.as_ref().is_some_and(|overlay| overlay.leaves())
+    }
+
+    /// Returns whether a start may leave the message in a page.
+    pub(super) fn is_pageable(&self) -> bool {
+        !self.is_withheld() && !self.details.volatile && self.details.blame.is_none()
+    }
+
+    pub(super) fn origin(&self) -> Option<OriginRun> {
+        let (sequence, Hex(route)) = (self.entry.key.sequence, self.details.route.as_ref()?);
+        Some(Run::single(sequence, sequence.wrapping_add_signed(self.details.origin_offset?), route.clone()))
+    }
+
+    /// Applies a restart. Returns the change to the row, if any.
+    pub(super) fn restart(&mut self, marked: bool, crashed_ms: Option<u64>) -> Option<Change> {
+        let row = &self.details;
+        let (deliveries, blame) =
+            if self.is_withheld() { (row.deliveries, None) } else { row.after_restart(marked, crashed_ms) };
+        let has_changed = (deliveries, blame, None) != (row.deliveries, row.blame, row.marked_ms);
+        (self.entry.deliveries, self.entry.suspect, self.details.blame) = (deliveries, blame.map(Blame), blame);
+        has_changed.then_some(Change::Restart { deliveries, blame })
+    }
+}

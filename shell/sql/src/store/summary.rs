@@ -1,0 +1,72 @@
+//! A row of the table `page`.
+
+use super::message::Message;
+use crate::codec::Hex;
+use bytes::Bytes;
+use packhorse_model::{QueueId, Sequence};
+use packhorse_store::{OriginRun, RecoveredPage, Run, Summary};
+use serde::{Deserialize, Serialize};
+
+/// A queue, and the first sequence number that a page covers.
+pub(super) type PageKey = (u64, Sequence);
+
+/// Describes all messages in the range of a page.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PageSummary {
+    pub(super) key: PageKey,
+    /// Half-open ranges.
+    sequences: Vec<(Sequence, Sequence)>,
+    /// Each level with its [`figures`].
+    levels: Vec<(u8, [u64; 9])>,
+    /// The first sequence number, count, first number at the origin, and route of each run.
+    origins: Vec<(Sequence, u64, Sequence, Hex<Bytes>)>,
+}
+
+/// Returns the fields of a summary in their stored order.
+fn figures(summary: &mut Summary) -> [&mut u64; 9] {
+    let Summary { first, last, count, bytes, arrived_ms, expires_ms, delayed, first_due_ms, last_due_ms, .. } = summary;
+    [first, last, count, bytes, arrived_ms, expires_ms, delayed, first_due_ms, last_due_ms]
+}
+
+/// Returns a page of those messages that are pageable.
+pub(super) fn page_of(queue: QueueId, messages: &[Message]) -> RecoveredPage {
+    let mut page = RecoveredPage::new(queue);
+    for Message { entry, .. } in messages.iter().filter(|message| message.is_pageable()) {
+        page.push(entry.key.sequence, &entry.head, entry.content.length());
+    }
+    page
+}
+
+impl PageSummary {
+    /// Returns `None` if there are no messages, or if a start must read one of them.
+    pub(super) fn new(key: PageKey, messages: &[Message]) -> Option<PageSummary> {
+        let (page, mut origins) = (page_of(QueueId(key.0), messages), Vec::new());
+        messages.iter().filter_map(Message::origin).for_each(|run| run.append_to(&mut origins));
+        (!messages.is_empty() && page.count() == messages.len() as u64).then(|| PageSummary {
+            key,
+            sequences: page.sequences.iter().map(|range| (range.start, range.end)).collect(),
+            levels: page
+                .levels
+                .into_iter()
+                .map(|mut level| (level.level, figures(&mut level).map(|figure| *figure)))
+                .collect(),
+            origins: origins.into_iter().map(|run| (run.first, run.count, run.value, Hex(run.tag))).collect(),
+        })
+    }
+
+    pub(super) fn origins(&self) -> impl Iterator<Item = OriginRun> {
+        self.origins.iter().cloned().map(|(first, count, value, Hex(tag))| Run { first, count, value, tag })
+    }
+
+    pub(super) fn into_page(self) -> RecoveredPage {
+        let mut page = RecoveredPage::new(QueueId(self.key.0));
+        page.sequences = self.sequences.into_iter().map(|(start, end)| start..end).collect();
+        let levels = self.levels.into_iter().map(|(level, stored)| {
+            let mut summary = Summary::new(level);
+            figures(&mut summary).into_iter().zip(stored).for_each(|(figure, stored)| *figure = stored);
+            summary
+        });
+        page.levels = levels.collect();
+        page
+    }
+}
