@@ -326,6 +326,11 @@ impl<S: Store> Shard<S> {
         self.connections.written(&mut self.owners.broker(), connection, count);
     }
 
+    /// Returns how many waiting entries this shard's queues have in memory.
+    pub fn resident_entries(&self) -> u64 {
+        self.owners.queues.iter().map(|queue| queue.resident()).sum()
+    }
+
     /// Returns the sums over this shard's queues.
     pub fn totals(&self) -> Counters {
         reports::totals(&self.owners.queues)

@@ -146,6 +146,11 @@ impl Memory {
         }
     }
 
+    /// Returns whether an event waits for a shard's next poll.
+    pub fn has_events(&self) -> bool {
+        self.world.borrow().shards.iter().any(|shard| !shard.events.is_empty())
+    }
+
     /// Batches submitted so far, of all shards.
     pub fn submitted(&self) -> u64 {
         self.world.borrow().submitted

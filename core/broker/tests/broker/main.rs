@@ -43,6 +43,7 @@ mod numbered_in_doubt;
 mod openwire;
 mod outcomes;
 mod ownership;
+mod paging;
 mod permissions;
 mod poison;
 mod purge;

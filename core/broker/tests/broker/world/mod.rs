@@ -106,14 +106,17 @@ pub(crate) struct Kind {
     node: bool,
     /// Bytes reach the broker in pieces.
     cut: bool,
+    /// Queues keep only a few entries in memory.
+    paged: bool,
 }
 
-const KINDS: [Kind; 5] = [
-    Kind { shards: 1, first: 0, node: false, cut: false },
-    Kind { shards: 1, first: 0, node: true, cut: true },
-    Kind { shards: 2, first: 0, node: true, cut: false },
-    Kind { shards: 2, first: 0, node: false, cut: true },
-    Kind { shards: 2, first: 1, node: false, cut: false },
+const KINDS: [Kind; 6] = [
+    Kind { shards: 1, first: 0, node: false, cut: false, paged: false },
+    Kind { shards: 1, first: 0, node: true, cut: true, paged: false },
+    Kind { shards: 2, first: 0, node: true, cut: false, paged: false },
+    Kind { shards: 2, first: 0, node: false, cut: true, paged: false },
+    Kind { shards: 2, first: 1, node: false, cut: false, paged: false },
+    Kind { shards: 2, first: 0, node: false, cut: false, paged: true },
 ];
 
 /// Runs a test in every kind of world, and looks at each world when it is done.
@@ -131,6 +134,11 @@ pub(crate) fn each_with(settings: impl Fn(&mut Config), test: impl Fn(&mut World
 /// Runs a test that is long in one kind of world only.
 pub(crate) fn in_one(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
     run_in(KINDS[4], &settings, &test);
+}
+
+/// Runs a test in the paged kind of world only.
+pub(crate) fn paged(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
+    run_in(KINDS[5], &settings, &test);
 }
 
 fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World)) {
@@ -180,6 +188,9 @@ impl World {
     }
 
     fn over(kind: Kind, config: Config, memory: Memory, now: Now, seed: Seed) -> World {
+        if kind.paged {
+            memory.set_paged(5);
+        }
         let stores: Vec<_> = (0..config.shards).map(|shard| memory.handle(ShardId(shard))).collect();
         let driver = if kind.node {
             Driver::Node(Node::new(config.clone(), seed, stores, now))
@@ -192,7 +203,7 @@ impl World {
             });
             Driver::Shards(shards.collect())
         };
-        World {
+        let mut world = World {
             kind,
             seed,
             dials: Vec::new(),
@@ -215,7 +226,11 @@ impl World {
             failed: None,
             errors_expected: false,
             config,
+        };
+        if kind.paged {
+            world.set_options(&Default::default());
         }
+        world
     }
 
     // ---- the store ----
@@ -463,6 +478,7 @@ impl World {
         let submitted = self.memory.submitted();
         let effects = self.drive();
         busy |= self.memory.submitted() > submitted;
+        busy |= self.kind.paged && (self.memory.has_events() || self.next_deadline() == Some(0));
         for (shard, effect) in effects {
             busy = true;
             self.effect(usize::from(shard.0), effect);
@@ -716,12 +732,19 @@ impl World {
 
     /// Applies options until the next restart.
     pub(crate) fn set_options(&mut self, options: &packhorse_broker::Options) {
+        let mut options = options.clone();
+        options.window = options.window.or(Some(packhorse_broker::Window::new(2, 16)));
         self.driver = match std::mem::replace(&mut self.driver, Driver::Shards(Vec::new())) {
             Driver::Node(node) => Driver::Node(node.with_options(options.clone())),
             Driver::Shards(shards) => {
                 Driver::Shards(shards.into_iter().map(|shard| shard.with_options(options.clone())).collect())
             }
         };
+    }
+
+    /// The waiting entries that all queues have in memory.
+    pub(crate) fn resident_entries(&mut self) -> u64 {
+        (0..usize::from(self.kind.shards)).map(|shard| self.driver.shard(shard).resident_entries()).sum()
     }
 
     /// The codes of all shards' alarms.
