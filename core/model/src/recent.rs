@@ -26,8 +26,8 @@ impl<K, V> Default for Recent<K, V> {
 impl<K: Copy + Ord, V> Recent<K, V> {
     /// An empty one.
     #[must_use]
-    pub fn new() -> Recent<K, V> {
-        Recent::default()
+    pub const fn new() -> Recent<K, V> {
+        Recent { places: BTreeMap::new(), values: Slab::new(), last: None }
     }
 
     /// How many there are.

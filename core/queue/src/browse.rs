@@ -5,6 +5,7 @@
 //! that somebody held when it was passed is not shown when it comes back.
 
 use crate::consumers::ConsumerId;
+use crate::footprint::Empty;
 use crate::history::NONE;
 use crate::input::{Deliver, Effect, Turn};
 use crate::list::Seen;
@@ -43,6 +44,10 @@ pub(crate) struct Browsers {
     all: BTreeMap<ConsumerId, Browser>,
     /// The browsers that a dispatch visits.
     with_credit: BTreeSet<ConsumerId>,
+}
+
+impl Empty for Browsers {
+    const EMPTY: &'static Browsers = &Browsers { all: BTreeMap::new(), with_credit: BTreeSet::new() };
 }
 
 impl Browsers {

@@ -3,6 +3,7 @@
 //! Must not know: entries. Credit is a total (see [`crate::Input::Credit`]); the sum of all credit is kept here and changes
 //! where a consumer's credit changes, in one function.
 
+use crate::footprint::Empty;
 use crate::history::{Chain, NONE};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -62,6 +63,19 @@ pub(crate) struct Consumers {
     refusing_credit: u64,
     /// How many have `refused_below`.
     choosy: usize,
+}
+
+impl Empty for Consumers {
+    const EMPTY: &'static Consumers = &Consumers {
+        all: Slab::new(),
+        by_id: BTreeMap::new(),
+        ring: VecDeque::new(),
+        leaving: VecDeque::new(),
+        departed: Vec::new(),
+        credit: 0,
+        refusing_credit: 0,
+        choosy: 0,
+    };
 }
 
 impl Consumers {

@@ -3,6 +3,7 @@
 //! Must not know: who caused a change.
 
 use crate::entry::{Reason, State, Transition};
+use crate::footprint::Empty;
 use packhorse_model::{Planted, planted};
 
 /// What a queue reports. Totals count since the start of the process.
@@ -70,6 +71,28 @@ pub(crate) struct Counts {
     moved: u64,
     redelivered: u64,
     pub(crate) duplicates: u64,
+    /// Totals of [`crate::MatchingStats`], which outlive the matcher.
+    pub(crate) examined: u64,
+    pub(crate) superseded: u64,
+}
+
+impl Empty for Counts {
+    const EMPTY: &'static Counts = &Counts {
+        states: [0; State::ALL.len()],
+        bytes: 0,
+        staged_bytes: 0,
+        enqueued: 0,
+        recovered: 0,
+        acknowledged: 0,
+        dead_lettered: 0,
+        expired: 0,
+        purged: 0,
+        moved: 0,
+        redelivered: 0,
+        duplicates: 0,
+        examined: 0,
+        superseded: 0,
+    };
 }
 
 impl Counts {

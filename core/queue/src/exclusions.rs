@@ -3,6 +3,7 @@
 //! Must not know: why. Found from either side, so that an entry that goes and a consumer that goes leave nothing behind.
 
 use crate::ConsumerId;
+use crate::footprint::Empty;
 use alloc::collections::BTreeSet;
 use packhorse_model::Sequence;
 
@@ -12,6 +13,10 @@ type Entry = (u8, Sequence);
 pub(crate) struct Exclusions {
     by_entry: BTreeSet<(Entry, ConsumerId)>,
     by_consumer: BTreeSet<(ConsumerId, Entry)>,
+}
+
+impl Empty for Exclusions {
+    const EMPTY: &'static Exclusions = &Exclusions { by_entry: BTreeSet::new(), by_consumer: BTreeSet::new() };
 }
 
 impl Exclusions {

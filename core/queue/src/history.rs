@@ -3,6 +3,7 @@
 //! Must not know: lists, states. Histories live in chunks that never move; freed ones are used again, so that a steady flow
 //! allocates nothing. The deliveries of one consumer are chained oldest first.
 
+use crate::footprint::Empty;
 use crate::suspects::Doubt;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -60,6 +61,10 @@ pub(crate) struct Histories {
     /// First of the free ones, chained by `next`.
     free: u32,
     live: usize,
+}
+
+impl Empty for Histories {
+    const EMPTY: &'static Histories = &Histories { chunks: Vec::new(), free: 0, live: 0 };
 }
 
 impl Histories {

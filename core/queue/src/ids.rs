@@ -3,6 +3,7 @@
 //!
 //! Must not know: messages, where ids come from. What is not known any more is taken for new.
 
+use crate::footprint::Empty;
 use alloc::collections::BTreeMap;
 use packhorse_model::DuplicateId;
 use packhorse_store::Ticket;
@@ -16,10 +17,12 @@ pub struct IdBounds {
     pub keep_ms: u64,
 }
 
+/// A broker that was down for long is the one that is sent to again.
+const DEFAULT_BOUNDS: IdBounds = IdBounds { max: 20_000, keep_ms: 86_400_000 };
+
 impl Default for IdBounds {
     fn default() -> IdBounds {
-        // A broker that was down for long is the one that is sent to again.
-        IdBounds { max: 20_000, keep_ms: 86_400_000 }
+        DEFAULT_BOUNDS
     }
 }
 
@@ -37,6 +40,11 @@ pub(crate) struct Ids {
     count: u64,
     /// The ticket of the last message that was taken.
     pub(crate) taken: Ticket,
+}
+
+impl Empty for Ids {
+    const EMPTY: &'static Ids =
+        &Ids { bounds: DEFAULT_BOUNDS, known: BTreeMap::new(), by_age: BTreeMap::new(), count: 0, taken: Ticket(0) };
 }
 
 impl Default for Ids {

@@ -14,6 +14,7 @@ pub use leave::{Departed, Departure};
 pub use resolve::{Reclaim, Resolved};
 
 use crate::entry::{Event, State};
+use crate::footprint::Empty;
 use crate::input::Turn;
 use crate::list::Place;
 use crate::queue::Queue;
@@ -30,7 +31,15 @@ pub(crate) struct Lanes {
     origins: Runs<Bytes>,
 }
 
+impl Empty for Lanes {
+    const EMPTY: &'static Lanes = &Lanes { handovers: BTreeMap::new(), origins: Runs::new() };
+}
+
 impl Lanes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.handovers.is_empty() && self.origins.is_empty()
+    }
+
     #[inline]
     pub(crate) fn remove_origin(&mut self, sequence: Sequence) {
         if !self.origins.is_empty() {

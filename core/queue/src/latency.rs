@@ -1,6 +1,7 @@
 //! Histograms of the time that entries spend in a queue.
 
 use crate::entry::{Reason, State, Transition};
+use crate::footprint::Empty;
 
 /// Bucket `n` ends at 4ⁿ ms, which makes finding it a bit scan. The last bucket has no end.
 const BUCKETS: usize = 13;
@@ -44,6 +45,13 @@ pub struct Latency {
     pub delivery: Histogram,
     /// From a message's arrival to its acknowledgement.
     pub acknowledgement: Histogram,
+}
+
+impl Empty for Latency {
+    const EMPTY: &'static Latency = &Latency {
+        delivery: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
+        acknowledgement: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
+    };
 }
 
 impl Latency {

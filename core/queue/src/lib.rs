@@ -23,6 +23,7 @@ mod ending;
 pub mod entry;
 mod exclusions;
 mod fan_out;
+mod footprint;
 mod history;
 mod ids;
 mod input;
@@ -55,6 +56,7 @@ mod transactions;
 
 pub use consumers::ConsumerId;
 pub use counts::Stats;
+pub use footprint::{Empty, Lazy};
 pub use ids::IdBounds;
 pub use input::{Answer, Deliver, DeliveryKey, Effect, Enqueue, Gathered, Input, Relocation, Turn};
 pub use inspect::EntryView;

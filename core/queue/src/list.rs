@@ -194,6 +194,11 @@ impl List {
         self.room_for(sequence)
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.spare = Vec::new();
+        self.chunks.shrink_to_fit();
+    }
+
     fn new_chunk(&mut self, at: usize) {
         let slots = self.spare.pop().unwrap_or_else(|| {
             // The first chunk grows with the queue, for most queues hold little.

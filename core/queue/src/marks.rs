@@ -3,6 +3,7 @@
 //! Must not know: entries. A mark is durable before the first dispatch from its range; the next range is marked half-way
 //! through the current one, so that a steady flow waits for no flush of its own.
 
+use crate::footprint::Empty;
 use alloc::collections::{BTreeMap, VecDeque};
 use packhorse_model::{Planted, QueueId, Sequence, planted};
 use packhorse_store::{Op, Ticket};
@@ -25,6 +26,11 @@ pub(crate) struct Marks {
     current: Option<u64>,
     /// The range whose successor was looked after.
     ahead_of: Option<u64>,
+}
+
+impl Empty for Marks {
+    const EMPTY: &'static Marks =
+        &Marks { durable: BTreeMap::new(), pending: VecDeque::new(), current: None, ahead_of: None };
 }
 
 impl Marks {

@@ -166,8 +166,8 @@ impl Queue {
         MatchingStats {
             selector_consumers: self.matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
             groups: self.matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
-            examined_total: self.examined,
-            superseded_total: self.superseded,
+            examined_total: self.counts.examined,
+            superseded_total: self.counts.superseded,
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! Must not know: links, bodies. What is not known any more is never taken for new: its producer is told that it is lost.
 
+use crate::footprint::Empty;
 use crate::ids::IdBounds;
 use crate::input::Turn;
 use crate::queue::Queue;
@@ -47,6 +48,10 @@ struct Producer {
 pub(crate) struct Producers {
     known: BTreeMap<ProducerId, Producer>,
     by_use: BTreeSet<(u64, ProducerId)>,
+}
+
+impl Empty for Producers {
+    const EMPTY: &'static Producers = &Producers { known: BTreeMap::new(), by_use: BTreeSet::new() };
 }
 
 impl Producers {
@@ -187,7 +192,9 @@ impl Queue {
 
     /// So many duplicate ids are known from now on.
     pub fn remember_ids(&mut self, bounds: IdBounds) {
-        self.ids.set_bounds(bounds);
+        if bounds != self.ids.bounds {
+            self.ids.set_bounds(bounds);
+        }
     }
 
     /// How many duplicate ids are known at this broker time, ms.
@@ -277,7 +284,7 @@ impl Queue {
 
     /// Whether these are claimed for these transactions, and no others for any.
     pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
-        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == self.claims
+        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == *self.claims
     }
 
     /// A new number: if its producer was forgotten meanwhile, this is the highest that it has sent.

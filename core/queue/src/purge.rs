@@ -77,7 +77,7 @@ impl Queue {
             return Some((level, sequence));
         }
         let delayed = self.timers.delayed_below(below, &mut self.purges.front_mut()?.delayed);
-        let leaving = || [&self.retries, &self.timers.expired].iter().find_map(|retries| retries.waiting_below(below));
+        let leaving = || [&*self.retries, &self.timers.expired].iter().find_map(|retries| retries.waiting_below(below));
         let scheduled = delayed.or_else(leaving).map(|(sequence, level)| (level, sequence));
         scheduled.or_else(|| (0..10).find_map(|level| self.damaged.range((level, 0)..(level, below)).next().copied()))
     }

@@ -8,6 +8,7 @@ use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::{Counts, Stats};
 use crate::entry::{Event, Illegal, Record, State, Transition};
 use crate::exclusions::Exclusions;
+use crate::footprint::Lazy;
 use crate::history::{Histories, NONE};
 use crate::ids::Ids;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
@@ -70,39 +71,36 @@ pub struct Queue {
     pub(crate) levels: [Option<Box<Level>>; 10],
     /// Which of them there are, a bit each.
     pub(crate) used: u16,
-    pub(crate) histories: Histories,
-    pub(crate) consumers: Consumers,
-    pub(crate) exclusions: Exclusions,
+    pub(crate) histories: Lazy<Histories>,
+    pub(crate) consumers: Lazy<Consumers>,
+    pub(crate) exclusions: Lazy<Exclusions>,
     pub(crate) matcher: Option<Box<Matcher>>,
     pub(crate) pager: Option<Box<Pager>>,
     pub(crate) seed: Seed,
-    /// Totals of [`crate::MatchingStats`], which outlive the matcher.
-    pub(crate) examined: u64,
-    pub(crate) superseded: u64,
-    pub(crate) counts: Counts,
-    pub(crate) latency: Latency,
-    pub(crate) marks: Marks,
-    pub(crate) suspects: Suspects,
-    pub(crate) transactions: Transactions,
-    pub(crate) producers: Producers,
-    pub(crate) ids: Ids,
+    pub(crate) counts: Lazy<Counts>,
+    pub(crate) latency: Lazy<Latency>,
+    pub(crate) marks: Lazy<Marks>,
+    pub(crate) suspects: Lazy<Suspects>,
+    pub(crate) transactions: Lazy<Transactions>,
+    pub(crate) producers: Lazy<Producers>,
+    pub(crate) ids: Lazy<Ids>,
     /// Messages in transactions that are not decided, by what tells that they are sent again: as many as these have such messages.
-    pub(crate) claims: BTreeMap<IdentityKey, TxnId>,
+    pub(crate) claims: Lazy<BTreeMap<IdentityKey, TxnId>>,
     /// Entries that wait for their record, because they came back or are suspects: ticket, level, number. Tickets ascend.
-    pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
+    pub(crate) held: Lazy<VecDeque<(Ticket, u8, Sequence)>>,
     /// Entries on their way to other queues.
-    pub(crate) doomed: BTreeMap<(u8, Sequence), Doomed>,
+    pub(crate) doomed: Lazy<BTreeMap<(u8, Sequence), Doomed>>,
     /// Their bytes.
     pub(crate) doomed_bytes: u64,
-    pub(crate) retries: Retries,
-    pub(crate) timers: Timers,
+    pub(crate) retries: Lazy<Retries>,
+    pub(crate) timers: Lazy<Timers>,
     /// The dead-letter queue had no room the last time it was asked.
     pub(crate) jammed: bool,
-    pub(crate) damaged: BTreeSet<(u8, Sequence)>,
-    pub(crate) purges: VecDeque<Purge>,
-    pub(crate) moves: VecDeque<Mover>,
-    pub(crate) browsers: Browsers,
-    pub(crate) lanes: Lanes,
+    pub(crate) damaged: Lazy<BTreeSet<(u8, Sequence)>>,
+    pub(crate) purges: Lazy<VecDeque<Purge>>,
+    pub(crate) moves: Lazy<VecDeque<Mover>>,
+    pub(crate) browsers: Lazy<Browsers>,
+    pub(crate) lanes: Lazy<Lanes>,
     pub(crate) limits: Limits,
     /// It passes its messages on to subscriptions, the fullest of which holds `downstream` messages and bytes.
     pub(crate) fans_out: bool,
@@ -139,33 +137,31 @@ impl Queue {
             paused: false,
             levels: Default::default(),
             used: 0,
-            histories: Histories::default(),
-            consumers: Consumers::default(),
-            exclusions: Exclusions::default(),
+            histories: Lazy::default(),
+            consumers: Lazy::default(),
+            exclusions: Lazy::default(),
             matcher: None,
             pager: None,
             seed: Seed::default(),
-            examined: 0,
-            superseded: 0,
-            counts: Counts::default(),
-            latency: Latency::default(),
-            marks: Marks::default(),
-            suspects: Suspects::default(),
-            transactions: Transactions::default(),
-            producers: Producers::default(),
-            ids: Ids::default(),
-            claims: BTreeMap::new(),
-            held: VecDeque::new(),
-            doomed: BTreeMap::new(),
-            damaged: BTreeSet::new(),
+            counts: Lazy::default(),
+            latency: Lazy::default(),
+            marks: Lazy::default(),
+            suspects: Lazy::default(),
+            transactions: Lazy::default(),
+            producers: Lazy::default(),
+            ids: Lazy::default(),
+            claims: Lazy::default(),
+            held: Lazy::default(),
+            doomed: Lazy::default(),
+            damaged: Lazy::default(),
             doomed_bytes: 0,
-            retries: Retries::default(),
-            timers: Timers::default(),
+            retries: Lazy::default(),
+            timers: Lazy::default(),
             jammed: false,
-            purges: VecDeque::new(),
-            moves: VecDeque::new(),
-            browsers: Browsers::default(),
-            lanes: Lanes::default(),
+            purges: Lazy::default(),
+            moves: Lazy::default(),
+            browsers: Lazy::default(),
+            lanes: Lazy::default(),
             limits: Limits::default(),
             fans_out: false,
             downstream: (0, 0),
@@ -591,7 +587,9 @@ impl Queue {
 
     pub(crate) fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
         self.durable = up_to;
-        self.marks.durable(up_to);
+        if let Some(marks) = self.marks.allocated() {
+            marks.durable(up_to);
+        }
         if let Some((ticket, reserved)) = self.reserving
             && ticket <= up_to
         {
@@ -746,7 +744,9 @@ impl Queue {
             }
             State::Gone => {
                 list.bury(place);
-                self.lanes.remove_origin(sequence);
+                if let Some(lanes) = self.lanes.allocated() {
+                    lanes.remove_origin(sequence);
+                }
                 if history != NONE {
                     self.histories.remove(history);
                 }

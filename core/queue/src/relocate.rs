@@ -210,9 +210,10 @@ impl Queue {
         }
         let (retries, is_full) = match self.doomed[&(key.level, key.sequence)].cause {
             Cause::Letter { reason: Reason::Expired, .. } => {
-                (&mut self.timers.expired, &mut self.timers.expiry_queue_full)
+                let timers = &mut *self.timers;
+                (&mut timers.expired, &mut timers.expiry_queue_full)
             }
-            _ => (&mut self.retries, &mut self.jammed),
+            _ => (&mut *self.retries, &mut self.jammed),
         };
         retries.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
         *is_full = true;
@@ -220,7 +221,9 @@ impl Queue {
 
     /// Offers again what had no room, when its time has come.
     pub(crate) fn offer_again(&mut self, turn: &Turn<'_>, out: &mut Vec<Effect>) {
-        while let Some((sequence, level)) = self.retries.pop_due(turn.now.mono_us) {
+        while let Some((sequence, level)) =
+            self.retries.allocated().and_then(|retries| retries.pop_due(turn.now.mono_us))
+        {
             self.offer_relocation(level, sequence, out);
         }
     }

@@ -3,6 +3,7 @@
 //! At most [`ACTIVE_MAX`] entries are retried on a timer. The rest wait in a backlog, oldest first, and become
 //! active as others leave. A full dead-letter queue therefore costs the same however many entries wait for it.
 
+use crate::footprint::Empty;
 use alloc::collections::{BTreeMap, BTreeSet};
 use packhorse_model::Sequence;
 
@@ -20,7 +21,15 @@ pub(crate) struct Retries {
     backlog: BTreeSet<Entry>,
 }
 
+impl Empty for Retries {
+    const EMPTY: &'static Retries = &Retries::new();
+}
+
 impl Retries {
+    pub(crate) const fn new() -> Retries {
+        Retries { active: BTreeMap::new(), timers: BTreeSet::new(), backlog: BTreeSet::new() }
+    }
+
     /// Schedules an offer for `at_us`, or puts the entry in the backlog.
     pub(crate) fn schedule(&mut self, entry: Entry, at_us: u64) {
         let was_active = self.remove(entry);

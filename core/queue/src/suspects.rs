@@ -7,6 +7,7 @@
 //! that on one.
 
 use crate::entry::State;
+use crate::footprint::Empty;
 use crate::history::NONE;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
@@ -72,6 +73,11 @@ pub(crate) struct Suspects {
     until_us: u64,
     /// That time has come. As long as nothing else goes, they do not pass: there is nobody else to blame.
     over: bool,
+}
+
+impl Empty for Suspects {
+    const EMPTY: &'static Suspects =
+        &Suspects { below: 0, condemned: Vec::new(), group: Vec::new(), out: Vec::new(), until_us: 0, over: false };
 }
 
 impl Suspects {

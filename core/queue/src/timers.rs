@@ -11,6 +11,7 @@ pub use backoff::{BACKOFF_KIND, Backoff};
 pub(crate) use paged::Horizon;
 
 use crate::entry::{Event, State};
+use crate::footprint::Empty;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
 use crate::queue::Queue;
@@ -48,6 +49,19 @@ pub(crate) struct Timers {
     now_ms: u64,
 }
 
+impl Empty for Timers {
+    const EMPTY: &'static Timers = &Timers {
+        delayed: BTreeSet::new(),
+        backoffs: BTreeMap::new(),
+        expiring: BTreeSet::new(),
+        pages: BTreeSet::new(),
+        expired: Retries::new(),
+        expiry_queue_full: false,
+        origin_ms: 0,
+        now_ms: 0,
+    };
+}
+
 impl Timers {
     #[inline]
     fn next_ms(&self) -> Option<u64> {
@@ -70,6 +84,10 @@ impl Timers {
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let timer = self.next_ms().map(|at_ms| at_ms.saturating_sub(self.origin_ms).saturating_mul(1000));
         timer.into_iter().chain(self.expired.next_deadline()).min()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.delayed.len() + self.expiring.len()
     }
 
     pub(crate) fn has_delayed(&self) -> bool {
@@ -203,7 +221,7 @@ impl Queue {
     }
 
     pub(crate) fn audit_timers(&self) -> Result<(), &'static str> {
-        let Timers { delayed, backoffs, expiring, .. } = &self.timers;
+        let Timers { delayed, backoffs, expiring, .. } = &*self.timers;
         let slot = |level, sequence| self.find(level, sequence).map(|place| self.list(level).slot(place).packed);
         let is_scheduled =
             |&&(level, sequence): &&_| slot(level, sequence).is_some_and(|s| s.state() == State::Scheduled);

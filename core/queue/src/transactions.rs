@@ -5,6 +5,7 @@
 
 use crate::ending::Ending;
 use crate::entry::{Event, State};
+use crate::footprint::Empty;
 use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Gathered, Turn};
 use crate::list::Place;
@@ -60,7 +61,22 @@ pub(crate) struct Transactions {
     usual: (usize, usize),
 }
 
+impl Empty for Transactions {
+    const EMPTY: &'static Transactions = &Transactions {
+        parts: Recent::new(),
+        ending: VecDeque::new(),
+        dead: BTreeMap::new(),
+        waits: BTreeSet::new(),
+        drawn: BTreeSet::new(),
+        usual: (0, 0),
+    };
+}
+
 impl Transactions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.ending.is_empty() && self.dead.is_empty()
+    }
+
     /// The lowest ticket waited for.
     #[inline]
     pub(crate) fn awaits(&self) -> Option<Ticket> {

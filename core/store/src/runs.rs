@@ -70,6 +70,11 @@ impl<T> Default for Runs<T> {
 }
 
 impl<T: Clone + PartialEq> Runs<T> {
+    /// Returns an empty map.
+    pub const fn new() -> Runs<T> {
+        Runs { by_last: BTreeMap::new() }
+    }
+
     /// Returns whether there is no key.
     #[inline]
     pub fn is_empty(&self) -> bool {

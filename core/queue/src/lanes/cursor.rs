@@ -26,6 +26,10 @@ pub(crate) struct Returns {
 }
 
 impl Returns {
+    pub(crate) fn has_cursors(&self) -> bool {
+        self.horizon > 0
+    }
+
     /// Notes that an entry became ready, in a list that now has `ready` such entries.
     #[inline]
     pub(crate) fn on_ready(&mut self, sequence: Sequence, ready: u64) {

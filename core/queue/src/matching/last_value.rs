@@ -79,7 +79,7 @@ impl Queue {
             let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
             let older = if other.sequence() < added.sequence() { other } else { added };
             self.must(older.level(), self.place_of(older), Event::Purge, turn);
-            self.superseded += 1;
+            self.counts.superseded += 1;
         }
         Taken::All
     }

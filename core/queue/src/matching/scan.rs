@@ -194,7 +194,8 @@ impl Queue {
         steps: &'a mut u32,
     ) -> (Option<&'a mut Matcher>, Scan<'a>) {
         let (queue, seed) = (self.id, self.seed);
-        let Queue { matcher, exclusions, lanes, levels, histories, examined, pager, .. } = self;
+        let Queue { matcher, exclusions, lanes, levels, histories, counts, pager, .. } = self;
+        let examined = &mut counts.examined;
         let scan = Scan {
             queue,
             seed,

@@ -1,0 +1,117 @@
+//! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
+
+use crate::queue::Queue;
+use crate::slot::Slot;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use core::ops::{Deref, DerefMut};
+
+/// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
+const HISTORY_BYTES: u64 = 192;
+const TIMER_BYTES: u64 = 48;
+const MATCHER_BYTES: u64 = 96;
+
+/// A type whose default value is a constant.
+pub trait Empty: Default + 'static {
+    /// The default value.
+    const EMPTY: &'static Self;
+}
+
+impl<T: 'static> Empty for VecDeque<T> {
+    const EMPTY: &'static Self = &VecDeque::new();
+}
+
+impl<T: 'static> Empty for BTreeSet<T> {
+    const EMPTY: &'static Self = &BTreeSet::new();
+}
+
+impl<K: 'static, V: 'static> Empty for BTreeMap<K, V> {
+    const EMPTY: &'static Self = &BTreeMap::new();
+}
+
+/// A value that takes one word until it is first borrowed mutably.
+#[derive(Debug, Default)]
+pub struct Lazy<T>(Option<Box<T>>);
+
+impl<T: Empty> Lazy<T> {
+    /// Returns the value unless it has never been changed.
+    #[inline]
+    pub fn allocated(&mut self) -> Option<&mut T> {
+        self.0.as_deref_mut()
+    }
+
+    /// Returns to the default value if `is_unused`.
+    pub fn release_if(&mut self, is_unused: impl FnOnce(&T) -> bool) {
+        self.0.take_if(|value| is_unused(value));
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn allocate() -> Box<T> {
+        Box::default()
+    }
+}
+
+impl<T: Empty> Deref for Lazy<T> {
+    type Target = T;
+
+    #[inline(always)]
+    fn deref(&self) -> &T {
+        match &self.0 {
+            Some(value) => value,
+            None => T::EMPTY,
+        }
+    }
+}
+
+impl<T: Empty> DerefMut for Lazy<T> {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.get_or_insert_with(Self::allocate)
+    }
+}
+
+const _: () = assert!(size_of::<Queue>() <= 432, "an empty queue must stay small");
+
+impl Queue {
+    /// Estimates the memory of the entries and their indexes, without bodies.
+    #[inline]
+    pub fn index_bytes(&self) -> u64 {
+        let each = size_of::<Slot>() as u64 + if self.matcher.is_some() { MATCHER_BYTES } else { 0 };
+        let paged = self.paged().0;
+        (self.counts.live().0 - paged) * each
+            + paged / 2
+            + self.histories.len() as u64 * HISTORY_BYTES
+            + self.timers.len() as u64 * TIMER_BYTES
+    }
+
+    /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
+    pub fn shrink_to_fit(&mut self) {
+        let is_empty = self.counts.live().0 == 0 && self.pager.is_none();
+        for (level, lists) in self.levels.iter_mut().enumerate() {
+            if lists.take_if(|lists| is_empty && lists.loading.is_none() && !lists.list.returns.has_cursors()).is_some()
+            {
+                self.used &= !(1 << level);
+            } else if let Some(lists) = lists {
+                lists.list.shrink_to_fit();
+                lists.staged.shrink_to_fit();
+            }
+        }
+        self.histories.release_if(|histories| histories.len() == 0);
+        self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
+        self.browsers.release_if(|browsers| browsers.len() == 0);
+        self.exclusions.release_if(|exclusions| exclusions.is_empty());
+        self.transactions.release_if(|transactions| transactions.is_empty());
+        self.lanes.release_if(|lanes| lanes.is_empty());
+        self.marks.release_if(|marks| is_empty && self.consumers.len() == 0 && marks.awaits().is_none());
+        self.timers.release_if(|_| is_empty);
+        self.retries.release_if(|_| is_empty);
+        self.suspects.release_if(|_| is_empty);
+        self.claims.release_if(BTreeMap::is_empty);
+        self.doomed.release_if(BTreeMap::is_empty);
+        self.damaged.release_if(BTreeSet::is_empty);
+        self.held.release_if(VecDeque::is_empty);
+        self.purges.release_if(VecDeque::is_empty);
+        self.moves.release_if(VecDeque::is_empty);
+    }
+}
