@@ -9,9 +9,10 @@ use packhorse_model::{
     Content, ContentFormat, EntryKey, Head, HeadFlags, LargeId, Now, Outcome, QueueId, QueueName, QueueSettings,
     Resident, ShardId, TxnId,
 };
-use packhorse_queue::{Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Relocation, Turn};
+use packhorse_queue::{Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Relocation, Turn, Window};
 use packhorse_store::{
-    Batch, Event, LargeOp, Load, Memory, MemoryStore, Op, RESERVE, Recovered, RecoveredEntry, Store, Stored, Ticket,
+    Batch, Event, LargeOp, Load, LoadEntries, Memory, MemoryStore, Op, RESERVE, Recovered, RecoveredEntry, Store,
+    Stored, Ticket,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -50,6 +51,7 @@ pub(crate) struct Rig {
     given: BTreeMap<ConsumerId, u64>,
     pub(crate) relocations: Vec<Relocation>,
     pub(crate) loads: Vec<Load>,
+    page_loads: Vec<(LoadEntries, Ticket)>,
     /// All tickets up to here are durable.
     pub(crate) durable: Ticket,
     /// Files that are not wanted.
@@ -102,6 +104,7 @@ impl Rig {
             given: BTreeMap::new(),
             relocations: Vec::new(),
             loads: Vec::new(),
+            page_loads: Vec::new(),
             durable: Ticket(0),
             discarded: Vec::new(),
             drops: 0,
@@ -139,11 +142,8 @@ impl Rig {
                 Recovered::Queue { id, name, settings, next, reserved } => {
                     rig.queues.insert(id, Queue::new(id, name, settings, next, reserved, id == DLQ));
                 }
-                Recovered::NextQueueId(_)
-                | Recovered::Page(_)
-                | Recovered::Origins { .. }
-                | Recovered::Lane(_)
-                | Recovered::Meta(_) => {}
+                Recovered::NextQueueId(_) | Recovered::Origins { .. } | Recovered::Lane(_) | Recovered::Meta(_) => {}
+                Recovered::Page(page) => rig.lend(page.queue, |queue, turn, _| queue.recover_page(*page, turn)),
                 Recovered::Producer(told) => drop(rig.handle(told.queue, Input::RecoveredProducer(told))),
                 Recovered::DuplicateId { queue, id, at_ms } => drop(rig.handle(queue, Input::RecoveredId(id, at_ms))),
                 Recovered::BranchOp(_) | Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
@@ -156,6 +156,11 @@ impl Rig {
             }
         }
         rig
+    }
+
+    /// From now on, queues keep as few entries in memory as they can.
+    pub(crate) fn set_paged(&self) {
+        self.memory.set_paged(2);
     }
 
     /// Large files that the store has.
@@ -194,6 +199,10 @@ impl Rig {
 
     /// Lets a queue handle an input in the running turn.
     pub(crate) fn handle(&mut self, id: QueueId, input: Input<'_>) -> Answer {
+        self.lend(id, |queue, turn, out| queue.handle(input, turn, out))
+    }
+
+    fn lend<R>(&mut self, id: QueueId, act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R) -> R {
         let oldest_resident = self.ring.keys().next().copied().unwrap_or(self.open);
         let mut turn = Turn {
             now: Now { mono_us: self.now_us, wall_ms: 0 },
@@ -203,22 +212,20 @@ impl Rig {
             oldest_resident,
             short: self.short,
         };
-        self.queues.get_mut(&id).unwrap().handle(input, &mut turn, &mut self.out)
+        act(self.queues.get_mut(&id).unwrap(), &mut turn, &mut self.out)
     }
 
     /// Dispatches from a queue; true: there is more to do.
     pub(crate) fn dispatch(&mut self, id: QueueId, budget: u32) -> bool {
-        let oldest_resident = self.ring.keys().next().copied().unwrap_or(self.open);
-        let mut turn = Turn {
-            now: Now { mono_us: self.now_us, wall_ms: 0 },
-            broker_ms: self.broker_ms(),
-            ticket: self.store.next_ticket(),
-            batch: &mut self.batch,
-            oldest_resident,
-            short: self.short,
-        };
-        let more = self.queues.get_mut(&id).unwrap().dispatch(&mut turn, budget, &mut self.out);
+        let mut more = self.lend(id, |queue, turn, out| queue.dispatch(turn, budget, out));
         self.run_effects(id);
+        if self.store.is_paged() {
+            let window = Window::new(1, 3);
+            more |= self.lend(id, |queue, turn, _| queue.page_out(window, turn));
+            let load = self.lend(id, |queue, _, _| queue.take_page_load(window));
+            self.page_loads.extend(load);
+            self.lend(id, |queue, _, _| queue.shrink_to_fit());
+        }
         more
     }
 
@@ -299,6 +306,9 @@ impl Rig {
                 more |= self.queues.contains_key(&id) && self.dispatch(id, 64);
             }
             self.end_turn();
+            self.page_loads
+                .extract_if(.., |(_, after)| *after <= self.durable)
+                .for_each(|(load, _)| self.store.load_entries(load));
             let mut events = Vec::new();
             self.store.poll(&mut events);
             more |= !events.is_empty();
@@ -323,6 +333,12 @@ impl Rig {
                         self.next_buffer += 1;
                         self.ring.insert(buffer, loaded.buffer.clone());
                         self.handle(loaded.load.queue, Input::Loaded { buffer, loaded: &loaded });
+                    }
+                    Event::EntriesLoaded(loaded) => {
+                        assert_eq!(
+                            self.lend(loaded.load.queue, |queue, turn, _| queue.on_page_loaded(*loaded, turn)),
+                            0
+                        );
                     }
                     Event::LargeWritten { .. } | Event::LargeSynced { .. } => {}
                     other => panic!("nobody asked for {other:?}"),

@@ -283,6 +283,14 @@ proptest! {
         }
         world.come_to_rest();
     }
+
+    #[test]
+    fn transactions_are_whole_in_paged_queues(steps in prop::collection::vec(any::<u32>(), 1..80)) {
+        let mut world = World::new();
+        world.rig.set_paged();
+        steps.into_iter().for_each(|step| world.step(step));
+        world.come_to_rest();
+    }
 }
 
 /// Given out again and again shortly before kills: the random lives above met this, and it is not theirs to find.
