@@ -351,6 +351,7 @@ impl Queue {
         if let Some(slot) = l.list.after(last)
             && slot.packed.state() == State::Available
             && !slot.packed.resident(oldest_resident)
+            && l.list.pages.barrier_from(last).is_none_or(|barrier| barrier > slot.sequence)
         {
             let from = slot.sequence;
             self.load(level, from, out);
