@@ -76,6 +76,7 @@ fn two_large_ones_on_one_connection_at_once() {
 #[test]
 fn a_large_one_does_not_stop_other_links_of_its_session() {
     each(|world| {
+        world.keep_resident(100);
         let f = sender(world);
         world[f].send(0, big(1));
         let p = world[f].sender("p");

@@ -5,7 +5,7 @@ use crate::matching::{grouped, select, tagged};
 use crate::temporary::{QUEUE, create};
 use crate::timers::{delayed, send, take};
 use crate::world::{Msg, World, each, number, paged};
-use packhorse_broker::{Command, MessageCommand, MessageReply, Options, Removal, Reply, Scan, Window};
+use packhorse_broker::{Command, MessageCommand, MessageReply, Removal, Reply, Scan};
 use packhorse_model::ShardId;
 use packhorse_store::{Batch, Store};
 
@@ -140,9 +140,7 @@ fn operators_reach_every_message() {
 #[test]
 fn many_queues_share_one_budget() {
     deep(|world| {
-        let mut options = Options::default();
-        options.window = Some(Window::new(BOUND / 4, 16));
-        world.set_options(&options);
+        world.keep_resident(BOUND / 4);
         for queue in 0..40 {
             world.fill(&format!("q{queue}"), 0..90);
             run_bounded(world);

@@ -742,6 +742,13 @@ impl World {
         };
     }
 
+    /// Widens the window of a paged world until the next restart.
+    pub(crate) fn keep_resident(&mut self, entries: u64) {
+        let mut options = packhorse_broker::Options::default();
+        options.window = Some(packhorse_broker::Window::new(entries, 16));
+        self.set_options(&options);
+    }
+
     /// The waiting entries that all queues have in memory.
     pub(crate) fn resident_entries(&mut self) -> u64 {
         (0..usize::from(self.kind.shards)).map(|shard| self.driver.shard(shard).resident_entries()).sum()
