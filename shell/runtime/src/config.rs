@@ -259,6 +259,21 @@ mod tests {
     }
 
     #[test]
+    fn openwire_and_stomp_listeners_follow_the_rules_of_amqp() {
+        for section in ["openwire", "stomp"] {
+            for (assignment, rule) in [
+                ("listen=0.0.0.0:0", "needs a configured user"),
+                ("listen=5672", "another port than amqp.listen"),
+                ("listen_tls=0", "needs a certificate"),
+            ] {
+                let sentence = with(&format!("{section}.{assignment}")).unwrap_err().0;
+                assert!(sentence.contains(rule), "{sentence}");
+            }
+            assert!(with(&format!("{section}.listen=tcp://localhost")).is_ok());
+        }
+    }
+
+    #[test]
     fn bounds_name_origin_setting_and_rule() {
         assert_eq!(
             with("broker.shards=65").unwrap_err().0,

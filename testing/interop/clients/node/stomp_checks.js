@@ -13,11 +13,15 @@ const AWKWARD = 'a:b\\c\né';
 
 function connect(job, passcode = job.password) {
   const ca = job.ca ? fs.readFileSync(job.ca) : undefined;
-  const connectHeaders = { login: job.user, passcode, 'heart-beat': '60000,60000' };
+  const connectHeaders = { login: job.user, passcode, 'heart-beat': '600000,600000' };
   const options = { host: '127.0.0.1', port: job.port, ssl: Boolean(ca), ca, timeout: 60000, connectHeaders };
   if (job.websocket) {
     options.connect = (_, onOpen) => {
       const socket = new WebSocket(`${ca ? 'wss' : 'ws'}://127.0.0.1:${job.port}/stomp`, ['v12.stomp'], { ca });
+      if (job.do !== 'receive') {
+        // Browser clients expect a small frame in one text message.
+        socket.on('message', (data, isBinary) => assert.ok(!isBinary && data.indexOf(0) === data.length - 1));
+      }
       return createWebSocketStream(socket.once('open', onOpen));
     };
   }
