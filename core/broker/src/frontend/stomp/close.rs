@@ -97,7 +97,8 @@ impl Connection {
                     .header("message", &failure.text)
                     .optional("receipt-id", failure.receipt)
                     .optional("version", versions)
-                    .header("content-type", "text/plain")
+                    // Without the charset, stompit 1.0 throws an exception that the application cannot catch.
+                    .header("content-type", "text/plain;charset=utf-8")
                     .header("content-length", failure.text.len())
                     .finish(failure.text.as_bytes());
             }
