@@ -233,6 +233,13 @@ impl Queue {
             resident && self.vouch(level, sequence, history, turn)
         } else {
             let marked = !persistent || self.marks.cover(sequence);
+            if !marked && let Some(is_ready) = self.mark_single(index, level, sequence, resident, turn) {
+                if !is_ready {
+                    return Offer::Nothing;
+                }
+                self.give(index, level, place, turn, out);
+                return Offer::Given;
+            }
             if !marked && self.mark(sequence, turn) {
                 turn.batch.require_flush();
             }

@@ -48,6 +48,7 @@ pub mod relocate;
 mod retain;
 mod retries;
 mod settle;
+mod single_marks;
 mod slot;
 mod spill;
 pub mod suspects;

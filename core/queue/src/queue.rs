@@ -25,6 +25,7 @@ use crate::producers::Producers;
 use crate::purge::Purge;
 use crate::relocate::Doomed;
 use crate::retries::Retries;
+use crate::single_marks::SingleMarks;
 use crate::slot::{Flag, Packed, Slot};
 use crate::suspects::{Doubt, Suspects};
 use crate::timers::Timers;
@@ -80,6 +81,7 @@ pub struct Queue {
     pub(crate) counts: Lazy<Counts>,
     pub(crate) latency: Lazy<Latency>,
     pub(crate) marks: Lazy<Marks>,
+    pub(crate) single_marks: Option<Box<SingleMarks>>,
     pub(crate) suspects: Lazy<Suspects>,
     pub(crate) transactions: Lazy<Transactions>,
     pub(crate) producers: Lazy<Producers>,
@@ -146,6 +148,7 @@ impl Queue {
             counts: Lazy::default(),
             latency: Lazy::default(),
             marks: Lazy::default(),
+            single_marks: None,
             suspects: Lazy::default(),
             transactions: Lazy::default(),
             producers: Lazy::default(),

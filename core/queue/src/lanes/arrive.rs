@@ -153,6 +153,7 @@ impl Queue {
         match stored {
             Some(content) if head.persistent() && position != Position::Tail => {
                 turn.batch.push(Op::Reinsert { entry, head, content });
+                self.single_marks = None;
                 self.marks.renew(self.id, sequence, turn);
             }
             Some(content) => self.store(sequence, head, content, turn),

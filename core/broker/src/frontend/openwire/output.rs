@@ -7,7 +7,7 @@ use packhorse_openwire::{Command, ConnectionError, ExceptionResponse, Frame, Mes
 use packhorse_txn::Code;
 use std::sync::Arc;
 
-/// A larger buffer is freed when it is empty.
+/// A buffer shrinks to this capacity after a large frame.
 pub(super) const KEPT_BYTES: usize = 4 << 20;
 
 #[derive(Default)]

@@ -175,8 +175,8 @@ impl Connection {
                 self.publish(broker, &copy, &mut sending)
             })
         });
-        if needs_txn {
-            self.end_atomic_send(broker, result.is_err());
+        if let Some(handle) = sending.txn.filter(|_| needs_txn) {
+            self.end_atomic_send(broker, handle, result.is_err());
         }
         result
     }

@@ -322,9 +322,7 @@ impl Connection {
     /// Returns the transaction for the running send. With `None`, the command runs again when that has begun.
     pub(super) fn begin_atomic_send(&mut self, broker: &mut Broker<'_>) -> Result<Option<TxnHandle>, Error> {
         if let Some(AtomicSend::Begun(result)) = self.transactions.atomic_send.take() {
-            let handle = result?;
-            self.transactions.atomic_send = Some(AtomicSend::Begun(Ok(handle)));
-            return Ok(Some(handle));
+            return result.map(Some);
         }
         self.transactions.is_beginning = true;
         let request = TxnRequest::Declare { client: self.peer.client_id.clone() };
@@ -333,11 +331,9 @@ impl Connection {
         Ok(None)
     }
 
-    pub(super) fn end_atomic_send(&mut self, broker: &mut Broker<'_>, fail: bool) {
-        if let Some(AtomicSend::Begun(Ok(handle))) = self.transactions.atomic_send {
-            self.transactions.atomic_send = Some(AtomicSend::Sent { handle, fail, tag: self.replies.tag() });
-            self.continue_atomic_send(broker);
-        }
+    pub(super) fn end_atomic_send(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, fail: bool) {
+        self.transactions.atomic_send = Some(AtomicSend::Sent { handle, fail, tag: self.replies.tag() });
+        self.continue_atomic_send(broker);
     }
 
     pub(super) fn continue_atomic_send(&mut self, broker: &mut Broker<'_>) {

@@ -136,6 +136,27 @@ fn artemis_3110_a_pull_gets_one_message_or_an_empty_dispatch() {
 }
 
 #[test]
+fn a_crash_flags_only_pulled_messages_unless_they_were_pulled_quickly() {
+    for (pause_ms, flagged) in [(50, 25), (0, 30)] {
+        each(|world| {
+            let mut jms = consuming(world, 30, 0);
+            world.hold_store();
+            jms.tell(world, pull(-1));
+            assert_eq!(jms.events(world), "", "the mark must be durable first");
+            world.free_store();
+            for _ in 1..25 {
+                world.pass(pause_ms);
+                jms.ok(world, pull(-1));
+            }
+            assert_eq!(jms.messages().len(), 25);
+            world.crash(1);
+            let expected: Vec<_> = (1..=30).map(|n| format!("{n}{}", if n <= flagged { "*" } else { "" })).collect();
+            assert_eq!(peek(world, "q"), expected.join(" "));
+        });
+    }
+}
+
+#[test]
 fn artemis_2650_a_browser_consumes_nothing_and_ends_with_an_empty_dispatch() {
     each(|world| {
         let mut jms = Jms::connect(world, "c");
