@@ -234,6 +234,13 @@ impl Connection {
         has_space
     }
 
+    /// Frees the spare capacity of an idle connection's buffers.
+    pub(crate) fn shrink(&mut self) {
+        self.input.shrink();
+        self.output.shrink();
+        self.producers.shrink();
+    }
+
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         match why {
             Closing::Lost(why) => {

@@ -27,6 +27,10 @@ pub(super) struct Input {
 }
 
 impl Input {
+    pub(super) fn shrink(&mut self) {
+        self.bytes.shrink_to_fit();
+    }
+
     pub(super) fn buffered(&self) -> usize {
         self.bytes.len() - self.consumed
     }

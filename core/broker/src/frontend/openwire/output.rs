@@ -44,6 +44,11 @@ impl Output {
         self.excess
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.bytes.shrink_to_fit();
+        self.scratch = Scratch::default();
+    }
+
     pub(super) fn advance(&mut self, count: usize) {
         self.written += count;
         if !self.is_full() {

@@ -52,6 +52,10 @@ impl Producers {
         self.senders.range(range).map(|(key, _)| *key)
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.buffer = Vec::new();
+    }
+
     pub(super) fn has_backlog(&self) -> bool {
         self.backlogged.is_some()
     }
