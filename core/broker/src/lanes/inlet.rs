@@ -6,7 +6,7 @@ use crate::command::Stall;
 use crate::context::Context;
 use crate::mail::{Body, LanesMail, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
-use crate::topology::{Topology, Waiter};
+use crate::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, QueueState};
 use packhorse_model::{QueueId, QueueKind, ShardId};
@@ -165,10 +165,12 @@ impl Lanes {
         let is_pushed = terms.receives && (state.supply > 0 || state.withholds) && from.is_pushed(state.evacuates);
         let is_relayed = !state.demand.is_empty()
             && self.shared.outlets.sessions().any(|other| relays(from, other) && other.terms.covers(name));
+        // The queue of a virtual topic must exist wherever the topic has publishers.
+        let is_subscribed = !state.demand.is_empty() && terms.sends && virtual_topic_of(name).is_some();
         let may_create = topology.address_policy(&cx.config, name.as_str()).auto_create
             && topology.directory().by_name(name.as_str()).is_none();
         let rights = [Right::Create, if is_pushed { Right::Send } else { Right::Receive }];
-        if !((is_pushed || is_relayed) && advert.kind == 0 && terms.covers(name) && may_create) {
+        if !((is_pushed || is_relayed || is_subscribed) && advert.kind == 0 && terms.covers(name) && may_create) {
             self.answer_missing(from, advert, LaneRefusal::NotFound);
         } else if rights.iter().any(|right| cx.access.authorize(&from.principal, *right, name.as_str()).is_err()) {
             self.answer_missing(from, advert, LaneRefusal::Unauthorized);

@@ -165,3 +165,18 @@ fn a_bridge_carries_only_its_topics_and_waits_for_a_full_subscription() {
         }
     });
 }
+
+#[test]
+fn the_queue_of_a_virtual_topic_gets_one_copy_from_every_node() {
+    const QUEUE: &str = "Consumer.A.VirtualTopic.T";
+    meshes(3, |mesh| {
+        cluster(mesh);
+        assert_eq!(mesh.consume(B, QUEUE, 100), []);
+        for node in [A, B, C] {
+            mesh[node].fill("topic://VirtualTopic.T", [node as u64]);
+        }
+        let mut got = mesh.consume(B, QUEUE, 2_000);
+        got.sort_unstable();
+        assert_eq!(got, [(0, 0), (1, 0), (2, 0)]);
+    });
+}
