@@ -101,6 +101,8 @@ pub(crate) struct Links {
     orphans: BTreeMap<LinkRef, Producer>,
     directory: DirectoryWatch,
     input_budget: input_budget::InputBudget,
+    /// The length of each large message that is being read into memory.
+    whole_reads: BTreeMap<LinkRef, u64>,
     client_sessions: BTreeSet<(ClientSession, ConnectionId)>,
     /// Registry only.
     client_ids: ClientIds,
@@ -150,7 +152,7 @@ impl Links {
             ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
             ("directory watches", self.directory.len()),
-            ("large frames", self.input_budget.len()),
+            ("large frames", self.input_budget.len() + self.whole_reads.len()),
             ("client ids", self.client_ids.len()),
             ("temporary destinations", self.temporaries.len()),
             ("client sessions", self.client_sessions.len()),

@@ -386,6 +386,7 @@ impl Broker<'_> {
     pub(crate) fn close_consumer(&mut self, mut consumer: Consumer, txns: &mut TxnWork, reason: CloseReason) {
         consumer.set_acquisition(txns, Acquisition::Suspended);
         self.request(consumer.queue, Request::Unsubscribe { consumer: consumer.id, reason });
+        self.end_whole_read(&consumer);
         self.release_name(consumer.link);
     }
 }

@@ -1,10 +1,10 @@
-//! Bounds the memory of large frames that a shard's connections must receive whole.
+//! Bounds the memory of large messages that a shard's connections must read whole, from a socket or from a file.
 
-use super::{Broker, LARGE_FROM_BYTES};
+use super::{Broker, Consumer, LARGE_FROM_BYTES};
 use packhorse_model::ConnectionId;
 use std::collections::BTreeMap;
 
-/// Incomplete large frames may use this fraction of `limits.memory_bytes`, apart from the two largest.
+/// Reads from sockets and reads from files may each use this fraction of `limits.memory_bytes`.
 const MEMORY_DIVISOR: u64 = 4;
 
 /// The bytes that each connection has received of its current large frame.
@@ -15,6 +15,7 @@ impl Broker<'_> {
     ///
     /// The two largest frames always continue, so that some frame completes even if one peer has stalled.
     pub(crate) fn may_buffer_input(&mut self, connection: ConnectionId, bytes: usize) -> bool {
+        let budget = self.whole_budget();
         let buffered = &mut self.links.input_budget;
         if bytes <= LARGE_FROM_BYTES {
             buffered.remove(&connection);
@@ -23,8 +24,27 @@ impl Broker<'_> {
         buffered.insert(connection, bytes as u64);
         // Sizes are rounded, or frames that grow in step would each seem the largest right after their read.
         let rank = |bytes: u64, id: ConnectionId| (bytes / LARGE_FROM_BYTES as u64, id);
-        let budget = self.cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(self.cx.config.shards);
         buffered.values().sum::<u64>() <= budget
             || buffered.iter().filter(|(id, other)| rank(**other, **id) > rank(bytes as u64, connection)).count() < 2
+    }
+
+    /// Begins to read the current large message into memory, unless too many others are being read. Then ask again later.
+    pub(crate) fn try_read_whole(&mut self, of: &mut Consumer, length: u64) -> bool {
+        let used: u64 = self.links.whole_reads.values().sum();
+        let fits = used == 0 || used + length <= self.whole_budget();
+        if fits {
+            self.links.whole_reads.insert(of.link, length);
+            self.read_large(of);
+        }
+        fits
+    }
+
+    /// Frees the share that [`Broker::try_read_whole`] has taken. Closing the consumer does so too.
+    pub(crate) fn end_whole_read(&mut self, of: &Consumer) {
+        self.links.whole_reads.remove(&of.link);
+    }
+
+    fn whole_budget(&self) -> u64 {
+        self.cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(self.cx.config.shards)
     }
 }

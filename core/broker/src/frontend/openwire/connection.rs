@@ -23,7 +23,7 @@ const LINGER_MS: u64 = 1_000;
 /// Input that may wait behind a stalled command before the socket is no longer read.
 const STALLED_BYTES: usize = 64 << 10;
 /// How often a connection checks whether large frames or unflushed messages still use too much memory.
-const MEMORY_RETRY_MS: u64 = 5;
+pub(super) const MEMORY_RETRY_MS: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {

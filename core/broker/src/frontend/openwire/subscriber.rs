@@ -4,6 +4,7 @@
 //! prefetch. What the consumer does not take soon goes back to its queue.
 
 use super::Key;
+use super::connection::MEMORY_RETRY_MS;
 use super::deliveries::Deliveries;
 use super::members::Member;
 use super::output::Output;
@@ -57,6 +58,8 @@ pub(super) struct Subscriber {
     ready: VecDeque<u32>,
     /// The large message that is being read, and its link.
     loading: Option<Box<(u32, Deliver, DeliveryId)>>,
+    /// When to try to begin that read.
+    load_at_ms: Option<u64>,
     surplus_until_ms: Option<u64>,
     /// The surplus was returned, and the links do not read ahead until the consumer has credit.
     is_idle: bool,
@@ -76,6 +79,7 @@ impl Subscriber {
             pull: None,
             ready: VecDeque::new(),
             loading: None,
+            load_at_ms: None,
             surplus_until_ms: None,
             is_idle: false,
             grants_are_stale: false,
@@ -152,7 +156,8 @@ impl Subscriber {
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        if let Some(Pull::Waiting { until_ms }) = self.pull { until_ms } else { self.surplus_until_ms }
+        let pull_ms = if let Some(Pull::Waiting { until_ms }) = self.pull { until_ms } else { None };
+        [pull_ms, self.surplus_until_ms, self.load_at_ms].into_iter().flatten().min()
     }
 
     /// Returns whether [`Subscriber::serve`] is due.
@@ -179,8 +184,8 @@ impl Subscriber {
             }
             Answer::LargeLoaded(chunk) => match sink.broker.assemble_large(&mut source.link, chunk) {
                 Assembled::Reading => return false,
-                Assembled::Damaged => self.finish_loading(sink, None),
-                Assembled::Whole(content) => self.finish_loading(sink, Some(content)),
+                Assembled::Damaged => self.finish_loading(sink, link, None),
+                Assembled::Whole(content) => self.finish_loading(sink, link, Some(content)),
             },
             _ => return false,
         }
@@ -200,6 +205,7 @@ impl Subscriber {
             self.grants_are_stale |= std::mem::take(&mut self.is_idle) || self.sources.len() == 1;
         }
         self.send_pending(sink);
+        self.begin_loading(sink.broker);
         self.end_drain(sink.output);
         self.return_surplus(sink.broker);
         if std::mem::take(&mut self.grants_are_stale) {
@@ -262,7 +268,8 @@ impl Subscriber {
             Content::Large { length, .. } => match content::check_whole(length) {
                 Ok(()) => {
                     self.loading = Some(Box::new((link, deliver, id)));
-                    return sink.broker.read_large(&mut self.source(link).link);
+                    (self.load_at_ms, self.grants_are_stale) = (Some(0), true);
+                    return;
                 }
                 too_large => too_large,
             },
@@ -270,9 +277,18 @@ impl Subscriber {
         self.end_delivery(sink.broker, link, id, &deliver, result);
     }
 
-    fn finish_loading(&mut self, sink: &mut Sink<'_, '_>, content: Option<Bytes>) {
+    fn begin_loading(&mut self, broker: &mut Broker<'_>) {
+        let Some((link, deliver, _)) = self.load_at_ms.take().and(self.loading.as_deref()) else { return };
+        let (link, length) = (*link, deliver.content.length());
+        if !broker.try_read_whole(&mut self.source(link).link, length) {
+            self.load_at_ms = Some(broker.mono_ms() + MEMORY_RETRY_MS);
+        }
+    }
+
+    fn finish_loading(&mut self, sink: &mut Sink<'_, '_>, link: u32, content: Option<Bytes>) {
+        sink.broker.end_whole_read(&self.source(link).link);
         self.grants_are_stale = true;
-        if let Some(((link, deliver, id), content)) = self.loading.take().map(|loading| *loading).zip(content) {
+        if let Some(((_, deliver, id), content)) = self.loading.take().map(|loading| *loading).zip(content) {
             let result = self.dispatch(sink.broker, sink.output, link, id, &deliver, &content);
             sink.output.scratch = Default::default();
             self.end_delivery(sink.broker, link, id, &deliver, result);

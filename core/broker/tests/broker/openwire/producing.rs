@@ -151,6 +151,12 @@ fn concurrent_large_messages_take_turns_for_memory() {
             }
             world.pass(1000);
             assert_eq!((has_paused, world.counts("q").0), (true, 6));
+            clients.iter_mut().for_each(|jms| jms.tell(world, consume("q", 1)));
+            for _ in 0..100 {
+                world.pass(5);
+                assert!(world.table_sizes()["large frames"] <= 2, "each shard reads one file at a time");
+            }
+            assert_eq!(clients.map(|mut jms| jms.events(world)), ["1"; 6]);
         },
     );
 }
