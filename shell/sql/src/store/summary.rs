@@ -70,3 +70,21 @@ impl PageSummary {
         page
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_of_schema_version_7_keeps_its_meaning() {
+        let row = r#"{"key": [1, 0], "sequences": [[2, 4], [8, 9]], "levels": [[4, [2, 8, 3, 90, 10, 40, 1, 20, 30]]],
+                      "origins": [[2, 1, 77, "\\x61"]]}"#;
+        let summary: PageSummary = serde_json::from_str(row).unwrap();
+        assert!(summary.origins().eq([Run::single(2, 77, Bytes::from("a"))]));
+        let page = summary.into_page();
+        let level = page.levels[0];
+        assert_eq!((page.queue, page.sequences, level.level), (QueueId(1), vec![2..4, 8..9], 4));
+        assert_eq!([level.first, level.last, level.count, level.bytes, level.delayed], [2, 8, 3, 90, 1]);
+        assert_eq!([level.arrived_ms, level.first_due_ms, level.last_due_ms, level.expires_ms], [10, 20, 30, 40]);
+    }
+}
