@@ -8,7 +8,7 @@ use crate::error::Error;
 use bytes::Bytes;
 use packhorse_amqp10::message::Header;
 use packhorse_model::{ContentFormat, Head};
-use packhorse_openwire::{Message, MessageKind};
+use packhorse_openwire::{Message, MessageKind, Text};
 use std::borrow::Cow;
 
 /// The largest body that is decompressed for display. A listing has many messages.
@@ -53,6 +53,10 @@ fn preview(message: &Message<'_>) -> Option<Bytes> {
         MessageKind::Text if !message.compressed => content.get(size_of::<i32>()..).unwrap_or_default(),
         _ => content,
     };
+    // The start of a text may end inside a character.
+    let decoded = (0..4).find_map(|cut| Text::from_bytes(&start[..start.len().saturating_sub(cut)]).ok());
+    let text = decoded.filter(|_| message.kind == MessageKind::Text).map(Text::to_str);
+    let start = text.as_deref().map_or(start, str::as_bytes);
     put_fields(&mut out, message).ok()?;
     out.extend_from_slice(DATA_SECTION);
     out.extend_from_slice(&u32::try_from(start.len() + 1).ok()?.to_be_bytes());
