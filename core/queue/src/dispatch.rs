@@ -255,10 +255,11 @@ impl Queue {
         self.load_ahead(level, sequence, turn.oldest_resident, out);
         if persistent
             && !suspect
-            && let Some(next) = self.marks.next_range(sequence)
+            && self.marks.passes_middle(sequence)
+            && let (next, soon) = self.marks.look_ahead(sequence, self.next, turn.now.mono_us)
             && self.counts.of(State::Available) > 0
             && !self.marks.cover(next)
-            && self.mark(next, turn)
+            && self.mark_many(next, soon.max(self.consumers.credit()), turn)
             && self.counts.of(State::Available) >= next - sequence
         {
             // The backlog reaches into that range, and there may be no producer whose flush would carry the mark.

@@ -1,7 +1,8 @@
 //! Dispatch marks: which ranges of 256 numbers may have been dispatched, as the store knows it.
 //!
 //! Must not know: entries. A mark is durable before the first dispatch from its range; the next range is marked half-way
-//! through the current one, so that a steady flow waits for no flush of its own.
+//! through the current one, so that a steady flow waits for no flush of its own. A fast flow uses several ranges
+//! during one flush, so it marks further ahead.
 
 use crate::footprint::Empty;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -15,6 +16,30 @@ const RANGE: u64 = 256;
 /// Most ranges that one mark covers, when as many entries are about to go at once.
 const RANGES_AT_ONCE: u64 = 16;
 
+/// The interval over which the rate of dispatch is measured.
+const PACE_INTERVAL_US: u64 = 100_000;
+
+/// Counts the ranges dispatched in the current interval and in the one before.
+#[derive(Debug, Default)]
+struct Pace {
+    interval: u32,
+    current: u16,
+    previous: u16,
+}
+
+impl Pace {
+    /// Counts a range. Returns how many more are dispatched in a quarter of an interval, which outlasts most flushes.
+    fn observe(&mut self, now_us: u64) -> u64 {
+        let interval = (now_us / PACE_INTERVAL_US) as u32;
+        if interval != self.interval {
+            let previous = if interval == self.interval.wrapping_add(1) { self.current } else { 0 };
+            *self = Pace { interval, current: 0, previous };
+        }
+        self.current = self.current.saturating_add(1);
+        u64::from(self.previous / 4).min(RANGES_AT_ONCE / 2 - 1)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     /// Durably marked ranges, by number / 256, as runs from a first range to an exclusive end. Runs keep the table
@@ -26,11 +51,17 @@ pub(crate) struct Marks {
     current: Option<u64>,
     /// The range whose successor was looked after.
     ahead_of: Option<u64>,
+    pace: Pace,
 }
 
 impl Empty for Marks {
-    const EMPTY: &'static Marks =
-        &Marks { durable: BTreeMap::new(), pending: VecDeque::new(), current: None, ahead_of: None };
+    const EMPTY: &'static Marks = &Marks {
+        durable: BTreeMap::new(),
+        pending: VecDeque::new(),
+        current: None,
+        ahead_of: None,
+        pace: Pace { interval: 0, current: 0, previous: 0 },
+    };
 }
 
 impl Marks {
@@ -58,10 +89,8 @@ impl Marks {
         turn: &mut Turn<'_>,
     ) -> bool {
         let range = sequence / RANGE;
-        if let Some((ticket, ..)) =
-            self.pending.iter().find(|(_, first, count)| (*first..first + count).contains(&range))
-        {
-            return *ticket == turn.ticket;
+        if let Some(ticket) = self.pending_in(range) {
+            return ticket == turn.ticket;
         }
         if self.is_durable(range) {
             return false;
@@ -79,20 +108,26 @@ impl Marks {
     /// Marks a reinserted entry if its range counts as marked here, because the store drops marks below its oldest entry.
     pub(crate) fn renew(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
         let range = sequence / RANGE;
-        if self.cover(sequence) || self.pending.iter().any(|(_, first, count)| (*first..first + count).contains(&range))
-        {
+        if self.cover(sequence) || self.pending_in(range).is_some() {
             turn.batch.push(Op::DispatchMark { queue, first: sequence, count: 1 });
         }
     }
 
-    /// Whether `sequence`, dispatched now, is past the middle of its range for the first time: if so, a number in the next.
-    pub(crate) fn next_range(&mut self, sequence: Sequence) -> Option<Sequence> {
-        let range = sequence / RANGE;
-        if sequence % RANGE < RANGE / 2 || self.ahead_of == Some(range) {
-            return None;
-        }
-        self.ahead_of = Some(range);
-        Some((range + 1) * RANGE)
+    /// Returns whether `sequence`, dispatched now, is the first past the middle of its range.
+    #[inline]
+    pub(crate) fn passes_middle(&mut self, sequence: Sequence) -> bool {
+        sequence % RANGE >= RANGE / 2 && self.ahead_of.replace(sequence / RANGE) != Some(sequence / RANGE)
+    }
+
+    /// Call this once per range. Returns the next number to mark, and how many after it will be needed soon.
+    /// `end` is the first number without an entry.
+    #[cold]
+    pub(crate) fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
+        let (next, lead) = (sequence / RANGE + 1, self.pace.observe(now_us));
+        let mut soon = next..=(next + lead).min(end / RANGE);
+        let unmarked = soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
+        let first = unmarked.unwrap_or(next) * RANGE;
+        (first, (lead * RANGE).min(end.saturating_sub(first)))
     }
 
     pub(crate) fn durable(&mut self, up_to: Ticket) {
@@ -109,6 +144,10 @@ impl Marks {
             }
             self.durable.insert(first, end);
         }
+    }
+
+    fn pending_in(&self, range: u64) -> Option<Ticket> {
+        self.pending.iter().find(|(_, first, count)| (*first..first + count).contains(&range)).map(|mark| mark.0)
     }
 
     fn is_durable(&self, range: u64) -> bool {

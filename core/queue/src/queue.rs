@@ -526,7 +526,7 @@ impl Queue {
         self.mark_many(sequence, self.consumers.credit(), turn)
     }
 
-    fn mark_many(&mut self, sequence: Sequence, soon: u64, turn: &mut Turn<'_>) -> bool {
+    pub(crate) fn mark_many(&mut self, sequence: Sequence, soon: u64, turn: &mut Turn<'_>) -> bool {
         let floor = self.levels.iter().flatten().filter_map(|l| l.list.floor()).min().unwrap_or(sequence);
         let soon = self.counts.of(State::Available).min(soon);
         self.marks.write(self.id, sequence, soon, floor, turn)
