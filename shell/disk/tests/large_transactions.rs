@@ -1,19 +1,12 @@
-//! How long a large transaction keeps others from the store: while a branch of many messages is prepared and decided, another shard
-//! asks for the store's lock again and again. What it waits at most, in the best of a few runs, is printed; it must be a small part of
-//! the time that taking the transaction in takes, and on a quiet machine it is less than a millisecond.
+//! A large transaction is applied in slices, between which other shards can take the store's lock.
 
-#![expect(clippy::disallowed_methods, reason = "who waits for the lock is not to ask for it all the time")]
+use packhorse_disk::Files;
+use packhorse_journal::{BlockingDisk, Checkpoints, Encoded, Lane, Log, Options, recover};
+use packhorse_model::{ContentFormat, Head, HeadFlags, Now, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid};
+use packhorse_store::{Ahead, Batch, Decide, Event, Figures, Numbers, Op, Prepare, Stored, TxOps, TxnOp, TxnPart};
 
-use packhorse_disk::{Checkpoints, DiskStore, OpenOptions, ShardStore};
-use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueName, QueueSettings, ShardId, TxnId, Xid};
-use packhorse_store::{
-    Ahead, Batch, Decide, Event, Figures, Numbers, Op, Prepare, Store, Stored, Ticket, TxOps, TxnOp, TxnPart,
-};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
-
+const SHARD: ShardId = ShardId(0);
+const TXN: TxnId = TxnId { run: 1, number: 1, home: SHARD };
 const QUEUE: QueueId = QueueId(1);
 const HEAD: Head = Head {
     arrived_ms: 5,
@@ -25,150 +18,98 @@ const HEAD: Head = Head {
 };
 /// Operations of each kind: as many messages as the branch adds, it removes.
 const MESSAGES: u64 = 500_000;
-const RUNS: usize = 3;
 /// Operations of a record that goes ahead, as queues write them: 1 MiB with 64 bytes for each.
 const AHEAD: u64 = 14_000;
 
-/// A shard, and what its store calls when there is something to poll.
-struct Shard {
-    store: ShardStore,
-    bell: Receiver<()>,
+/// The most operations that one call may apply on average, about a millisecond of work.
+const MAX_SLICE: u64 = 2_048;
+
+/// Drives the journal as the store's threads do, which release the lock after each call.
+struct Driver {
+    log: Log,
+    files: Files,
+    now: Now,
+    _dir: tempfile::TempDir,
 }
 
-impl Shard {
-    fn wait(&mut self, ticket: Ticket) {
-        let mut events = Vec::new();
-        loop {
-            self.store.poll(&mut events);
-            if events.iter().any(|e| matches!(e, Event::Durable { up_to } if *up_to >= ticket)) {
-                return;
-            }
-            self.bell.recv_timeout(Duration::from_secs(60)).expect("the store calls");
-        }
+impl Driver {
+    fn new() -> Driver {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut files, now) = (Files::new(dir.path()), Now { mono_us: 0, wall_ms: 1 });
+        let options = Options { checkpoints: Checkpoints::never(), ..Options::new(1, 7) };
+        let log = recover(&mut files, &options, now).unwrap_or_else(|error| panic!("{error}")).log;
+        Driver { log, files, now, _dir: dir }
     }
-}
 
-/// How long a step took, how long its shard was in the store at most, and how long another one waited for the lock at most.
-#[derive(Clone, Copy, Debug, Default)]
-struct Times {
-    took: Duration,
-    submit: Duration,
-    wait: Duration,
-}
-
-fn submit(shard: &mut Shard, times: &mut Times, fill: impl FnOnce(&mut Batch)) {
-    let mut batch = Batch::default();
-    fill(&mut batch);
-    batch.require_flush();
-    let begun = Instant::now();
-    let ticket = shard.store.submit(batch);
-    times.submit = times.submit.max(begun.elapsed());
-    shard.wait(ticket);
-    times.took += begun.elapsed();
-}
-
-/// Messages are added, a branch adds as many and removes these, and is decided.
-fn run(commit: bool) -> Vec<(&'static str, Times)> {
-    let dir = tempfile::tempdir().unwrap();
-    let (ring, bell) = channel();
-    // The test may be over.
-    let wake = move |_| ring.send(()).unwrap_or_default();
-    let options = OpenOptions { checkpoints: Checkpoints::never(), ..OpenOptions::new(dir.path(), 2, 7) };
-    let (store, shards, _) = DiskStore::open(&options, Arc::new(wake)).unwrap_or_else(|e| panic!("{e}"));
-    let [store_of_one, other] = <[ShardStore; 2]>::try_from(shards).unwrap_or_else(|_| panic!("two shards"));
-    let mut shard = Shard { store: store_of_one, bell };
-    let (txn, xid) = (TxnId { run: 1, number: 1, home: ShardId(0) }, Xid::new(1, b"large", b"b").unwrap());
-    let mut steps = Vec::new();
-    let mut step = |name, shard: &mut Shard, fill: &mut dyn FnMut(&mut Shard, &mut Times)| {
-        let done = AtomicBool::new(false);
-        let mut times = Times::default();
-        std::thread::scope(|scope| {
-            let waiter = scope.spawn(|| {
-                let mut longest = Duration::ZERO;
-                while !done.load(Ordering::Relaxed) {
-                    let begun = Instant::now();
-                    let _ = other.unflushed_bytes();
-                    longest = longest.max(begun.elapsed());
-                    // As a shard that has other things to do.
-                    std::thread::sleep(Duration::from_micros(50));
+    /// Makes a batch durable. Returns the number of slices in which it was applied.
+    fn submit(&mut self, fill: impl FnOnce(&mut Batch)) -> u64 {
+        let mut batch = Batch::default();
+        fill(&mut batch);
+        batch.require_flush();
+        let ticket = self.log.submit(SHARD, Encoded::new(batch), self.now);
+        let (mut slices, mut events) = (1, Vec::new());
+        while self.log.is_behind() || !events.iter().any(|e| matches!(e, Event::Durable { up_to } if *up_to >= ticket))
+        {
+            assert!(self.log.failed().is_none() && self.now.mono_us < 600_000_000, "the journal has stopped");
+            slices += u64::from(self.log.is_behind());
+            self.log.catch_up();
+            self.now.mono_us += 100;
+            for lane in [Lane::Side, Lane::Read, Lane::Flush] {
+                if let Some((id, op)) = self.log.next_io(lane, self.now) {
+                    self.log.on_io(id, BlockingDisk::run(&mut self.files, op), self.now);
                 }
-                longest
-            });
-            fill(shard, &mut times);
-            // Until it is taken in: what comes after it is durable.
-            submit(shard, &mut times, |_| {});
-            done.store(true, Ordering::Relaxed);
-            times.wait = waiter.join().unwrap();
-        });
-        steps.push((name, times));
-    };
-    step("messages", &mut shard, &mut |shard, times| {
-        submit(shard, times, |batch| {
-            let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
-            batch.push(Op::QueueCreate { id: QUEUE, name, settings, reserved: 4 * MESSAGES });
-        });
+            }
+            self.log.poll(SHARD, &mut events);
+        }
+        slices
+    }
+
+    fn fill_queue(&mut self) {
+        let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
+        self.submit(|batch| batch.push(Op::QueueCreate { id: QUEUE, name, settings, reserved: 4 * MESSAGES }));
         for first in (0..MESSAGES).step_by(1000) {
-            submit(shard, times, |batch| {
+            self.submit(|batch| {
                 for sequence in first..first + 1000 {
                     let content = Stored::Body(batch.copy_body(b"body"));
                     batch.push(Op::Enqueue { queue: QUEUE, sequence, head: HEAD, content, volatile: false });
                 }
             });
         }
-    });
-    let mut records = 0;
-    step("go ahead", &mut shard, &mut |shard, times| {
+    }
+
+    /// Writes the operations of a branch that replaces every message.
+    fn write_ahead(&mut self) -> Ahead {
+        let mut records = 0;
         for first in (0..MESSAGES).step_by(AHEAD as usize / 2) {
-            submit(shard, times, |batch| {
+            self.submit(|batch| {
                 let mut ops = Vec::new();
                 for n in first..(first + AHEAD / 2).min(MESSAGES) {
                     let content = Stored::Body(batch.copy_body(b"body"));
                     ops.push(TxnOp::Enqueue { index: n as u32, head: HEAD, content });
                     ops.push(TxnOp::Acknowledge { sequence: n, deliveries: 1, attempts: 1, redelivery: None });
                 }
-                batch.push(Op::TxOps(Box::new(TxOps { txn, queue: QUEUE, record: records, ops })));
+                batch.push(Op::TxOps(Box::new(TxOps { txn: TXN, queue: QUEUE, record: records, ops })));
             });
             records += 1;
         }
-    });
-    step("prepare", &mut shard, &mut |shard, times| {
-        submit(shard, times, |batch| {
-            let ahead = Ahead { records, ops: 2 * MESSAGES, bytes: 4 * MESSAGES };
-            let figures = Figures { adds: MESSAGES, removes: MESSAGES, bytes: 4 * MESSAGES };
-            let parts = vec![(QUEUE, TxnPart { ahead, ..TxnPart::default() }, figures)];
-            let (xid, client) = (xid.clone(), "client".into());
-            batch.push(Op::Prepare(Box::new(Prepare { txn, xid, client, parts, wall_ms: 1, at_ms: 1 })));
-        });
-    });
-    step(if commit { "commit" } else { "rollback" }, &mut shard, &mut |shard, times| {
-        submit(shard, times, |batch| {
-            let numbers = Numbers { first: 2 * MESSAGES, count: MESSAGES as u32 };
-            let numbers = if commit { vec![(QUEUE, numbers)] } else { Vec::new() };
-            batch.push(Op::Decide(Box::new(Decide { xid: xid.clone(), commit, numbers, at_ms: 2 })));
-        });
-    });
-    drop(shard);
-    store.settle().unwrap();
-    steps
+        Ahead { records, ops: 2 * MESSAGES, bytes: 4 * MESSAGES }
+    }
 }
 
 #[test]
 fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
     for commit in [true, false] {
-        let mut best = run(commit);
-        for _ in 1..RUNS {
-            for ((_, best), (_, times)) in best.iter_mut().zip(run(commit)) {
-                best.submit = best.submit.min(times.submit);
-                if times.wait < best.wait {
-                    (best.wait, best.took) = (times.wait, times.took);
-                }
-            }
-        }
-        for (name, Times { took, submit, wait }) in &best {
-            println!("{name}: {took:?}, longest submission {submit:?}, longest wait for the lock {wait:?}");
-        }
-        for (name, Times { took, wait, .. }) in &best[2..] {
-            assert!(*wait < *took / 4, "{name} takes {took:?}, and somebody waited for {wait:?}");
+        let (mut driver, xid) = (Driver::new(), Xid::new(1, b"large", b"b").unwrap());
+        driver.fill_queue();
+        let figures = Figures { adds: MESSAGES, removes: MESSAGES, bytes: 4 * MESSAGES };
+        let parts = vec![(QUEUE, TxnPart { ahead: driver.write_ahead(), ..TxnPart::default() }, figures)];
+        let prepare = Prepare { txn: TXN, xid: xid.clone(), client: "client".into(), parts, wall_ms: 1, at_ms: 1 };
+        let numbers =
+            Vec::from_iter(commit.then_some((QUEUE, Numbers { first: 2 * MESSAGES, count: MESSAGES as u32 })));
+        let decide = Decide { xid, commit, numbers, at_ms: 2 };
+        for (name, op) in [("prepare", Op::Prepare(Box::new(prepare))), ("decision", Op::Decide(Box::new(decide)))] {
+            let slices = driver.submit(|batch| batch.push(op));
+            assert!(slices >= 2 * MESSAGES / MAX_SLICE, "commit {commit}: the {name} took only {slices} slices");
         }
     }
 }
