@@ -13,6 +13,9 @@ cargo xtask bench KIND
   quick [ARGS…]          a short run with one producer and one consumer
   B1 B2 B3 B4 [ARGS…]    scenarios in interleaved rounds; `--baseline BINARY` compares with another Packhorse build
   tx [ARGS…]             B5 and B6: local transactions, XA branches and recovery after SIGKILL
+  B7 B8 B9 B10 [ARGS…]   a deep queue, restarts, many queues and many connections; `--with artemis,rabbitmq` compares
+  memory [ARGS…]         memory and restart time at depth, under steady load and at rest
+  backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
   fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time per message at depth
   console [ARGS…]        page and scrape times with many queues and a deep one; B2 with the console open
@@ -23,7 +26,7 @@ cargo xtask bench KIND
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline
 
-Scenarios use the `dist` profile and the others `release`, unless `--profile NAME` is given.
+B1 to B6 use the `dist` profile and the others `release`, unless `--profile NAME` is given.
 `cargo xtask bench B1 --help` lists all arguments of the scenarios.
 ";
 
@@ -51,6 +54,10 @@ impl Wanted {
             Some("instructions") => {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")
+            }
+            Some(word) if ["b7", "b8", "b9", "b10", "memory", "backlog"].contains(&&*word.to_lowercase()) => {
+                arguments.insert(0, "scale".to_owned());
+                ("packhorse-bench", "release")
             }
             Some(_) => {
                 arguments.insert(0, "run".to_owned());
@@ -102,6 +109,7 @@ mod tests {
         assert_eq!(parse("tx --rounds 3"), Ok(wanted("packhorse-bench", "dist", "run tx --rounds 3")));
         assert_eq!(parse("B1 --profile release"), Ok(wanted("packhorse-bench", "release", "run B1")));
         assert_eq!(parse("instructions --update"), Ok(wanted("packhorse-instructions", "release", "--update")));
+        assert_eq!(parse("B7 memory"), Ok(wanted("packhorse-bench", "release", "scale B7 memory")));
         assert!(parse("").is_err());
         assert!(parse("B1 --profile").is_err());
     }

@@ -38,6 +38,7 @@ const PARTS: &[Part] = &[
     ("transform", "crash --transform 100000", true),
     ("failover", "crash --failover 50", true),
     ("giant", "crash --giant 1073741824", true),
+    ("backlog", "bench backlog", false),
     ("cluster", "crash --nodes 3", true),
     ("bridges", "crash --nodes 2 --bridges --kills 200", true),
     ("postgres", "test postgres", false),

@@ -4,6 +4,7 @@
 //! A driver only: it knows a broker as any client does, by AMQP, HTTP, and what the system says of its processes.
 
 mod bridge;
+mod chart;
 mod client;
 mod console;
 mod fanout;
@@ -14,10 +15,12 @@ mod openwire;
 mod pipe;
 mod postgres;
 mod probe;
+mod proton;
 mod quick;
 mod report;
 mod row;
 mod run;
+mod scale;
 mod scenario;
 mod slot;
 mod stats;
@@ -50,6 +53,8 @@ enum Verb {
     Console(console::Options),
     /// Scenarios in interleaved rounds, with peers if wanted
     Run(run::Options),
+    /// Memory and restart time, and B7 to B10: deep queues, many queues and many connections
+    Scale(scale::Options),
     /// PostgreSQL as the store: throughput beside raw SQL and Artemis, take-over, and a held snapshot
     Postgres(postgres::Options),
     /// B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis
@@ -67,6 +72,7 @@ fn main() -> ExitCode {
         Verb::Console(options) => console::run(&options),
         Verb::Postgres(options) => postgres::run(&options).map_err(|error| error.to_string()),
         Verb::Openwire(options) => openwire::run(&options).map_err(|error| error.to_string()),
+        Verb::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Verb::Quick(options) => quick::run(&options),
         Verb::Bridge(options) => bridge::run(&options),
         Verb::Tls(options) => tls::run(&options),

@@ -1,7 +1,8 @@
 //! The report: `docs/performance.md` between its markers. What a person wrote around them stays.
 
+use crate::chart::{self, Panel};
 use crate::row::Row;
-use crate::scenario::{Case, Work};
+use crate::scenario::{Case, Rate, Work};
 use crate::slot::Noise;
 use crate::stats::{self, Range};
 use crate::system;
@@ -12,28 +13,49 @@ use std::path::Path;
 use std::process::Command;
 
 /// What a report stands between, and where its measurements are.
-struct Place {
-    begin: &'static str,
-    end: &'static str,
-    table: &'static str,
+pub(crate) struct Place<'a> {
+    begin: &'a str,
+    end: &'a str,
+    table: &'a str,
 }
 
-const PIPES: Place =
+const PIPES: Place<'_> =
     Place { begin: "<!-- measured: begin -->", end: "<!-- measured: end -->", table: "performance.csv" };
-const TRANSACTIONS: Place = Place {
+const TRANSACTIONS: Place<'_> = Place {
     begin: "<!-- measured with transactions: begin -->",
     end: "<!-- measured with transactions: end -->",
     table: "performance-tx.csv",
 };
 
-/// Cases with transactions have a place of their own: they are taken at another time than the others.
-fn place(cases: &[Case]) -> &'static Place {
-    if cases.iter().any(Case::transacted) { &TRANSACTIONS } else { &PIPES }
+const FIXED_RATE: Place<'_> =
+    Place { begin: "<!-- B4: begin -->", end: "<!-- B4: end -->", table: "performance-b4.csv" };
+const PROTON: Place<'_> =
+    Place { begin: "<!-- Proton: begin -->", end: "<!-- Proton: end -->", table: "performance-proton.csv" };
+
+const PAGE: &str = "docs/performance.md";
+
+/// Groups of cases that are measured separately have separate places.
+pub(crate) fn place(cases: &[Case], proton: bool) -> &'static Place<'static> {
+    if proton {
+        &PROTON
+    } else if cases.iter().any(Case::transacted) {
+        &TRANSACTIONS
+    } else if cases.iter().all(|case| case.rate != Rate::Window) {
+        &FIXED_RATE
+    } else {
+        &PIPES
+    }
 }
 
-/// The file with the measurements of a report.
-pub(crate) fn table(cases: &[Case]) -> String {
-    format!("docs/{}", place(cases).table)
+impl Place<'_> {
+    pub(crate) fn csv(&self) -> String {
+        format!("docs/{}", self.table)
+    }
+
+    fn replace(&self, report: &str) -> Result<(), String> {
+        let before = fs::read_to_string(PAGE).map_err(|e| format!("{PAGE}: {e}"))?;
+        fs::write(PAGE, put(&before, self, report)?).map_err(|e| format!("{PAGE}: {e}"))
+    }
 }
 
 /// What a run has to tell.
@@ -45,22 +67,50 @@ pub(crate) struct Run<'a> {
     /// What each says of itself.
     pub(crate) facts: Vec<(String, Vec<(String, String)>)>,
     pub(crate) rounds: u32,
+    /// The client was Qpid Proton C.
+    pub(crate) proton: bool,
     pub(crate) seed: u64,
     pub(crate) dir: &'a Path,
     pub(crate) noise: Noise,
 }
 
-/// Puts the report into the file.
-pub(crate) fn write(path: &Path, run: &Run<'_>) -> Result<(), String> {
-    let place = place(run.cases);
-    let empty = || format!("# Performance\n\n{}\n{}\n", place.begin, place.end);
-    let before = fs::read_to_string(path).unwrap_or_else(|_| empty());
-    let text = put(&before, place, &render(run)?)?;
-    fs::write(path, text).map_err(|e| format!("{}: {e}", path.display()))
+impl Run<'_> {
+    fn has_chart(&self, case: &Case) -> bool {
+        self.systems.len() > 1 && !case.transacted() && self.rows.iter().any(|row| row.case == case.name)
+    }
+
+    fn chart_name(&self, case: &Case) -> String {
+        format!("{}{}", case.name, if self.proton { "-proton" } else { "" })
+    }
+
+    fn panel<'a>(&'a self, case: &Case, title: &'a str, figure: &str) -> Panel<'a> {
+        let bar = |system: &'a String| Some((&**system, stats::figure(self.rows, case.name, system, figure)?.median));
+        Panel { title, bars: self.systems.iter().filter_map(bar).collect() }
+    }
+}
+
+/// Writes the charts and puts the report into the page.
+pub(crate) fn write(run: &Run<'_>) -> Result<(), String> {
+    for case in run.cases.iter().filter(|case| run.has_chart(case)) {
+        let first = match case.rate {
+            Rate::Window => ("Messages per second", "per_second"),
+            _ => ("Confirm p99, µs", "confirm_p99_us"),
+        };
+        let second = if run.proton { ("RSS, MiB", "rss_mib") } else { ("Confirm p99.9, µs", "confirm_p99_9_us") };
+        let figures = [first, second, ("Broker CPU per message, µs", "cpu_us")];
+        chart::write(&run.chart_name(case), &figures.map(|(title, figure)| run.panel(case, title, figure)))?;
+    }
+    place(run.cases, run.proton).replace(&render(run)?)
+}
+
+/// Replaces what stands between the markers of this name.
+pub(crate) fn write_section(name: &str, report: &str) -> Result<(), String> {
+    Place { begin: &format!("<!-- {name}: begin -->"), end: &format!("<!-- {name}: end -->"), table: "" }
+        .replace(report)
 }
 
 /// The text with what is between the markers replaced.
-fn put(text: &str, place: &Place, report: &str) -> Result<String, String> {
+fn put(text: &str, place: &Place<'_>, report: &str) -> Result<String, String> {
     let Place { begin: first, end: last, .. } = place;
     let (Some(begin), Some(end)) = (text.find(first), text.find(last)) else {
         return Err(format!("the report goes between `{first}` and `{last}`, and they are not there"));
@@ -82,17 +132,18 @@ fn render(run: &Run<'_>) -> Result<String, String> {
             Work::Recover { .. } => recovered(run, case, &mut out),
         }
     }
-    if !run.cases.iter().any(Case::transacted) {
+    if place(run.cases, run.proton).table == PIPES.table {
         durability(run, &mut out);
     }
     Ok(out)
 }
 
-fn conditions(run: &Run<'_>, out: &mut String) -> Result<(), String> {
+/// Says when, how and on what this run was measured.
+pub(crate) fn provenance(dir: &Path) -> Result<String, String> {
     let told = |program: &str, arguments: &[&str]| system::text(Command::new(program).args(arguments));
     let date = humantime::format_rfc3339(std::time::SystemTime::now()).to_string();
     let commit = told("git", &["describe", "--always", "--dirty"]).unwrap_or_else(|_| "unknown".into());
-    let file_system = told("stat", &["-f", "-c", "%T", &run.dir.to_string_lossy()])?;
+    let file_system = told("stat", &["-f", "-c", "%T", &dir.to_string_lossy()])?;
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpu
         .lines()
@@ -101,23 +152,21 @@ fn conditions(run: &Run<'_>, out: &mut String) -> Result<(), String> {
         .trim_start_matches([':', '\t', ' ']);
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = told("uname", &["-sr"])?;
-    let rustc = told("rustc", &["--version"]).unwrap_or_else(|_| "unknown".into());
     let words: Vec<String> = std::env::args().skip(2).collect();
-    let _ = write!(
-        out,
-        "Measured on {} at commit {} with `cargo xtask bench {}`: {} rounds, seed {}.\n\
-         Machine: {cpu}, {cores} cores, {}, data on {}, {}.\n\n",
+    Ok(format!(
+        "Measured on {} at commit {} with `cargo xtask bench {}`. {cpu}, {cores} cores, {}, {}.",
         &date[..10],
         commit.trim(),
         words.join(" "),
-        run.rounds,
-        run.seed,
         kernel.trim(),
         file_system.trim(),
-        rustc.trim()
-    );
+    ))
+}
+
+fn conditions(run: &Run<'_>, out: &mut String) -> Result<(), String> {
+    let _ = write!(out, "{}\n{} rounds, seed {}. ", provenance(run.dir)?, run.rounds, run.seed);
     let Noise { foreign_percent, apart_percent } = run.noise;
-    let table = place(run.cases).table;
+    let table = place(run.cases, run.proton).table;
     let _ = writeln!(
         out,
         "Noise limits: {foreign_percent} % CPU use by other processes, {apart_percent} % between disk probes. \
@@ -132,43 +181,34 @@ fn one_case(run: &Run<'_>, case: &Case, out: &mut String) {
         return;
     }
     let _ = writeln!(out, "### {}: {}\n", case.name, case.what);
-    let ended = rows.iter().any(|row| row.case == case.name && row.get("end_to_end_p50_us").is_some());
-    out.push_str("| system | rounds | messages/s | broker CPU µs | client CPU µs | confirm p50 µs | p99 | p99.9 | p99.99 | flushes /1,000 | syscalls /1,000 | RSS MiB |");
-    out.push_str(if ended { " end to end p50 µs | p99 | p99.9 |\n" } else { "\n" });
-    out.push_str("|---|---|---|---|---|---|---|---|---|---|---|---|");
-    out.push_str(if ended { "---|---|---|\n" } else { "\n" });
+    if run.has_chart(case) {
+        let _ = writeln!(out, "{}\n", chart::link(&run.chart_name(case)));
+    }
+    let mut columns = vec![
+        ("messages/s", "per_second", 0),
+        ("broker CPU µs", "cpu_us", 2),
+        ("confirm p50 µs", "confirm_p50_us", 0),
+        ("p99", "confirm_p99_us", 0),
+        ("p99.9", "confirm_p99_9_us", 0),
+        ("end to end p99 µs", "end_to_end_p99_us", 0),
+        ("RSS MiB", "rss_mib", 0),
+    ];
+    columns.extend(run.proton.then_some(("confirmed/s", "confirmed_per_second", 0)));
+    columns.retain(|(_, name, _)| rows.iter().any(|row| row.case == case.name && row.get(name).is_some()));
+    let titles: Vec<_> = columns.iter().map(|(title, ..)| *title).collect();
+    let _ = writeln!(out, "| system | rounds | {} |\n|---|---|{}", titles.join(" | "), "---|".repeat(titles.len()));
     for system in &run.systems {
-        let figure = |name, digits| cell(stats::figure(rows, case.name, system, name), digits);
-        // Ours counts its own flushes in the measured time; of others we know those of the slice after it.
-        let own = stats::figure(rows, case.name, system, "flushes_per_1000");
-        let flushes = own.or_else(|| stats::figure(rows, case.name, system, "sliced_flushes_per_1000"));
-        let mut cells = vec![
-            system.clone(),
-            counting(run, case, system),
-            figure("per_second", 0),
-            figure("cpu_us", 2),
-            figure("client_cpu_us", 2),
-            figure("confirm_p50_us", 0),
-            figure("confirm_p99_us", 0),
-            figure("confirm_p99_9_us", 0),
-            figure("confirm_p99_99_us", 0),
-            cell(flushes, 1),
-            figure("sliced_calls_per_1000", 0),
-            figure("rss_mib", 0),
-        ];
-        if ended {
-            cells.extend(["p50", "p99", "p99_9"].map(|point| {
-                let name = format!("end_to_end_{point}_us");
-                cell(stats::figure(rows, case.name, system, &name), 0)
-            }));
-        }
-        let _ = writeln!(out, "| {} |", cells.join(" | "));
+        let figure = |&(_, name, digits)| cell(stats::figure(rows, case.name, system, name), digits);
+        let cells: Vec<_> = columns.iter().map(figure).collect();
+        let _ = writeln!(out, "| {system} | {} | {} |", counting(run, case, system), cells.join(" | "));
     }
     out.push('\n');
     if run.systems.len() > 1 {
         ratios(run, case, out);
     }
-    beside(run, case, out);
+    if case.scenario == "B1" {
+        beside(run, case, out);
+    }
     voids(run, case, out);
 }
 
@@ -218,7 +258,6 @@ fn moved(run: &Run<'_>, case: &Case, out: &mut String) {
         let _ = writeln!(out, "| {} |", cells.join(" | "));
     }
     out.push('\n');
-    beside(run, case, out);
     voids(run, case, out);
 }
 
@@ -273,16 +312,10 @@ fn beside(run: &Run<'_>, case: &Case, out: &mut String) {
     let figure = |name, digits| cell(stats::figure(run.rows, case.name, "packhorse", name), digits);
     let _ = writeln!(
         out,
-        "Disk probe: write and fdatasync of 4 KiB p50 {} µs, p99 {} µs; {} per second serially, {} with four in flight; 64 KiB: {} and {} per second. \
-         Ratio of confirm p50 to probe p50: {}. Bytes written per message byte: {}.\n",
+        "A raw write and flush of 4 KiB took {} µs at p50 and {} µs at p99. The confirm's p50 is {} times the raw p50.\n",
         figure("raw_4k_p50_us", 0),
         figure("raw_4k_p99_us", 0),
-        figure("raw_4k_per_second", 0),
-        figure("raw_4k_4_per_second", 0),
-        figure("raw_64k_per_second", 0),
-        figure("raw_64k_4_per_second", 0),
         figure("confirm_p50_over_raw", 2),
-        figure("written_per_message_byte", 2),
     );
 }
 
@@ -322,12 +355,21 @@ fn durability(run: &Run<'_>, out: &mut String) {
     }
 }
 
-fn cell(range: Option<Range>, digits: usize) -> String {
+pub(crate) fn cell(range: Option<Range>, digits: usize) -> String {
     match range {
         None => "–".into(),
         Some(r) if r.count == 1 => number(r.median, digits),
         Some(r) => format!("{} [{} … {}]", number(r.median, digits), number(r.least, digits), number(r.most, digits)),
     }
+}
+
+/// Returns how many decimals a value needs.
+pub(crate) fn digits(value: f64) -> usize {
+    usize::from(value < 100.0) + usize::from(value < 10.0)
+}
+
+pub(crate) fn rounded(value: f64) -> String {
+    number(value, digits(value))
 }
 
 /// A number with a comma between thousands.
@@ -387,6 +429,7 @@ mod tests {
             systems: vec!["packhorse".into()],
             facts: Vec::new(),
             rounds: 1,
+            proton: false,
             seed: 5,
             dir: Path::new("."),
             noise: Noise { foreign_percent: 10.0, apart_percent: 40.0 },
@@ -426,6 +469,7 @@ mod tests {
             systems: ["packhorse", "artemis", "ramqp"].map(str::to_string).into(),
             facts,
             rounds: 1,
+            proton: false,
             seed: 5,
             dir: Path::new("."),
             noise: Noise { foreign_percent: 10.0, apart_percent: 40.0 },

@@ -131,6 +131,7 @@ impl Row {
             }
         };
         figure("per_second", "msg/s", 0);
+        figure("confirmed_per_second", "confirmed/s", 0);
         figure("units_per_second", "tx/s", 0);
         figure("recovered", "branches", 0);
         figure("recover_ms", "ms to the whole answer", 1);

@@ -6,7 +6,7 @@ use crate::scenario::{self, Case, PIPE_1K, Rate, Times, Work};
 use crate::slot::{self, Noise, Settings};
 use crate::stats::{self, Range};
 use crate::system::System;
-use crate::targets;
+use crate::{proton, targets};
 use clap::Args;
 use std::fs;
 use std::io::Write;
@@ -26,14 +26,17 @@ pub(crate) struct Options {
     /// Another `packhorse` binary to compare with, under the same load generator
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
+    /// Generate the load of B1 to B3 with Qpid Proton C
+    #[arg(long)]
+    proton: bool,
     /// An argument of `packhorse serve`, may be repeated
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     serve: Vec<String>,
     /// The folder of the peers' scripts
-    #[arg(long, value_name = "DIR")]
-    peers: Option<PathBuf>,
+    #[arg(long, value_name = "DIR", default_value = "testing/bench/peers")]
+    peers: PathBuf,
     /// Peers to compare with
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "peers")]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     with: Vec<String>,
     /// Rounds: each case once with each system
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -65,7 +68,7 @@ pub(crate) struct Options {
     /// All measurements as CSV
     #[arg(long, value_name = "FILE")]
     csv: Option<PathBuf>,
-    /// Replace the results in docs/performance.md and docs/performance.csv (-tx.csv for B5 and B6)
+    /// Replace the results and charts in docs/performance.md, and their CSV file
     #[arg(long)]
     report: bool,
 }
@@ -76,6 +79,11 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if options.report && cases.iter().any(Case::transacted) && !cases.iter().all(Case::transacted) {
         return Err("B1 to B4 have a report, and B5 and B6 another one: take either with --report".into());
     }
+    if options.proton && cases.iter().any(|case| case.transacted() || case.rate != Rate::Window) {
+        return Err("--proton supports only B1, B2 and B3".into());
+    }
+    let scratch = tempfile::tempdir().map_err(|e| e.to_string())?;
+    let generator = if options.proton { proton::build(scratch.path())? } else { options.broker.clone() };
     let systems = systems(options)?;
     for system in &systems {
         system.install()?;
@@ -110,7 +118,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             let mut turn: Vec<&System> = systems.iter().filter(takes_part).collect();
             order.arrange(&mut turn, round);
             for system in turn {
-                rows.push(one(options, system, case, rate, round, &mut csv)?);
+                rows.push(one(options, &generator, system, case, rate, round, &mut csv)?);
             }
         }
     }
@@ -127,12 +135,13 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             systems: systems.iter().map(|system| system.name().to_string()).collect(),
             facts,
             rounds: options.rounds,
+            proton: options.proton,
             seed,
             dir: &options.dir,
             noise: Noise { foreign_percent: options.foreign, apart_percent: options.apart },
         };
-        report::write(Path::new("docs/performance.md"), &run)?;
-        println!("written to docs/performance.md and {}", report::table(&cases));
+        report::write(&run)?;
+        println!("written to docs/performance.md and {}", report::place(&cases, options.proton).csv());
     }
     verdict(&rows, &cases)
 }
@@ -142,8 +151,7 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
     systems
         .extend(options.baseline.clone().map(|binary| System::Baseline { binary, arguments: options.serve.clone() }));
     for name in &options.with {
-        let folder = options.peers.as_deref().unwrap_or(Path::new("."));
-        systems.push(System::peer(folder, name)?);
+        systems.push(System::peer(&options.peers, name)?);
     }
     Ok(systems)
 }
@@ -151,6 +159,7 @@ fn systems(options: &Options) -> Result<Vec<System>, String> {
 /// One measurement, taken again if it is void.
 fn one(
     options: &Options,
+    generator: &Path,
     system: &System,
     case: &Case,
     rate: Option<f64>,
@@ -158,7 +167,7 @@ fn one(
     csv: &mut Csv,
 ) -> Result<Row, String> {
     let noise = Noise { foreign_percent: options.foreign, apart_percent: options.apart };
-    let settings = Settings { binary: &options.broker, dir: &options.dir, probe: options.probe, noise };
+    let settings = Settings { binary: generator, dir: &options.dir, probe: options.probe, noise };
     let times = Times {
         warm_up: options.warmup.unwrap_or(system.warm_up_seconds()),
         measured: options.seconds.unwrap_or(case.seconds),
@@ -237,7 +246,7 @@ struct Csv {
 
 impl Csv {
     fn open(options: &Options, cases: &[Case]) -> Result<Csv, String> {
-        let beside = options.report.then(|| PathBuf::from(report::table(cases)));
+        let beside = options.report.then(|| PathBuf::from(report::place(cases, options.proton).csv()));
         let mut csv = Csv { files: Vec::new() };
         for path in [options.csv.clone(), beside].into_iter().flatten() {
             csv.files.push(fs::File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?);

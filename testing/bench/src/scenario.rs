@@ -201,7 +201,8 @@ pub(crate) fn cases(wanted: &[String]) -> Result<Vec<Case>, String> {
     if let Some(unknown) = wanted.iter().find(|word| !known(word)) {
         let all: Vec<&str> = CASES.iter().map(|case| case.name).collect();
         return Err(format!(
-            "there is no scenario `{unknown}`; there are B1 to B6, tx for B5 and B6, with the cases {}",
+            "there is no scenario `{unknown}`; there are B1 to B6, tx for B5 and B6, with the cases {}; \
+             B7 to B10 need a separate command",
             all.join(", ")
         ));
     }

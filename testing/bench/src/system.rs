@@ -3,6 +3,7 @@
 //! Must not do: load or measure it. What a peer needs to be told is in its script (`testing/bench/peers/README.md`).
 
 use crate::pause;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -155,11 +156,7 @@ impl System {
                 };
                 let url = text(Command::new(script).args(["url", &port.to_string()]))?;
                 (running.amqp, running.login) = url_parts(url.trim())?;
-                text(Command::new(script).arg("queue").arg(&data).args(queues))?;
-                let addresses = queues
-                    .iter()
-                    .map(|queue| Ok(text(Command::new(script).args(["address", queue]))?.trim().to_string()))
-                    .collect::<Result<_, String>>()?;
+                let addresses = running.declare(queues, &[])?;
                 Ok((running, addresses))
             }
         }
@@ -167,6 +164,28 @@ impl System {
 }
 
 impl Running {
+    /// Creates the queues if the broker does not do so on first use, and returns their addresses.
+    pub(crate) fn declare(&self, queues: &[String], settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
+        let End::Peer { script, data } = &self.end else { return Ok(queues.to_vec()) };
+        for chunk in queues.chunks(10_000) {
+            text(Command::new(script).envs(settings.iter().copied()).arg("queue").arg(data).args(chunk))?;
+        }
+        let pattern = text(Command::new(script).args(["address", "QUEUE"]))?;
+        Ok(queues.iter().map(|queue| pattern.trim().replace("QUEUE", queue)).collect())
+    }
+
+    /// Shuts the broker down gracefully and waits for its end.
+    pub(crate) fn stop(&mut self) -> Result<(), String> {
+        match &mut self.end {
+            End::Ours { child, .. } => {
+                kill_process(Pid::from_child(child), Signal::TERM).map_err(|e| e.to_string())?;
+                let status = child.wait().map_err(|e| e.to_string())?;
+                if status.success() { Ok(()) } else { Err(format!("the shutdown ended with {status}")) }
+            }
+            End::Peer { script, data } => text(Command::new(script).arg("stop").arg(data)).map(drop),
+        }
+    }
+
     /// Returns the address of the management API, unless this is a peer.
     pub(crate) fn http(&self) -> Option<&str> {
         if let End::Ours { http, .. } = &self.end { Some(http) } else { None }

@@ -1,0 +1,79 @@
+//! Bar charts as SVG: one panel per measure, with a bar for each broker on a linear scale.
+
+use crate::report::rounded;
+use crate::system::OURS;
+use std::fmt::Write;
+
+const COLUMNS: usize = 3;
+const PANEL_WIDTH: usize = 310;
+const ROW_HEIGHT: usize = 22;
+/// Where the bars start within a panel, and the length of the longest.
+const BAR_X: f64 = 76.0;
+const BAR_WIDTH: f64 = 150.0;
+
+pub(crate) struct Panel<'a> {
+    pub(crate) title: &'a str,
+    pub(crate) bars: Vec<(&'a str, f64)>,
+}
+
+/// Returns the Markdown that shows the chart of a case.
+pub(crate) fn link(case: &str) -> String {
+    format!("![Medians of {case}]({})", path(case))
+}
+
+pub(crate) fn write(case: &str, panels: &[Panel<'_>]) -> Result<(), String> {
+    let path = format!("docs/{}", path(case));
+    let written = std::fs::create_dir_all("docs/charts").and_then(|()| std::fs::write(&path, render(panels)));
+    written.map_err(|error| format!("{path}: {error}"))
+}
+
+fn path(case: &str) -> String {
+    format!("charts/{}.svg", case.to_lowercase())
+}
+
+fn render(panels: &[Panel<'_>]) -> String {
+    let panel_height = ROW_HEIGHT * (2 + panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0));
+    let (width, height) = (PANEL_WIDTH * panels.len().min(COLUMNS), panel_height * panels.len().div_ceil(COLUMNS));
+    let mut svg = format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' font-family='sans-serif' \
+         font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
+    );
+    for (index, panel) in panels.iter().enumerate() {
+        let (x, y) = (index % COLUMNS * PANEL_WIDTH + 10, index / COLUMNS * panel_height + ROW_HEIGHT);
+        let _ = writeln!(svg, "<g transform='translate({x} {y})'>\n{}</g>", render_panel(panel));
+    }
+    svg + "</svg>\n"
+}
+
+fn render_panel(Panel { title, bars }: &Panel<'_>) -> String {
+    let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
+    let largest = bars.iter().map(|(_, value)| *value).fold(f64::MIN_POSITIVE, f64::max);
+    let mut svg = format!("<text font-weight='bold'>{}</text>\n", escape(title));
+    for (row, &(name, value)) in bars.iter().enumerate() {
+        let (y, width) = ((row + 1) * ROW_HEIGHT, (value / largest * BAR_WIDTH).max(1.0));
+        let color = if name == OURS { "#1f6feb" } else { "#8c959f" };
+        let _ = writeln!(
+            svg,
+            "<text y='{y}'>{}</text><rect x='{BAR_X}' y='{}' width='{width:.0}' height='16' fill='{color}'/>\
+             <text x='{:.0}' y='{y}'>{}</text>",
+            escape(name),
+            y - 12,
+            BAR_X + width + 5.0,
+            rounded(value),
+        );
+    }
+    svg
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bars_are_proportional_and_labels_stay_text() {
+        let svg = render(&[Panel { title: "a < b", bars: vec![(OURS, 3000.0), ("artemis", 1000.0)] }]);
+        for wanted in ["a &lt; b", "width='150'", "width='50'", ">3,000<"] {
+            assert!(svg.contains(wanted), "{wanted} is not in\n{svg}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Packhorse's memory and restart time with default settings, against fixed targets.
+
+use super::broker::{Broker, expect};
+use super::crowd::{Pair, concurrently, connect};
+use super::{Options, Part, Result, Results};
+use crate::load::Load;
+use crate::report::rounded;
+use crate::stats::print_target;
+use crate::system::System;
+
+const QUEUE: &str = "backlog";
+const MAX_BACKLOG_MIB: f64 = 512.0;
+
+/// The cost of filling a queue, killing and restarting the broker, and draining the queue in order.
+struct Cycle {
+    count: u32,
+    filling_mib: f64,
+    restart_seconds: f64,
+    draining_mib: f64,
+}
+
+impl Cycle {
+    async fn run(broker: Broker, count: u32, size: u32) -> Result<Cycle> {
+        broker.fill(QUEUE, 0..count, size).await?;
+        let filling_mib = broker.peak_rss_mib()?;
+        let (broker, restart_seconds) = broker.restart(QUEUE).await?;
+        // One more message shows that nothing else follows the backlog.
+        broker.fill(QUEUE, count..count + 1, size).await?;
+        let consumer = broker.session().await?.consumer(QUEUE).await?;
+        for number in 0..=count {
+            expect(&consumer, number).await?;
+        }
+        Ok(Cycle { count, filling_mib, restart_seconds, draining_mib: broker.peak_rss_mib()? })
+    }
+
+    fn record(&self, part: Part, results: &mut Results) {
+        for (measure, value) in [
+            ("peak RSS while filling, MiB", self.filling_mib),
+            ("first delivery after SIGKILL, s", self.restart_seconds),
+            ("peak RSS while starting and draining, MiB", self.draining_mib),
+        ] {
+            results.add(part, &format!("{} messages: {measure}", rounded(self.count.into())), value);
+        }
+    }
+
+    fn peak_mib(&self) -> f64 {
+        self.filling_mib.max(self.draining_mib)
+    }
+}
+
+pub(super) async fn check_backlog(options: &Options, system: &System, results: &mut Results) -> Result<()> {
+    let (count, size) = (options.messages.unwrap_or(30_000_000), options.size.unwrap_or(64));
+    let cycle = Cycle::run(Broker::start(options, system)?, count, size).await?;
+    cycle.record(Part::Backlog, results);
+    if cycle.peak_mib() >= MAX_BACKLOG_MIB {
+        return Err(format!("peak RSS must be under {MAX_BACKLOG_MIB} MiB, got {:.0}", cycle.peak_mib()).into());
+    }
+    Ok(())
+}
+
+pub(super) async fn run(options: &Options, system: &System, results: &mut Results) -> Result<()> {
+    let start = || Broker::start(options, system);
+    let (deepest, mut restarts) = (options.messages.unwrap_or(10_000_000), Vec::new());
+    for count in [deepest / 10, deepest] {
+        let cycle = Cycle::run(start()?, count, options.size.unwrap_or(256)).await?;
+        cycle.record(Part::Memory, results);
+        print_target("peak RSS at most 384 MiB", cycle.peak_mib() <= 384.0);
+        restarts.push(cycle.restart_seconds);
+    }
+    let mut check = |measure, value: f64, limit: f64| {
+        results.add(Part::Memory, measure, value);
+        print_target(&format!("at most {limit}"), value <= limit);
+    };
+    check("Ratio of the two restart times", restarts[1] / restarts[0], 2.0);
+    check("RSS after steady load, MiB", steady_load(start()?, options).await?, 64.0);
+    check("Idle connection with two links, KiB", idle_connection(start()?, options.connections).await?, 16.0);
+    check("Empty queue, KiB", empty_queue(start()?, options.queues).await?, 1.0);
+    Ok(())
+}
+
+async fn steady_load(broker: Broker, options: &Options) -> Result<f64> {
+    broker.fill(QUEUE, 0..40, 256).await?;
+    let arguments = ["--rate=8000".into(), "--warmup=0".into(), format!("--time={}", options.seconds.unwrap_or(60))];
+    let ended = Load::at_once(&options.broker, &broker.running, &["steady".into()], &arguments)?;
+    if ended.violated { Err(format!("the history is wrong: {}", ended.figures).into()) } else { broker.rss_mib() }
+}
+
+async fn idle_connection(broker: Broker, count: u32) -> Result<f64> {
+    let before = broker.idle_rss_kib().await?;
+    let _connections = connect(&broker, &[QUEUE.into()], count).await?;
+    Ok((broker.idle_rss_kib().await? - before) / f64::from(count))
+}
+
+/// Each queue has carried a message. A first set of queues brings the broker's buffers to their working size.
+async fn empty_queue(broker: Broker, count: u32) -> Result<f64> {
+    let (session, mut rss) = (broker.session().await?, Vec::new());
+    for prefix in ["first", "second"] {
+        let pairs = broker.declare(prefix, count)?.into_iter().map(|address| Pair::attach(session.clone(), address));
+        let tasks = pairs.map(|pair| async {
+            let pair = pair.await?;
+            pair.pass(0).await?;
+            pair.producer.close().await?;
+            Ok(pair.consumer.close().await?)
+        });
+        concurrently(tasks).await?;
+        rss.push(broker.idle_rss_kib().await?);
+    }
+    Ok((rss[1] - rss[0]) / f64::from(count))
+}
