@@ -118,6 +118,7 @@ pub(crate) fn serve(args: &Serve) -> End {
     if let Err(why) = crate::planted::choose() {
         return wrong(&Mistake(why));
     }
+    packhorse_os::disable_huge_pages();
     match effective(args).and_then(ServeConfig::new) {
         Ok(config) => End::Code(packhorse_runtime::serve(config).code()),
         Err(mistake) => wrong(&mistake),

@@ -50,6 +50,11 @@ pub fn use_precise_timers() {
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1000));
 }
 
+/// Opts the process out of transparent huge pages, with which one used byte keeps 2 MiB resident.
+pub fn disable_huge_pages() {
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// Sends a datagram to a Unix socket in the abstract namespace.
 pub fn send_to_abstract_socket(name: &str, message: &[u8]) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(message, &SocketAddr::from_abstract_name(name)?).map(drop)

@@ -24,6 +24,9 @@ pub fn boot_id() -> Option<String> {
 /// Does nothing: timer slack is not adjustable.
 pub fn use_precise_timers() {}
 
+/// Does nothing: only Linux has transparent huge pages.
+pub fn disable_huge_pages() {}
+
 /// Fails: only Linux has abstract socket names.
 pub fn send_to_abstract_socket(_name: &str, _message: &[u8]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())

@@ -3,6 +3,7 @@
 //! Must not know protocols or queues' rules: it moves inputs and effects between shards and the outside.
 
 mod addresses;
+mod allocator;
 mod backend;
 mod bridges;
 mod clock;

@@ -3,6 +3,7 @@
 //! Start-up: bind ports, serve HTTP, open the store, recover the shards, accept AMQP, announce readiness. Shutdown:
 //! withdraw readiness, stop the shards, stop HTTP, close the store.
 
+use crate::allocator::{RELEASE_INTERVAL, release_free_memory};
 use crate::backend::{Backend, OpenContext, Opened, Services};
 use crate::clock::Clock;
 use crate::config::{ServeConfig, broker_options};
@@ -179,9 +180,10 @@ impl Running {
         self.ready.announce();
         loop {
             let written = file.as_mut().is_none_or(ReadyFile::ensure_written);
-            if let Some(Event::Shutdown) = self.next_event(if written { Duration::MAX } else { READY_FILE_RETRY })? {
+            if let Some(Event::Shutdown) = self.next_event(if written { RELEASE_INTERVAL } else { READY_FILE_RETRY })? {
                 return Ok(());
             }
+            release_free_memory();
         }
     }
 
