@@ -25,7 +25,7 @@ pub struct Config {
     pub link_credit_max: u32,
     /// Bytes that a producer link's credit may stand for: credit × mean size.
     pub link_credit_bytes: u64,
-    /// Memory for bodies, all shards together.
+    /// Memory for cached bodies, queues and connections, all shards together.
     pub memory_bytes: u64,
     /// Output held per connection before its links get no dispatch.
     pub max_output_bytes: usize,

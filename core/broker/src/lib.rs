@@ -10,6 +10,7 @@ mod content;
 mod context;
 mod error;
 mod frontend;
+mod idle;
 mod io;
 mod lanes;
 mod links;

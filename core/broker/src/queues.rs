@@ -9,6 +9,7 @@ mod clock;
 mod contents;
 mod duplicates;
 mod limits;
+mod memory;
 mod notices;
 mod operator;
 mod overflow;
@@ -41,10 +42,11 @@ use capacity::{Claim, Producers};
 use clock::ClockWatch;
 use contents::{Prefixes, ShardContents};
 use duplicates::IdBudget;
+use memory::{Footprint, Memory};
 use notices::Notices;
 use overflow::Overflow;
-use packhorse_model::{Map, QueueId, QueueKind, Seed, Sequence};
-use packhorse_queue::{self as queue, Backoff, Input, Queue};
+use packhorse_model::{Map, OnFull, QueueId, QueueKind, Seed, Sequence};
+use packhorse_queue::{self as queue, Backoff, Input, Lazy, Queue};
 use packhorse_store::{Loaded, Meta, Recovered, Ticket};
 use paging::Paging;
 use relocation::Relocations;
@@ -63,16 +65,17 @@ const DISPATCH_RUN: u32 = 64;
 struct QueueSlot {
     queue: Queue,
     scheduled: Scheduled,
-    producers: Producers,
-    waiting: Waiting,
+    producers: Lazy<Producers>,
+    waiting: Lazy<Waiting>,
     /// Set while producers without credit keep the queue above its limits.
     overflow: Option<Box<Overflow>>,
-    watch: Watch,
+    watch: Lazy<Watch>,
     /// Set if the queue fans out.
     source: Option<Box<Source>>,
     auto_delete: AutoDelete,
     /// Its share of the entries that [`Paging`] counts as used.
     resident: u32,
+    footprint: Footprint,
 }
 
 pub(crate) struct QueueSet {
@@ -90,6 +93,7 @@ pub(crate) struct QueueSet {
     prefixes: Prefixes,
     /// Set if the store is paged.
     paging: Option<Paging>,
+    memory: Memory,
     /// Memory of the messages that wait for capacity in all queues.
     waiting_bytes: u64,
     /// How long a relayed message waits for capacity.
@@ -118,6 +122,7 @@ impl QueueSet {
             clock: ClockWatch::default(),
             prefixes: Prefixes::default(),
             paging: None,
+            memory: Memory::default(),
             waiting_bytes: 0,
             relay_timeout_us: Options::default().block_timeout_ms * 1000,
             overflow_bytes: Options::default().overflow_bytes,
@@ -164,13 +169,14 @@ impl QueueSet {
         let slot = self.slots.insert(QueueSlot {
             queue,
             scheduled: Scheduled::default(),
-            producers: Producers::default(),
-            waiting: Waiting::default(),
+            producers: Lazy::default(),
+            waiting: Lazy::default(),
             overflow: None,
-            watch: Watch::default(),
+            watch: Lazy::default(),
             source: None,
             auto_delete: AutoDelete::default(),
             resident: 0,
+            footprint: Footprint::default(),
         });
         self.by_id.insert(id, slot);
         if id.kind() == QueueKind::Topic {
@@ -221,10 +227,11 @@ impl QueueSet {
         self.end_paging(cx, slot);
         cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(id)));
         self.retired.add(&self.slots[slot].queue);
-        let QueueSlot { scheduled, waiting, .. } = self.slots.remove(slot);
+        let QueueSlot { scheduled, mut waiting, footprint, .. } = self.slots.remove(slot);
+        self.memory.remove(cx, footprint);
         self.schedule.remove(slot, &scheduled);
         self.changed.push(id);
-        self.reject_deleted(cx, id, waiting);
+        self.reject_deleted(cx, id, std::mem::take(&mut *waiting));
         self.subscribers.remove_queue(cx, slot, id);
         self.relocations.remove_queue(cx, id);
         self.staged.remove_queue(cx, id);
@@ -377,7 +384,9 @@ impl QueueSet {
         cx.storage.seal_volatile();
         for slot in self.schedule.take_ready() {
             let QueueSlot { queue, waiting, .. } = &mut self.slots[slot];
-            waiting.check_dead_letter_queue(cx, topology, queue);
+            if queue.on_full() == OnFull::DropOldest {
+                waiting.check_dead_letter_queue(cx, topology, queue);
+            }
             let (mut turn, cache) = cx.storage.turn_with_cache(cx.now);
             let mut contents = ShardContents { cache, prefixes: &mut self.prefixes };
             let mut has_more = queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
@@ -391,7 +400,8 @@ impl QueueSet {
                 cx.storage.seal_volatile();
             }
             has_more |= self.page(cx, slot);
-            let QueueSlot { queue, scheduled, producers, watch, auto_delete, .. } = &mut self.slots[slot];
+            let QueueSlot { queue, scheduled, producers, watch, auto_delete, footprint, .. } = &mut self.slots[slot];
+            self.memory.update(cx, slot, queue, footprint);
             if watch.is_watched {
                 self.changed.push(queue.id());
             }
@@ -422,12 +432,13 @@ impl QueueSet {
 
     pub(crate) fn on_loaded(&mut self, cx: &mut Context, loaded: &Loaded) {
         let buffer = cx.storage.on_loaded(loaded);
+        self.claim_loaded(cx, loaded);
         self.apply_to(cx, loaded.load.queue, Input::Loaded { buffer, loaded });
     }
 
     /// Brings the body cache back within its budget.
     pub(crate) fn evict_bodies(&mut self, cx: &mut Context) {
-        cx.storage.seal_volatile();
+        self.release_unclaimed_bodies(cx);
         cx.storage.evict(|level, key, buffer, batch| {
             let slot = self.slot(key.queue)?;
             let spilled = self.slots[slot].queue.spill(level, key.sequence, buffer)?;
@@ -443,7 +454,7 @@ impl QueueSet {
     /// Returns when [`QueueSet::tick`] next has work, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let timer = self.schedule.next_deadline().map(|at_us| self.clock.limit(at_us));
-        timer.into_iter().chain(self.notices.next_deadline()).min()
+        timer.into_iter().chain(self.notices.next_deadline()).chain(self.memory.next_deadline()).min()
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context) {
@@ -453,6 +464,7 @@ impl QueueSet {
             self.schedule.wake(slot, &mut self.slots[slot].scheduled);
         }
         self.notices.tick(cx);
+        self.shrink_idle(cx);
     }
 
     /// Logs the counts that rate limiting has held back, before a shutdown.

@@ -174,11 +174,7 @@ impl<S: Store> Shard<S> {
         let Shard { owners, connections, .. } = self;
         owners.cx.now = now;
         match input {
-            Input::Received { connection, bytes } => {
-                if let Some(frontend) = connections.by_id(connection) {
-                    frontend.receive(&mut owners.broker(), bytes);
-                }
-            }
+            Input::Received { connection, bytes } => connections.receive(&mut owners.broker(), connection, bytes),
             Input::Accepted { connection, .. } | Input::Established { connection, .. }
                 if self.phase != Phase::Running =>
             {
@@ -266,6 +262,7 @@ impl<S: Store> Shard<S> {
         owners.lanes.end_turn(&mut owners.cx, &mut owners.queues);
         owners.queues.answer_drains(&mut owners.cx);
         owners.deliver_all(connections);
+        owners.cx.storage.set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
         owners.queues.evict_bodies(&mut owners.cx);
         owners.cx.storage.submit(store);

@@ -7,9 +7,11 @@ mod confirms;
 mod large;
 mod pages;
 mod ring;
+mod working_set;
 
 pub(crate) use large::Client;
 pub(crate) use ring::Ring;
+pub(crate) use working_set::CacheClaim;
 
 use crate::config::Config;
 use crate::mail::{Answer, Body, LinkRef, Payload, Receipt, STORE_OUTBOX};
@@ -168,6 +170,11 @@ impl Storage {
 
     pub(crate) fn cache(&self) -> &Ring {
         &self.ring
+    }
+
+    /// Tells the cache how much memory the shard uses otherwise.
+    pub(crate) fn set_other_memory(&mut self, bytes: u64) {
+        self.ring.reserve(bytes);
     }
 
     pub(crate) fn large(&mut self) -> &mut LargeBodies {

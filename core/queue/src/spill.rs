@@ -9,6 +9,37 @@ use packhorse_model::{Content, Head, QueueName, QueueSettings, Resident, Sequenc
 use packhorse_store::{Batch, Op};
 
 impl Queue {
+    /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
+    pub fn unpaged(&self) -> (u64, u64) {
+        let (live, paged) = (self.counts.live(), self.paged());
+        (live.0 - paged.0, live.1 - paged.1)
+    }
+
+    /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the entry may still need
+    /// the buffer, because a relocation or a commit in progress refers to it too.
+    pub fn vacate(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        buffer: u64,
+        copy: &mut dyn FnMut(Resident) -> Resident,
+    ) -> bool {
+        let Some(place) = self.find(level, sequence) else { return self.transactions.ending.is_empty() };
+        if self.doomed.contains_key(&(level, sequence)) {
+            return false;
+        }
+        let packed = &mut self.list_mut(level).slot_mut(place).packed;
+        if let Content::Body(body) = packed.content()
+            && body.buffer == buffer
+            && packed.state() != State::Gone
+            && !packed.has(Flag::Stored)
+        {
+            let Resident { buffer, offset, length } = copy(body);
+            packed.place(buffer, offset, length);
+        }
+        true
+    }
+
     /// Makes sure that the store knows the queue. Call it before handing the store a spilled body.
     pub fn register(&mut self, batch: &mut Batch) {
         if !core::mem::replace(&mut self.registered, true) {

@@ -45,7 +45,7 @@ fn default_shards() -> Value {
     Value::Number((cores / 2).clamp(1, 16))
 }
 
-/// Lowers a default budget to a quarter of the cgroup's limit. Two budgets then leave half to indexes and connections.
+/// Lowers a default budget to a quarter of the cgroup's limit. Two budgets then leave half in reserve.
 fn memory_budget(usual: u64, limit: Option<u64>) -> Value {
     Value::Number(limit.map_or(usual, |limit| (limit / 4).clamp(16 << 20, usual)))
 }
@@ -125,7 +125,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "limits.max_sessions", Kind::Count(1, 65_535), Value::Number(broker().max_sessions.into()), "Maximum sessions per connection";
     "limits.link_credit_max", Kind::Count(1, 1 << 20), Value::Number(broker().link_credit_max.into()), "Maximum credit of a producer link, in messages";
     "limits.link_credit_bytes", Kind::Bytes(1, 1 << 40), Value::Number(broker().link_credit_bytes), "Maximum credit of a producer link, in bytes at its average message size";
-    "limits.memory_bytes", Kind::Bytes(16 << 20, 1 << 50), memory_budget(broker().memory_bytes, packhorse_os::memory_limit()), "Memory for cached message bodies across all shards";
+    "limits.memory_bytes", Kind::Bytes(16 << 20, 1 << 50), memory_budget(broker().memory_bytes, packhorse_os::memory_limit()), "Memory for cached messages, queues and connections across all shards";
     "limits.max_output_bytes", Kind::Bytes(64 << 10, 1 << 30), Value::Number(broker().max_output_bytes as u64), "Output buffered for a connection before deliveries to it pause";
     "limits.idle_timeout_ms", Kind::Millis(0, DAY_MS), Value::Number(broker().idle_timeout_ms.into()), "Time without traffic before an AMQP connection is closed; 0 for no timeout";
     "limits.max_handshakes", Kind::Count(1, 1 << 16), Value::Number(4096), "Maximum unfinished TLS and WebSocket handshakes; a new one evicts the oldest of the busiest address";

@@ -65,6 +65,7 @@ mod sending;
 mod serial;
 mod session;
 mod settle;
+mod shrink;
 mod slab;
 mod tags;
 mod terms;

@@ -36,6 +36,10 @@ impl<T> Slab<T> {
             Some(index) => index,
             None => {
                 let index = u32::try_from(self.slots.len()).expect("tables are capped far below 2^32");
+                // Most connections have one session and two links, and a vector would start with space for four.
+                if index < 2 {
+                    self.slots.reserve_exact(1);
+                }
                 self.slots.push(Slot { generation: 0, value: None });
                 index
             }
@@ -67,6 +71,10 @@ impl<T> Slab<T> {
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(index);
         Some(value)
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.slots.iter_mut().filter_map(|slot| slot.value.as_mut())
     }
 
     /// All values, in order of index.

@@ -184,6 +184,17 @@ impl Frontend {
     pub(crate) fn report(&self) -> Report {
         dispatch!(self, connection => connection.report())
     }
+
+    /// Frees the spare memory of an idle connection.
+    pub(crate) fn shrink(&mut self) {
+        match self {
+            Frontend::Amqp10(connection) => connection.shrink(),
+            Frontend::OpenWire(connection) => connection.shrink(),
+            Frontend::Stomp(connection) => connection.shrink(),
+            #[cfg(test)]
+            Frontend::Test(_) => {}
+        }
+    }
 }
 
 /// Shortens a peer's text for a log line or an alarm.

@@ -138,6 +138,13 @@ impl Consumer {
         std::mem::replace(&mut self.blocked, blocked) != blocked
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.pending.shrink_to_fit();
+        if self.unsettled.len() == 0 {
+            self.unsettled = Unsettled::default();
+        }
+    }
+
     pub(crate) fn is_halted(&self) -> bool {
         self.halted
     }

@@ -11,7 +11,7 @@ use super::{QueueSet, QueueSlot, capacity_for_peers};
 use crate::context::Context;
 use crate::mail::{Answer, LinkRef, Overdraft, ProducerSignal};
 use packhorse_model::QueueId;
-use packhorse_queue::Queue;
+use packhorse_queue::{Empty, Queue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -42,7 +42,16 @@ pub(super) struct Producers {
     check_at_us: Option<u64>,
 }
 
+impl Empty for Producers {
+    const EMPTY: &'static Producers =
+        &Producers { links: BTreeSet::new(), blocked: BTreeMap::new(), check_at_us: None };
+}
+
 impl Producers {
+    pub(super) fn is_unused(&self) -> bool {
+        self.len() == 0 && self.check_at_us.is_none()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.links.len() + self.blocked.len()
     }
@@ -128,6 +137,9 @@ impl QueueSet {
         let now_us = cx.now.mono_us;
         if self.slots[slot].overflow.is_some() {
             self.serve_overflow(cx, slot);
+        }
+        if self.slots[slot].producers.is_unused() && self.slots[slot].waiting.is_idle() {
+            return false;
         }
         let admitted = self.admit_waiting(cx, slot);
         let check_is_due = self.slots[slot].producers.check_at_us.take_if(|at_us| *at_us <= now_us).is_some();

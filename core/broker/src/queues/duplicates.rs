@@ -17,13 +17,21 @@ use std::collections::{BTreeSet, BinaryHeap};
 pub(super) struct IdBudget {
     /// Ids added since the last count.
     added: u32,
+    counted: usize,
     /// Queues that have been given duplicate ids.
     queues: BTreeSet<QueueId>,
 }
 
 impl IdBudget {
+    /// Notes that a queue gets another id.
     pub(super) fn track(&mut self, queue: QueueId) {
         self.queues.insert(queue);
+        self.added += 1;
+    }
+
+    /// Returns about how many ids the queues remember.
+    pub(super) fn estimate(&self) -> u64 {
+        self.counted as u64 + u64::from(self.added)
     }
 }
 
@@ -111,7 +119,6 @@ impl QueueSet {
         let limit = cx.config.all_duplicate_ids.max(1);
         let budget = &mut self.id_budget;
         budget.track(self.slots[slot].queue.id());
-        budget.added += 1;
         if budget.added < limit.div_ceil(16).min(1_024) {
             return;
         }
@@ -133,5 +140,6 @@ impl QueueSet {
             total -= count - left;
             counts.push((left, slot));
         }
+        budget.counted = total;
     }
 }

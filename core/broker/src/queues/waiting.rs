@@ -15,7 +15,7 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message};
 use crate::topology::Topology;
 use packhorse_model::{OnFull, QueueId, Reason, TxnId};
-use packhorse_queue::{Limit, Queue};
+use packhorse_queue::{Empty, Limit, Queue};
 use packhorse_txn::Cause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const DEADLOCK_TIMEOUT_US: u64 = 1_000_000;
 /// How long any other transaction waits without progress. This ends cycles through several queues.
 const WAIT_TIMEOUT_US: u64 = 30_000_000;
-/// Waiting messages may use this fraction of `limits.memory_bytes`, in addition to the body cache.
+/// Waiting messages may use this fraction of `limits.memory_bytes`.
 const MEMORY_DIVISOR: u64 = 4;
 /// Estimated memory of a waiting message without its body.
 const OVERHEAD_BYTES: u64 = 256;
@@ -67,6 +67,19 @@ pub(super) struct Waiting {
     drops_may_fail: bool,
 }
 
+impl Empty for Waiting {
+    const EMPTY: &'static Waiting = &Waiting {
+        messages: BTreeMap::new(),
+        senders: BTreeMap::new(),
+        relays: BTreeSet::new(),
+        admitted_at_us: 0,
+        failed_at_us: 0,
+        failed: BTreeSet::new(),
+        fillers: BTreeSet::new(),
+        drops_may_fail: false,
+    };
+}
+
 impl Waiting {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
@@ -76,6 +89,10 @@ impl Waiting {
     /// Returns whether there is neither a waiting message nor a transaction to track.
     pub(super) fn is_idle(&self) -> bool {
         self.is_empty() && self.failed.is_empty() && self.fillers.is_empty()
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.is_idle() && self.relays.is_empty() && !self.drops_may_fail
     }
 
     /// Returns the length of the message that is admitted next, or 0.
@@ -101,11 +118,9 @@ impl Waiting {
 
     /// Looks up whether a queue that drops its oldest messages can rely on its dead-letter queue.
     pub(super) fn check_dead_letter_queue(&mut self, cx: &Context, topology: &Topology, queue: &Queue) {
-        if queue.on_full() == OnFull::DropOldest {
-            let target = topology.directory().by_name(topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
-            self.drops_may_fail = queue.jammed()
-                || target.and_then(|target| topology.route(target.id)).is_some_and(|route| route.limited);
-        }
+        let target = topology.directory().by_name(topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
+        self.drops_may_fail =
+            queue.jammed() || target.and_then(|target| topology.route(target.id)).is_some_and(|route| route.limited);
     }
 
     /// Returns whether a message does not fit now, but may later.

@@ -3,7 +3,7 @@
 use super::{QueueSet, QueueSlot};
 use crate::context::Context;
 use packhorse_model::{OnFull, QueueId};
-use packhorse_queue::{Effect, Queue, Turn};
+use packhorse_queue::{Effect, Empty, Queue, Turn};
 
 /// The longest time that a consumer's drain waits for messages from other brokers.
 pub(crate) const POLL_WAIT_MS: u64 = 2_000;
@@ -18,7 +18,30 @@ pub(super) struct Watch {
     pub(super) demand: Demand,
 }
 
+impl Empty for Watch {
+    const EMPTY: &'static Watch = &Watch {
+        is_watched: false,
+        holds_drains: false,
+        demand: Demand {
+            consumers: 0,
+            bridges: 0,
+            credit: 0,
+            unwanted: 0,
+            selects: false,
+            credited_ms: None,
+            polls: 0,
+            polled_ms: 0,
+            stopped: false,
+        },
+    };
+}
+
 impl Watch {
+    pub(super) fn is_unused(&self) -> bool {
+        let Demand { bridges, credit, polls, stopped, .. } = self.demand;
+        !self.is_watched && !self.holds_drains && !stopped && bridges + credit + polls == 0
+    }
+
     /// A drain is held until the lanes have seen it.
     pub(super) fn note_credit(&mut self, now_ms: u64, drain: bool) {
         self.demand.credited_ms = Some(now_ms);
@@ -69,6 +92,7 @@ impl QueueSet {
         if let Some(slot) = self.slot(id) {
             let watch = &mut self.slots[slot].watch;
             (watch.is_watched, watch.holds_drains) = (is_watched, holds_drains);
+            watch.release_if(Watch::is_unused);
         }
     }
 

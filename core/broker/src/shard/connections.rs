@@ -1,11 +1,17 @@
 //! A shard's connections and their timers. A turn visits only the connections that something happened to.
 
 use crate::frontend::{Frontend, Report, Status, StoreOutbox};
+use crate::idle::IdleSlots;
 use crate::links::{Broker, Event};
 use crate::mail::{LinkRef, STORE_OUTBOX};
 use packhorse_model::{ConnectionId, Map, Seed, ShardId};
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;
+
+/// Estimated memory of a connection with a few links.
+const CONNECTION_BYTES: u64 = 16 << 10;
+/// A read or write of up to this size leaves a connection idle.
+const HEARTBEAT_BYTES: usize = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -31,6 +37,7 @@ pub(super) struct Connections {
     /// Closed connections. They stay until the next turn, so that the shell can write their last bytes.
     closed: Vec<usize>,
     timers: BTreeSet<(u64, usize)>,
+    idle: IdleSlots,
     /// Has links like a connection, but no socket.
     pub(super) store_outbox: StoreOutbox,
 }
@@ -44,6 +51,7 @@ impl Connections {
             touched: Vec::new(),
             closed: Vec::new(),
             timers: BTreeSet::new(),
+            idle: IdleSlots::default(),
             store_outbox: StoreOutbox::default(),
         }
     }
@@ -118,6 +126,11 @@ impl Connections {
                 self.timers.remove(&(at, slot));
             }
         }
+        self.idle.sweep(broker.mono_ms() * 1000, |slot| {
+            if let Some(connection) = self.slots.get_mut(slot) {
+                connection.frontend.shrink();
+            }
+        });
         while let Some(&(_, slot)) = self.timers.first().filter(|(at, _)| *at <= broker.mono_ms()) {
             self.timers.pop_first();
             if let Some(connection) = self.touch(slot) {
@@ -152,10 +165,24 @@ impl Connections {
     }
 
     pub(super) fn written(&mut self, broker: &mut Broker<'_>, id: ConnectionId, count: usize) {
-        if let Some(&slot) = self.by_id.get(&id)
-            && self.slots[slot].frontend.written(broker, count)
-        {
+        let Some(&slot) = self.by_id.get(&id) else { return };
+        self.note_traffic(broker, slot, count);
+        if self.slots[slot].frontend.written(broker, count) {
             self.touch(slot);
+        }
+    }
+
+    pub(super) fn receive(&mut self, broker: &mut Broker<'_>, id: ConnectionId, bytes: &[u8]) {
+        let Some(&slot) = self.by_id.get(&id) else { return };
+        self.note_traffic(broker, slot, bytes.len());
+        if let Some(connection) = self.touch(slot) {
+            connection.frontend.receive(broker, bytes);
+        }
+    }
+
+    fn note_traffic(&mut self, broker: &Broker<'_>, slot: usize, bytes: usize) {
+        if bytes > HEARTBEAT_BYTES {
+            self.idle.mark_used(slot, broker.mono_ms() * 1000);
         }
     }
 
@@ -169,7 +196,12 @@ impl Connections {
 
     /// Returns the earliest timer, in monotonic microseconds.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.timers.first().map(|(at_ms, _)| at_ms.saturating_mul(1000))
+        let timer = self.timers.first().map(|(at_ms, _)| at_ms.saturating_mul(1000));
+        timer.into_iter().chain(self.idle.next_deadline()).min()
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.slots.len() as u64 * CONNECTION_BYTES
     }
 
     pub(super) fn reports(&self) -> impl Iterator<Item = Report> {

@@ -11,6 +11,8 @@ use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored, Ticket};
 const SHARE_FROM_BYTES: usize = 64 << 10;
 /// Size of an operator's load. No queue asks for this size, so that their results cannot be confused.
 const PEEK_BYTES: u32 = 255 << 10;
+/// The bookkeeping of a cache buffer, which outweighs a single small body.
+const BUFFER_BYTES: usize = 128;
 
 /// The open cache buffer that non-persistent bodies are copied into.
 #[derive(Default)]
@@ -49,12 +51,17 @@ impl Storage {
             let body = self.batch.copy_body(bytes);
             return self.in_batch(body);
         }
+        (Content::Body(self.copy_volatile(bytes)), None)
+    }
+
+    #[inline]
+    pub(super) fn copy_volatile(&mut self, bytes: &[u8]) -> Resident {
         if self.volatile.number == 0 {
             self.volatile.number = self.ring.open();
         }
         let offset = self.volatile.bytes.len() as u32;
         self.volatile.bytes.extend_from_slice(bytes);
-        (Content::Body(Resident { buffer: self.volatile.number, offset, length: bytes.len() as u32 }), None)
+        Resident { buffer: self.volatile.number, offset, length: bytes.len() as u32 }
     }
 
     /// Locates a body of the batch in the cache, which gets the batch's pieces at the end of the turn.
@@ -89,14 +96,14 @@ impl Storage {
 
     /// Caches bodies that the store has. Returns the buffer's number.
     pub(crate) fn cache_stored(&mut self, bytes: Bytes) -> u64 {
-        let (buffer, held) = (self.ring.open(), bytes.len());
+        let (buffer, held) = (self.ring.open(), BUFFER_BYTES + bytes.len());
         self.ring.fill(buffer, bytes, held, Ticket(0));
         buffer
     }
 
     /// Caches bodies that the store does not have. Returns the buffer's number.
     pub(crate) fn cache_volatile(&mut self, bytes: Bytes, entries: Vec<(u8, EntryKey)>) -> u64 {
-        let (buffer, held) = (self.ring.open(), bytes.len());
+        let (buffer, held) = (self.ring.open(), BUFFER_BYTES + bytes.len());
         self.ring.fill_volatile(buffer, bytes, held, entries);
         buffer
     }
@@ -143,7 +150,7 @@ impl Storage {
             bytes.shrink_to_fit();
         }
         // With many subscribers, the list of entries outweighs the bodies that they share.
-        let held = bytes.capacity().max(size_of_val(&entries[..]));
+        let held = BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
         self.ring.fill_volatile(number, Bytes::from(bytes), held, entries);
     }
 
@@ -162,7 +169,7 @@ impl Storage {
         let capacity = batch.copied_capacity();
         for (index, (piece, buffer)) in batch.seal().iter().zip(self.piece_buffers.drain(..)).enumerate() {
             if buffer != 0 {
-                let held = if index == 0 { capacity } else { piece.len() };
+                let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
                 self.ring.fill(buffer, piece.clone(), held, self.ticket);
             }
         }

@@ -48,6 +48,9 @@ pub(crate) enum Spilling {
 #[derive(Debug)]
 pub(crate) struct Ring {
     slots: VecDeque<Slot>,
+    /// For each slot, the claimed bytes that lapse when it is evicted.
+    claims: VecDeque<u64>,
+    claimed: u64,
     /// Number of the first slot; the first buffer ever is 1, for 0 means "not in memory".
     oldest: u64,
     /// Memory held by all buffers.
@@ -60,6 +63,8 @@ pub(crate) struct Ring {
     volatile: u64,
     volatile_from: u64,
     budget: u64,
+    /// The part of the budget that is used outside the cache.
+    reserved: u64,
     spilling: Spilling,
     /// The most that may be pinned.
     pinned_max: u64,
@@ -74,12 +79,16 @@ const SPARE_FROM_BYTES: usize = 16 << 10;
 const LOAD_BYTES: u64 = 320 << 10;
 /// The largest buffer made ahead.
 const LARGEST_BYTES: usize = 1 << 20;
+/// What the cache may hold beyond twice the claims.
+const UNCLAIMED_BYTES: u64 = 4 << 20;
 
 impl Ring {
     /// A ring for about `budget` bytes, and what it pins besides.
     pub(crate) fn new(budget: u64, pinned_max: u64) -> Ring {
         Ring {
             slots: VecDeque::new(),
+            claims: VecDeque::new(),
+            claimed: 0,
             oldest: 1,
             bytes: 0,
             pinned: 0,
@@ -87,6 +96,7 @@ impl Ring {
             volatile: 0,
             volatile_from: 1,
             budget,
+            reserved: 0,
             spilling: Spilling::Allowed,
             pinned_max,
             spare: Vec::new(),
@@ -138,7 +148,28 @@ impl Ring {
         if self.spilling == Spilling::NoSpace && self.volatile > 0 {
             self.budget.saturating_mul(2)
         } else {
-            self.budget
+            self.budget - self.reserved
+        }
+    }
+
+    /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the allocator.
+    pub(super) fn reserve(&mut self, bytes: u64) {
+        self.reserved = self.budget / 4 + bytes.min(self.budget / 2);
+    }
+
+    /// Adds a claim that lapses with the newest buffer. Returns that buffer's number.
+    pub(super) fn claim(&mut self, bytes: u64) -> u64 {
+        if let Some(claim) = self.claims.back_mut() {
+            *claim += bytes;
+            self.claimed += bytes;
+        }
+        self.oldest + self.slots.len() as u64 - 1
+    }
+
+    pub(super) fn unclaim(&mut self, buffer: u64, bytes: u64) {
+        if let Some(index) = buffer.checked_sub(self.oldest) {
+            self.claims[index as usize] -= bytes;
+            self.claimed -= bytes;
         }
     }
 
@@ -158,6 +189,7 @@ impl Ring {
     /// Takes the next number, for a buffer whose bytes come later.
     pub(crate) fn open(&mut self) -> u64 {
         self.slots.push_back(Slot::Open);
+        self.claims.push_back(0);
         self.oldest + self.slots.len() as u64 - 1
     }
 
@@ -226,16 +258,50 @@ impl Ring {
                 }
                 _ => return None,
             }
-            if let Some(Slot::Stored { bytes, held, after }) = self.slots.pop_front() {
-                self.read -= u64::from(after == Ticket(0));
-                if planted(Planted::LeakMemory) {
-                    std::mem::forget(bytes);
-                } else {
-                    self.bytes -= held as u64;
-                    self.keep(bytes);
-                }
+            self.evict_oldest();
+        }
+    }
+
+    /// Evicts stored buffers while the cache far exceeds the claims. Stops at a buffer of non-persistent bodies, which
+    /// the caller must pass to [`Ring::put_back`].
+    pub(super) fn trim(&mut self, durable: Ticket) -> Option<Spill> {
+        while self.bytes > UNCLAIMED_BYTES + 2 * self.claimed {
+            match self.slots.front()? {
+                Slot::Volatile { .. } => return self.oldest_volatile(),
+                Slot::Stored { after, .. } if *after > durable => break,
+                Slot::Open => break,
+                Slot::Stored { .. } | Slot::Empty => self.evict_oldest(),
             }
-            self.oldest += 1;
+        }
+        None
+    }
+
+    /// Returns a buffer with the entries that still need it, and frees it if there are none.
+    pub(super) fn put_back(&mut self, Spill { buffer, bytes, held, entries }: Spill) {
+        if entries.is_empty() {
+            self.set(buffer, Slot::Empty);
+            self.keep(bytes);
+        } else {
+            self.fill_volatile(buffer, bytes, held, entries);
+        }
+    }
+
+    fn evict_oldest(&mut self) {
+        if let Some(Slot::Stored { bytes, held, after }) = self.slots.pop_front() {
+            self.read -= u64::from(after == Ticket(0));
+            if planted(Planted::LeakMemory) {
+                std::mem::forget(bytes);
+            } else {
+                self.bytes -= held as u64;
+                self.keep(bytes);
+            }
+        }
+        self.claimed -= self.claims.pop_front().unwrap_or(0);
+        self.oldest += 1;
+        let enough = 2 * self.slots.len().max(1024);
+        if self.slots.capacity() > 2 * enough {
+            self.slots.shrink_to(enough);
+            self.claims.shrink_to(enough);
         }
     }
 
@@ -260,7 +326,7 @@ impl Ring {
     /// Keeps the memory of an evicted buffer, if nobody else has a part of it.
     fn keep(&mut self, bytes: Bytes) {
         if self.spare.len() < SPARES
-            && bytes.len() >= SPARE_FROM_BYTES
+            && (SPARE_FROM_BYTES..=LARGEST_BYTES).contains(&bytes.len())
             && let Ok(buffer) = bytes.try_into_mut()
         {
             let mut buffer = Vec::from(buffer);

@@ -11,7 +11,8 @@ pub(crate) struct Directory {
     by_name: BTreeMap<QueueName, QueueId>,
     /// Topics have a namespace of their own.
     topics: BTreeMap<QueueName, QueueId>,
-    by_id: Map<QueueId, QueueDefinition>,
+    /// Boxed, because up to half of the table is vacant.
+    by_id: Map<QueueId, Box<QueueDefinition>>,
 }
 
 impl Directory {
@@ -23,7 +24,7 @@ impl Directory {
         if let Some(names) = self.namespace(id) {
             names.insert(name.clone(), id);
         }
-        self.by_id.insert(id, QueueDefinition { id, name, settings });
+        self.by_id.insert(id, Box::new(QueueDefinition { id, name, settings }));
     }
 
     /// Replaces the settings of a queue, unless it was deleted.
@@ -39,7 +40,7 @@ impl Directory {
         if let Some(names) = self.namespace(id).filter(|names| names.get(&queue.name) == Some(&id)) {
             names.remove(&queue.name);
         }
-        Some(queue)
+        Some(*queue)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -51,7 +52,7 @@ impl Directory {
     }
 
     pub(crate) fn by_name(&self, name: &str) -> Option<&QueueDefinition> {
-        self.by_id.get(self.by_name.get(name)?)
+        self.by_id(*self.by_name.get(name)?)
     }
 
     fn namespace(&mut self, id: QueueId) -> Option<&mut BTreeMap<QueueName, QueueId>> {
@@ -63,7 +64,7 @@ impl Directory {
     }
 
     pub(crate) fn topic(&self, name: &str) -> Option<&QueueDefinition> {
-        self.by_id.get(self.topics.get(name)?)
+        self.by_id(*self.topics.get(name)?)
     }
 
     /// Returns the queues of all shards in name order.
@@ -74,7 +75,7 @@ impl Directory {
     /// Returns the topics in name order, starting after the name `after`.
     pub(crate) fn topics<'d>(&'d self, after: Option<&'d str>) -> impl Iterator<Item = &'d QueueDefinition> {
         let names = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.topics.range::<str, _>(names).filter_map(|(_, id)| self.by_id.get(id))
+        self.topics.range::<str, _>(names).filter_map(|(_, id)| self.by_id(*id))
     }
 
     pub(crate) fn by_address(&self, address: &Address) -> Option<&QueueDefinition> {
@@ -85,7 +86,7 @@ impl Directory {
     }
 
     pub(crate) fn by_id(&self, id: QueueId) -> Option<&QueueDefinition> {
-        self.by_id.get(&id)
+        self.by_id.get(&id).map(Box::as_ref)
     }
 
     /// Returns the queues of shard `owner` in name order, starting after the name `after`.
@@ -97,7 +98,7 @@ impl Directory {
         self.by_name
             .range::<str, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
             .filter(move |(_, id)| id.owner(self.shards) == owner)
-            .filter_map(|(_, id)| self.by_id.get(id))
+            .filter_map(|(_, id)| self.by_id(*id))
     }
 }
 

@@ -275,3 +275,95 @@ fn a_dead_letter_spilled_while_its_queue_is_being_created() {
         assert_eq!(world.queue("DLQ").counters.depth, 0);
     });
 }
+
+/// Passes 16 MB through the queue `busy`, and calls `meanwhile` after each megabyte.
+fn pass_traffic(world: &mut World, durable: bool, mut meanwhile: impl FnMut(&mut World, u64)) {
+    let c = world.client("busy");
+    let (s, r) = (world[c].sender("busy"), world[c].receiver("busy", 1_000));
+    for round in 0..16 {
+        for n in 0..20 {
+            world[c].send(s, Msg::new(n).length(50_000).durable(durable).bytes());
+        }
+        world.run();
+        assert_eq!(world[c].accept_all(r), 20);
+        world.run();
+        meanwhile(world, round);
+    }
+}
+
+#[test]
+fn acknowledged_bodies_leave_memory_although_older_messages_wait() {
+    each(|world| {
+        world.fill("q", 0..40);
+        pass_traffic(world, true, |world, _| assert!(memory(world) < 5 << 20));
+        assert_eq!(drain(world, 100), Vec::from_iter(0..40));
+    });
+}
+
+#[test]
+fn waiting_non_persistent_bodies_neither_pin_memory_nor_reach_the_store() {
+    each(|world| {
+        world.declare("busy");
+        let c = world.client("slow");
+        let s = world[c].sender("q");
+        world.run();
+        world.hold_store();
+        pass_traffic(world, false, |world, round| {
+            assert!(memory(world) < 5 << 20);
+            world[c].send(s, Msg::new(round).durable(false).bytes());
+        });
+        assert_eq!((drain(world, 100), unflushed(world)), (Vec::from_iter(0..16), 0));
+        world.free_store();
+    });
+}
+
+#[test]
+fn a_backlog_within_the_budget_is_cached_until_it_is_consumed() {
+    in_one(
+        |_| {},
+        |world| {
+            (0..10).for_each(|_| fill(world, |_| true));
+            assert!(memory(world) >= 8_000_000);
+            assert_eq!(drain(world, 500).len(), 2_000);
+            assert!(memory(world) <= 4 << 20);
+        },
+    );
+}
+
+#[test]
+fn connections_reduce_the_memory_for_bodies() {
+    in_one(
+        |config| config.memory_bytes = 1 << 20,
+        |world| {
+            fill(world, |_| true);
+            let before = memory(world);
+            world.clients((0..40).map(|n| format!("idle-{n}")));
+            world.run();
+            assert!(memory(world) < before / 2);
+            assert_eq!(drain(world, 100), Vec::from_iter(0..200));
+        },
+    );
+}
+
+#[test]
+fn a_fast_consumer_gets_its_whole_credit_between_two_flushes() {
+    in_one(
+        |_| {},
+        |world| {
+            world.fill("q", 0..15_000);
+            let c = world.client("fast");
+            let r = world[c].receiver("q", 0);
+            world.run();
+            world.hold_store();
+            let mut received = Vec::new();
+            while world[c].links[r].got.len() < 13_000 {
+                world.flush();
+                world[c].credit(r, 1_000);
+                world.pass(5);
+                received.push(world[c].accept_all(r));
+            }
+            assert!(received.iter().rev().take(3).all(|count| *count >= 1_000), "{received:?}");
+            world.free_store();
+        },
+    );
+}

@@ -311,6 +311,15 @@ impl Connection {
         has_space || self.has_unsent_frames() || self.paused && self.engine.wants_read()
     }
 
+    pub(crate) fn shrink(&mut self) {
+        self.engine.shrink_to_fit();
+        self.links.shrink_to_fit();
+        (self.header, self.outcomes) = (Vec::new(), Vec::new());
+        if self.unread.is_empty() {
+            self.unread = Vec::new();
+        }
+    }
+
     pub(crate) fn report(&self) -> Report {
         Report {
             sessions: self.sessions.len(),

@@ -38,6 +38,13 @@ impl Outbound {
         }
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.consumer.shrink_to_fit();
+        if let Some(tags) = self.tags.as_mut().filter(|_| self.consumer.in_flight() == 0) {
+            tags.forget_deliveries();
+        }
+    }
+
     pub(super) fn is_sending(&self) -> bool {
         self.sending.is_some()
     }

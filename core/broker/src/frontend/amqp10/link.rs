@@ -119,6 +119,14 @@ impl LinkTable {
         self.slots.iter().map(|(_, link)| link)
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        for (_, link) in &mut self.slots {
+            if let Kind::Consumer(outbound) = &mut link.kind {
+                outbound.shrink_to_fit();
+            }
+        }
+    }
+
     /// Returns the tokens of one session's links, or of all links.
     pub(super) fn tokens(&self, session: Option<SessionId>) -> Vec<u64> {
         let pairs = match session {

@@ -29,6 +29,10 @@ impl Tags {
         Tags { consumer, next: first, ids: Vec::new() }
     }
 
+    pub(super) fn forget_deliveries(&mut self) {
+        self.ids = Vec::new();
+    }
+
     pub(super) fn assign(&mut self, delivery: Option<DeliveryId>) -> [u8; 12] {
         let tag = self.next;
         self.next.id = tag.id.wrapping_add(1);

@@ -238,6 +238,7 @@ impl Connection {
     /// Frees the buffers of an idle connection.
     pub(crate) fn shrink(&mut self) {
         self.output.shrink();
+        self.subscribers.values_mut().for_each(|subscriber| subscriber.consumer.shrink_to_fit());
         self.sender.iter_mut().for_each(|sender| sender.shrink());
     }
 }

@@ -1,0 +1,72 @@
+//! Finds the queues and connections that have become idle, so that they can free their spare memory.
+
+/// A slot is idle when it has not been used between two sweeps.
+const SWEEP_INTERVAL_US: u64 = 500_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Idle,
+    Used,
+    UnusedSinceSweep,
+}
+
+/// Watches the slots of a table. It has no deadline while all are idle.
+#[derive(Debug, Default)]
+pub(crate) struct IdleSlots {
+    states: Vec<State>,
+    active: Vec<usize>,
+    sweep_at_us: Option<u64>,
+}
+
+impl IdleSlots {
+    #[inline]
+    pub(crate) fn mark_used(&mut self, slot: usize, now_us: u64) {
+        if self.states.len() <= slot {
+            self.states.resize(slot + 1, State::Idle);
+        }
+        if std::mem::replace(&mut self.states[slot], State::Used) == State::Idle {
+            self.active.push(slot);
+            self.sweep_at_us.get_or_insert(now_us + SWEEP_INTERVAL_US);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        self.sweep_at_us
+    }
+
+    /// Calls `on_idle` once for each slot that has become idle. The slot may be vacant by now.
+    #[inline]
+    pub(crate) fn sweep(&mut self, now_us: u64, mut on_idle: impl FnMut(usize)) {
+        if self.sweep_at_us.is_none_or(|at_us| now_us < at_us) {
+            return;
+        }
+        self.active.retain(|&slot| {
+            let was_used = self.states[slot] == State::Used;
+            self.states[slot] = if was_used { State::UnusedSinceSweep } else { State::Idle };
+            if !was_used {
+                on_idle(slot);
+            }
+            was_used
+        });
+        self.sweep_at_us = (!self.active.is_empty()).then_some(now_us + SWEEP_INTERVAL_US);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_slot_is_reported_once_after_a_whole_interval_without_use() {
+        let (mut slots, mut reported) = (IdleSlots::default(), Vec::new());
+        slots.mark_used(7, 0);
+        while let Some(now_us) = slots.next_deadline() {
+            let sweep = now_us / SWEEP_INTERVAL_US;
+            if sweep <= 3 {
+                slots.mark_used(2, now_us);
+            }
+            slots.sweep(now_us, |slot| reported.push((sweep, slot)));
+        }
+        assert_eq!(reported, [(2, 7), (4, 2)]);
+    }
+}

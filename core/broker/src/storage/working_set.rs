@@ -1,0 +1,85 @@
+//! Estimates how much of the body cache is still needed, so that the rest is reused long before the budget is reached.
+//!
+//! Each queue claims what it has put into the cache and not consumed. The claim lapses with the newest buffer that the
+//! queue can have used. A wrong estimate costs memory or a read, never a message.
+
+use super::Storage;
+use packhorse_model::{Content, EntryKey, Resident};
+use packhorse_store::Loaded;
+
+/// What a message claims beside its body. It may have a buffer to itself.
+const MESSAGE_BYTES: u64 = 128;
+/// Repeated loads of the same bodies raise a queue's claim, up to this multiple of its content.
+const MAX_CLAIM_FACTOR: u64 = 4;
+/// Bodies copied in one turn, in bytes, from which no further buffer is vacated.
+const COPY_BYTES: usize = 1 << 20;
+
+/// One queue's claim on the cache.
+#[derive(Debug, Default)]
+pub(crate) struct CacheClaim {
+    bytes: u64,
+    buffer: u64,
+    /// The queue's content at the last update.
+    live_bytes: u64,
+}
+
+impl Storage {
+    /// Updates a queue's claim from the number and size of its messages.
+    #[inline]
+    pub(crate) fn update_claim(&mut self, claim: &mut CacheClaim, (count, bytes): (u64, u64)) {
+        let live_bytes = count * MESSAGE_BYTES + bytes;
+        let before = std::mem::replace(&mut claim.live_bytes, live_bytes);
+        if before != live_bytes {
+            self.set_claim(claim, (claim.bytes + live_bytes).saturating_sub(before));
+        }
+    }
+
+    pub(crate) fn claim_loaded(&mut self, claim: &mut CacheClaim, loaded: &Loaded) {
+        let lengths = loaded.bodies.iter().filter_map(|body| body.range).map(|(_, length)| u64::from(length));
+        self.set_claim(claim, claim.bytes + lengths.map(|length| MESSAGE_BYTES + length).sum::<u64>());
+    }
+
+    fn set_claim(&mut self, claim: &mut CacheClaim, bytes: u64) {
+        self.ring.unclaim(claim.buffer, claim.bytes);
+        // Recovered and large messages add to a queue's content without being cached.
+        let cached = self.ring.bytes() + self.batch.content_bytes() as u64;
+        claim.bytes = bytes.min(cached).min(claim.live_bytes.saturating_mul(MAX_CLAIM_FACTOR));
+        claim.buffer = self.ring.claim(claim.bytes);
+    }
+
+    /// Evicts the oldest buffers while the cache far exceeds all claims. This writes nothing to the store: live
+    /// non-persistent bodies move to a new buffer.
+    ///
+    /// `vacate` is [`packhorse_queue::Queue::vacate`] for the entry's queue.
+    pub(crate) fn release_unclaimed(
+        &mut self,
+        mut vacate: impl FnMut(u8, EntryKey, u64, &mut dyn FnMut(Resident) -> Resident) -> bool,
+    ) {
+        self.seal_volatile();
+        let mut copied = 0;
+        while copied < COPY_BYTES
+            && let Some(mut old) = self.ring.trim(self.durable())
+        {
+            // The subscriptions of a topic share a body, and their entries follow each other.
+            let mut last: Option<(Resident, Resident)> = None;
+            let blocked = old.entries.iter().position(|&(level, key)| {
+                !vacate(level, key, old.buffer, &mut |from| {
+                    let to = last.filter(|(same, _)| *same == from).map(|(_, to)| to).unwrap_or_else(|| {
+                        copied += from.length as usize;
+                        self.copy_volatile(&old.bytes[from.offset as usize..][..from.length as usize])
+                    });
+                    last = Some((from, to));
+                    self.register_volatile(Content::Body(to), level, key);
+                    self.ring.claim(MESSAGE_BYTES + u64::from(to.length));
+                    to
+                })
+            });
+            old.entries.drain(..blocked.unwrap_or(old.entries.len()));
+            self.ring.put_back(old);
+            if blocked.is_some() {
+                break;
+            }
+        }
+        self.seal_volatile();
+    }
+}
