@@ -3,8 +3,11 @@
 //! `cargo run -p packhorse-journal --features sim --example crash_points --
 //! [--quick] [--seeds N] [--workload NAME] [--seed N] [--op N]`
 
-use packhorse_journal::sim::{Points, Workload, crash_everywhere, workloads};
+use packhorse_journal::sim::{Points, Tally, crash_everywhere, crash_upgrades, workloads};
 use std::process::ExitCode;
+
+/// Runs all crashes of one row of the table under a seed.
+type Run = Box<dyn Fn(u64) -> Tally>;
 
 #[expect(clippy::disallowed_methods, reason = "this is a program: its arguments come from the command line")]
 fn main() -> ExitCode {
@@ -25,8 +28,12 @@ fn main() -> ExitCode {
             _ => panic!("unknown option {name}; there are --quick, --workload, --seed, --seeds and --op"),
         }
     }
-    let chosen: Vec<Workload> =
-        workloads().into_iter().filter(|w| only.as_ref().is_none_or(|name| name == w.name)).collect();
+    let mut chosen: Vec<(&str, Run)> = Vec::new();
+    for workload in workloads() {
+        chosen.push((workload.name, Box::new(move |seed| crash_everywhere(&workload, seed, points))));
+    }
+    chosen.push(("format-upgrade", Box::new(crash_upgrades)));
+    chosen.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
     assert!(!chosen.is_empty(), "there is no workload {only:?}");
     let titles = ["disk ops", "checkpoints", "recycled", "recoveries", "failed"];
     println!(
@@ -34,10 +41,10 @@ fn main() -> ExitCode {
         "workload", titles[0], titles[1], titles[2], titles[3], titles[4]
     );
     let (mut passed, mut failures_of_all, mut recoveries) = (0, 0, 0);
-    for workload in &chosen {
+    for (name, run) in &chosen {
         let (mut ops, mut checkpoints, mut recycled, mut starts, mut failures) = (0, 0, 0, 0, Vec::new());
         for seed in seeds.clone() {
-            let tally = crash_everywhere(workload, seed, points);
+            let tally = run(seed);
             ops += tally.disk_ops;
             checkpoints += tally.checkpoints;
             recycled += tally.recycled;
@@ -45,7 +52,7 @@ fn main() -> ExitCode {
             passed += tally.passed;
             failures.extend(tally.failures);
         }
-        let (name, failed) = (workload.name, failures.len());
+        let failed = failures.len();
         println!("{name:28} {ops:>9} {checkpoints:>11} {recycled:>8} {starts:>11} {failed:>8}");
         for failure in failures.iter().take(3) {
             println!("  {failure}");

@@ -16,6 +16,9 @@ const RETRY_US: u64 = 10_000_000;
 /// While flushes wait for space that a checkpoint may free, one is taken this often.
 const PRESSED_US: u64 = 1_000_000;
 
+/// While a backlog grows, each entry that is paged counts as this many bytes of journal. That keeps the replay short.
+const BYTES_PER_PAGED_ENTRY: u64 = 2048;
+
 /// When checkpoints are taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoints {
@@ -153,6 +156,16 @@ impl Checkpointer {
         self.changed |= batches;
     }
 
+    /// The number of paged entries that justifies [`Checkpointer::make_due`].
+    pub(crate) fn every_entries(&self) -> u64 {
+        self.rules.every_bytes / BYTES_PER_PAGED_ENTRY
+    }
+
+    /// Acts as if the journal had grown by a whole interval.
+    pub(crate) fn make_due(&mut self) {
+        self.bytes = self.bytes.max(self.rules.every_bytes);
+    }
+
     /// Makes a checkpoint due unless one is running. Returns false if checkpoints are disabled or have just found the disk full.
     pub(crate) fn request(&mut self, now_us: u64) -> bool {
         let failed_recently = self.not_before_us > 0 && now_us < self.begun_us.saturating_add(PRESSED_US);
@@ -260,7 +273,7 @@ impl Checkpointer {
                     let held = job.walk.segments().filter_map(|id| {
                         // A body in a block that is not covered.
                         let kept = segments.get(&id)?;
-                        let (listed, whole) = job.walk.held(id);
+                        let (listed, whole) = (0, job.walk.held(id));
                         Some(Held { id, salt: kept.salt, end: kept.end.min(job.moment.block + 1), listed, whole })
                     });
                     let held: Vec<Held> = held.collect();

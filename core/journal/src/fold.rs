@@ -4,6 +4,7 @@
 //! Must not know: files, how blocks are found.
 
 mod lanes;
+mod pages;
 mod transactions;
 
 use crate::bytes_io::Malformed;
@@ -11,13 +12,15 @@ use crate::checkpoint::{Held, Item as Told, Items};
 use crate::index::{Facts, Index, Marks, Note, Place, Stored, Suspect};
 use crate::lanes::Lanes;
 use crate::line::{Item, Line};
+use crate::page::{Paged, Pages};
 use crate::record::transactions::{Transactional, Work};
 use crate::record::{End, Record, Records, Where};
 use crate::transactions::{Refused, Transactions};
 use crate::values::Values;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Head, LargeId, Overlay, QueueId, QueueName, Sequence};
-use packhorse_store::{Recovered, RecoveredEntry, Redelivery, Remember, Runs};
+use packhorse_store::{Recovered, Redelivery, Remember, Runs};
+use pages::ReadPage;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
@@ -30,11 +33,20 @@ struct Folded {
     attempts: u32,
     overlay: Option<Box<Overlay>>,
     suspect: Option<Box<Suspect>>,
-    /// Under this key no Enqueue tells it.
-    moved: bool,
 }
 
 impl Folded {
+    fn with_note(self, Note { deliveries, attempts, overlay, suspect, .. }: Note) -> Folded {
+        Folded { deliveries, attempts, overlay, suspect, ..self }
+    }
+
+    fn into_paged(self) -> Paged {
+        let Folded { sequence, head, stored, deliveries, attempts, overlay, suspect, .. } = self;
+        let is_noted = deliveries > 0 || attempts > 0 || overlay.is_some() || suspect.is_some();
+        let note = is_noted.then(|| Box::new(Note { deliveries, attempts, overlay, large: None, suspect }));
+        Paged::new(sequence, head, stored, note)
+    }
+
     /// The run has ended. `marked`: the entry lies in a range from which something may have been dispatched.
     fn survive(&mut self, marked: bool, end: End) {
         // Suspects are never dispatched under the mark of a range.
@@ -62,7 +74,7 @@ impl Item for Folded {
     }
 
     fn placeholder(&self, sequence: Sequence) -> Folded {
-        Folded { live: false, ..Folded::new(sequence, self.head, self.stored, false) }
+        Folded { live: false, ..Folded::new(sequence, self.head, self.stored) }
     }
 }
 
@@ -70,6 +82,9 @@ impl Item for Folded {
 struct Queue {
     facts: Facts,
     entries: Line<Folded>,
+    pages: Pages,
+    /// The entries of the pages, after [`Fold::list_pages`].
+    paged: Vec<Paged>,
     /// Entries that a checkpoint lists, to be found in the log; sorted.
     listed: Vec<(Sequence, Sequence)>,
     /// What the checkpoint says happened to them.
@@ -83,7 +98,8 @@ struct Queue {
 impl Queue {
     fn new(facts: Facts) -> Queue {
         let (entries, listed, numbers) = (Line::default(), Vec::new(), BTreeMap::new());
-        Queue { facts, entries, listed, numbers, held: BTreeSet::new(), origins: Runs::default() }
+        let (pages, paged) = (Pages::default(), Vec::new());
+        Queue { facts, entries, pages, paged, listed, numbers, held: BTreeSet::new(), origins: Runs::default() }
     }
 
     /// The run has ended. Its marks have had their effect: numbers drawn from now on lie in other ranges, and what lies in
@@ -108,9 +124,23 @@ impl Queue {
         });
     }
 
+    /// Removes the entries of an inclusive range.
+    fn remove(&mut self, first: Sequence, last: Sequence) {
+        self.entries.remove(first, last, |entry| entry.live = false);
+        self.pages.remove(first, last, |_, _| {});
+    }
+
+    fn contains(&self, sequence: Sequence) -> bool {
+        self.entries.from(sequence).next().is_some_and(|entry| entry.sequence == sequence)
+            || self.pages.find(sequence).is_some()
+    }
+
     /// An entry has come back from a delivery.
     fn redeliver(&mut self, sequence: Sequence, back: Redelivery) {
-        let Some(entry) = self.entries.get_mut(sequence) else { return };
+        let Some(entry) = self.entries.get_mut(sequence) else {
+            self.pages.redeliver(sequence, back);
+            return;
+        };
         (entry.deliveries, entry.attempts, entry.suspect) = (back.deliveries, back.attempts, None);
         if back.overlay.is_some() {
             entry.overlay = back.overlay;
@@ -123,9 +153,8 @@ impl Queue {
             return Ok(false);
         }
         let stored = content.at(batch)?;
-        let Note { deliveries, attempts, overlay, suspect, .. } = self.numbers.remove(&sequence).unwrap_or_default();
-        let entry = Folded::new(sequence, head, stored, false);
-        self.entries.insert(Folded { deliveries, attempts, overlay, suspect, ..entry });
+        let note = self.numbers.remove(&sequence).unwrap_or_default();
+        self.entries.insert(Folded::new(sequence, head, stored).with_note(note));
         Ok(true)
     }
 
@@ -142,9 +171,13 @@ pub(crate) struct Fold {
     next_queue: u64,
     /// What a checkpoint says that entries were which blocks behind it move.
     moved: BTreeMap<EntryKey, Stored>,
+    /// The bodies in pages that relocations have needed.
+    decoded: BTreeMap<Place, Vec<(Sequence, Stored)>>,
     transactions: Transactions,
     lanes: Lanes,
     values: Values,
+    /// [`Fold::finish`] reports long queues as pages, even where their entries are in memory.
+    pub(crate) summarize: bool,
 }
 
 impl Fold {
@@ -167,23 +200,15 @@ impl Fold {
                         let queue = self.queues.get_mut(&queue).ok_or(Malformed)?;
                         queue.listed.extend(ranges);
                     }
-                    Told::Entry { key, stored, note } => {
+                    Told::Entry { key, head, stored, note } => {
                         let queue = self.queues.get_mut(&key.queue).ok_or(Malformed)?;
-                        let Note { deliveries, attempts, overlay, head, suspect, .. } = note;
-                        let head = head.ok_or(Malformed)?;
-                        let (sequence, live, moved) = (key.sequence, true, true);
-                        queue.entries.insert(Folded {
-                            sequence,
-                            live,
-                            head,
-                            stored,
-                            deliveries,
-                            attempts,
-                            overlay,
-                            suspect,
-                            moved,
-                        });
+                        queue.entries.insert(Folded::new(key.sequence, head, stored).with_note(note));
                     }
+                    Told::Entries { queue, entries } => {
+                        let queue = self.queues.get_mut(&queue).ok_or(Malformed)?;
+                        entries.into_iter().for_each(|paged| queue.entries.insert(paged.into()));
+                    }
+                    Told::Page { queue, page } => self.queues.get_mut(&queue).ok_or(Malformed)?.pages.insert(page),
                     Told::Numbers { key, note } => {
                         let queue = self.queues.get_mut(&key.queue).ok_or(Malformed)?;
                         queue.numbers.insert(key.sequence, note);
@@ -264,7 +289,9 @@ impl Fold {
                         Ok(())
                     };
                     match &record {
-                        Record::Enqueue { content, .. } | Record::Reinsert { content, .. } => add(*content)?,
+                        Record::Enqueue { content, .. }
+                        | Record::Reinsert { content, .. }
+                        | Record::Page { content, .. } => add(*content)?,
                         Record::Transaction(record) => record.works().filter_map(Work::content).try_for_each(add)?,
                         _ => {}
                     }
@@ -274,8 +301,13 @@ impl Fold {
         Ok(bodies)
     }
 
-    /// Takes in a block's metadata; its content begins at `content`.
+    /// Like [`Fold::apply_with`], for a fold without pages.
     pub(crate) fn apply(&mut self, meta: &[u8], content: Place) -> Result<(), Refused> {
+        self.apply_with(meta, content, &mut |_| None)
+    }
+
+    /// Takes in a block's metadata; its content begins at `content`.
+    pub(crate) fn apply_with(&mut self, meta: &[u8], content: Place, read: ReadPage<'_>) -> Result<(), Refused> {
         let mut records = Records::new(meta);
         let (mut here, mut next) = (content.offset, content.offset);
         while let Some(record) = records.next()? {
@@ -283,25 +315,25 @@ impl Fold {
                 here = next;
                 next = next.checked_add(content).ok_or(Malformed)?;
             } else {
-                self.take(record, Place { segment: content.segment, offset: here })?;
+                self.take(record, Place { segment: content.segment, offset: here }, read)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, record: Record<'_>, batch: Place) -> Result<(), Refused> {
+    fn take(&mut self, record: Record<'_>, batch: Place, read: ReadPage<'_>) -> Result<(), Refused> {
         match record {
-            Record::Batch { .. } => {}
+            Record::Batch { .. } | Record::Page { .. } => {}
             Record::Enqueue { volatile: true, .. } => {}
             Record::Enqueue { queue, sequence, head, content, volatile: false } => {
                 let Some(queue) = self.queues.get_mut(&queue) else { return Ok(()) };
                 queue.facts.reserved = queue.facts.reserved.max(sequence.saturating_add(1));
-                queue.entries.insert(Folded::new(sequence, head, content.at(batch)?, false));
+                queue.entries.insert(Folded::new(sequence, head, content.at(batch)?));
             }
             Record::Acknowledge { queue, ranges } => {
                 let Some(queue) = self.queues.get_mut(&queue) else { return Ok(()) };
                 for (first, last) in ranges {
-                    queue.entries.remove(first, last, |e| e.live = false);
+                    queue.remove(first, last);
                 }
             }
             Record::Redeliver { entry, deliveries, attempts, overlay } => {
@@ -313,7 +345,7 @@ impl Fold {
                 // What a checkpoint says is looked at once: a second move of the same entry moves nothing.
                 let before = self.moved.remove(&from);
                 // The checkpoint may already hold a later entry that was reinserted under this key.
-                let Some(stored) = before.or(self.leave(from)) else { return Ok(()) };
+                let Some(stored) = before.or(self.leave(from, read)?) else { return Ok(()) };
                 let Some(queue) = self.queues.get_mut(&to.queue) else { return Ok(()) };
                 queue.facts.reserved = queue.facts.reserved.max(to.sequence.saturating_add(1));
                 queue.entries.insert(Folded {
@@ -325,7 +357,6 @@ impl Fold {
                     attempts,
                     overlay: Some(overlay),
                     suspect: None,
-                    moved: true,
                 });
             }
             Record::DispatchMark { queue, first, count } => {
@@ -366,7 +397,9 @@ impl Fold {
             Record::Start { jump, before } => {
                 self.start_transactions();
                 for (id, queue) in &mut self.queues {
-                    queue.survive(before, &self.lanes.moving(*id));
+                    let moving = self.lanes.moving(*id);
+                    queue.restart_pages(before, &moving, read)?;
+                    queue.survive(before, &moving);
                     queue.facts.next = queue.facts.reserved;
                     queue.facts.reserved = queue.facts.reserved.saturating_add(jump);
                 }
@@ -383,7 +416,7 @@ impl Fold {
             Record::Reinsert { entry, head, content } => {
                 let Some(queue) = self.queues.get_mut(&entry.queue) else { return Ok(()) };
                 queue.origins.remove(entry.sequence..entry.sequence.saturating_add(1));
-                queue.entries.insert(Folded::new(entry.sequence, head, content.at(batch)?, true));
+                queue.entries.insert(Folded::new(entry.sequence, head, content.at(batch)?));
             }
             Record::Lane(op) => self.apply_lane(op.0, op.1),
             Record::Value(meta) => self.values.apply(*meta),
@@ -391,11 +424,12 @@ impl Fold {
         Ok(())
     }
 
-    fn leave(&mut self, from: EntryKey) -> Option<Stored> {
-        let queue = self.queues.get_mut(&from.queue)?;
-        let stored = queue.entries.get_mut(from.sequence)?.stored;
-        queue.entries.remove(from.sequence, from.sequence, |e| e.live = false);
-        Some(stored)
+    fn leave(&mut self, from: EntryKey, read: ReadPage<'_>) -> Result<Option<Stored>, Refused> {
+        let paged = self.paged_body(from, read)?;
+        let Some(queue) = self.queues.get_mut(&from.queue) else { return Ok(None) };
+        let stored = paged.or(queue.entries.get_mut(from.sequence).map(|entry| entry.stored));
+        queue.remove(from.sequence, from.sequence);
+        Ok(stored)
     }
 
     /// Names of the queues there are.
@@ -423,54 +457,21 @@ impl Fold {
     pub(crate) fn finish(mut self, index: &mut Index, shards: u16, now_ms: u64) -> (Vec<Vec<Recovered>>, u64) {
         self.transactions.expire_all(now_ms);
         let mut directory = Vec::with_capacity(self.queues.len() + 1);
-        let mut counts = vec![0; usize::from(shards)];
         for (id, queue) in &self.queues {
             let Facts { name, settings, next, reserved, .. } = queue.facts.clone();
             directory.push(Recovered::Queue { id: *id, name, settings, next, reserved });
-            counts[usize::from(id.owner(shards).0)] += queue.entries.from(0).count();
         }
         directory.push(Recovered::NextQueueId(QueueId(self.next_queue)));
         index.restore_next_queue(self.next_queue);
-        let total = counts.iter().sum::<usize>() as u64;
-        let told = counts.into_iter().map(|count| {
-            let mut told = Vec::with_capacity(directory.len() + count);
-            told.extend_from_slice(&directory);
-            told
-        });
-        let mut recovered: Vec<Vec<Recovered>> = told.collect();
-        drop(directory);
+        let paged = self.pages().map(|(_, page)| page.members.len());
+        let total = paged.chain(self.queues.values().map(|queue| queue.entries.len())).sum::<usize>() as u64;
+        let mut recovered = vec![directory; usize::from(shards)];
         let (ops, rest) = self.recovered(shards);
         self.queues.values_mut().for_each(Queue::prune_origins);
         let lanes = self.recovered_lanes(shards);
         (index.lanes, index.values) = (self.lanes, self.values);
         for (id, queue) in self.queues {
-            index.restore_queue(id, queue.facts, queue.origins);
-            let out = &mut recovered[usize::from(id.owner(shards).0)];
-            for entry in queue.entries.into_live() {
-                let Folded { sequence, head, stored, deliveries, attempts, overlay, suspect, moved, .. } = entry;
-                let content = transactions::told(stored);
-                let large = match stored {
-                    Stored::Body { .. } => None,
-                    Stored::Large { id, length } => Some((id, length)),
-                };
-                let blame = suspect.as_ref().map(|suspect| suspect.blame);
-                let noted = moved || deliveries > 0 || attempts > 0 || overlay.is_some();
-                let note = noted.then(|| {
-                    let head = moved.then_some(head);
-                    Note { deliveries, attempts, overlay: overlay.clone(), head, large, suspect }
-                });
-                index.restore(id, head.level(), sequence, stored, note);
-                let key = EntryKey { queue: id, sequence };
-                out.push(Recovered::Entry(Box::new(RecoveredEntry {
-                    key,
-                    head,
-                    content,
-                    deliveries,
-                    attempts,
-                    suspect: blame,
-                    overlay,
-                })));
-            }
+            queue.restore(id, index, self.summarize, &mut recovered[usize::from(id.owner(shards).0)]);
         }
         index.restore_transactions(self.transactions);
         for (out, ops) in recovered.iter_mut().zip(ops) {

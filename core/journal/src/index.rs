@@ -2,15 +2,20 @@
 //! nothing else. It is the fold of all blocks handed out so far, in their order, and so what a checkpoint is made of: it
 //! also keeps the queues' facts, marks, redelivery numbers and overlays, these only for entries that have some.
 //!
-//! Must not know: heads of entries that nothing happened to (their Enqueue in the log has them), files.
+//! An entry is either in memory or in one [page](crate::page).
+//!
+//! Must not know: files.
 
 mod behind;
 mod export;
 mod lanes;
+mod lookup;
+mod pages;
 mod transactions;
 
 use crate::lanes::Lanes;
 use crate::line::{Item, Line};
+use crate::page::{Paged, Pages};
 use crate::record::{Record, Records, Where};
 use crate::tally::Tally;
 use crate::transactions::{Refused, Transactions};
@@ -18,11 +23,16 @@ use crate::values::Values;
 use behind::Behind;
 use bytes::Bytes;
 use packhorse_model::{
-    EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings, Seed, Sequence, planted,
+    Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings, Resident, Seed,
+    Sequence, planted,
 };
-use packhorse_store::{BLAME_MS, Blame, Load, PASSED, Redelivery, Runs};
+use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs};
+use pages::Pager;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+
+pub(crate) use lookup::{Lookup, Request};
+pub(crate) use pages::Draft;
 
 /// Where bytes are: ordered as they were written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +55,16 @@ pub(crate) enum Stored {
     Large { id: LargeId, length: u64 },
 }
 
+impl Stored {
+    /// The content as a shard learns of it: not in memory.
+    pub(crate) fn content(self) -> Content {
+        match self {
+            Stored::Body { length, .. } => Content::Body(Resident { buffer: 0, offset: 0, length }),
+            Stored::Large { id, length } => Content::Large { id, length },
+        }
+    }
+}
+
 /// An entry in the index. A body's place, or [`LARGE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
@@ -53,6 +73,7 @@ pub(crate) struct Entry {
     /// Within the index: with [`VOLATILE`].
     pub(crate) length: u32,
     pub(crate) crc: u32,
+    pub(crate) head: Head,
 }
 
 /// Operations of transactions that are done at once, see [`Index::catch_up`]: less than a millisecond's work.
@@ -71,12 +92,23 @@ impl Entry {
         self.place.segment == LARGE
     }
 
-    fn volatile(&self) -> bool {
+    pub(crate) fn stored(&self, note: Option<&Note>) -> Stored {
+        match note.and_then(|note| note.large) {
+            Some((id, length)) => Stored::Large { id, length },
+            None => Stored::Body { place: self.place, length: self.plain().length, crc: self.crc },
+        }
+    }
+
+    pub(crate) fn set_volatile(&mut self) {
+        self.length |= VOLATILE;
+    }
+
+    pub(crate) fn volatile(&self) -> bool {
         self.length & VOLATILE != 0
     }
 
     /// As others see it.
-    fn plain(mut self) -> Entry {
+    pub(crate) fn plain(mut self) -> Entry {
         self.length &= !VOLATILE;
         self
     }
@@ -102,10 +134,38 @@ pub(crate) struct Note {
     pub(crate) deliveries: u32,
     pub(crate) attempts: u32,
     pub(crate) overlay: Option<Box<Overlay>>,
-    /// Its head, if no Enqueue with a body tells it under this key: it was moved here, or its content is a file.
-    pub(crate) head: Option<Head>,
     pub(crate) large: Option<(LargeId, u64)>,
     pub(crate) suspect: Option<Box<Suspect>>,
+}
+
+impl Note {
+    pub(crate) fn redeliver(&mut self, back: Redelivery) {
+        (self.deliveries, self.attempts, self.suspect) = (back.deliveries, back.attempts, None);
+        if back.overlay.is_some() {
+            self.overlay = back.overlay;
+        }
+    }
+}
+
+impl Paged {
+    pub(crate) fn new(sequence: Sequence, head: Head, stored: Stored, mut note: Option<Box<Note>>) -> Paged {
+        let (place, length, crc) = match stored {
+            Stored::Body { place, length, crc } => (place, length, crc),
+            Stored::Large { id, length } => {
+                note.get_or_insert_default().large = Some((id, length));
+                (Place { segment: LARGE, offset: 0 }, 0, 0)
+            }
+        };
+        Paged { entry: Entry { sequence, place, length, crc, head }, note }
+    }
+
+    /// The entry as a shard learns of it.
+    pub(crate) fn recovered(self, queue: QueueId) -> RecoveredEntry {
+        let (key, head) = (EntryKey { queue, sequence: self.entry.sequence }, self.entry.head);
+        let content = self.entry.stored(self.note.as_deref()).content();
+        let Note { deliveries, attempts, overlay, suspect, .. } = self.note.map(|note| *note).unwrap_or_default();
+        RecoveredEntry { key, head, content, deliveries, attempts, suspect: suspect.map(|s| s.blame), overlay }
+    }
 }
 
 /// An entry that may have been with a consumer when the process died, and has not come back from a delivery since.
@@ -171,6 +231,9 @@ pub(crate) struct QueueIndex {
     pub(crate) facts: Facts,
     pub(crate) levels: Vec<(u8, Line<Entry>)>,
     pub(crate) notes: BTreeMap<Sequence, Box<Note>>,
+    pub(crate) pages: Pages,
+    /// Entries to be added before the queue is considered for a page; 0 while it is a candidate.
+    until_candidate: usize,
     /// Origins of the entries that arrived over a lane.
     pub(crate) origins: Runs<Bytes>,
     /// Entries that branches in doubt remove: live until these are decided, and not loaded.
@@ -188,14 +251,18 @@ impl QueueIndex {
             origins: Runs::default(),
             held: BTreeSet::new(),
             highest: 0,
+            pages: Pages::default(),
+            until_candidate: 1,
         }
     }
 
-    fn insert(&mut self, level: u8, entry: Entry) {
+    fn insert(&mut self, entry: Entry) {
+        let level = entry.head.level();
         self.highest = self.highest.max(entry.sequence);
         let line = match self.levels.iter().position(|(l, _)| *l == level) {
             Some(at) => &mut self.levels[at].1,
             None => {
+                self.levels.reserve_exact(1);
                 self.levels.push((level, Line::default()));
                 &mut self.levels.last_mut().expect("it was just pushed").1
             }
@@ -203,7 +270,21 @@ impl QueueIndex {
         line.insert(entry);
     }
 
-    /// The live entry of this number.
+    /// The entries in memory from `from` on, ascending, of one level or of all.
+    pub(crate) fn entries_from(&self, from: Sequence, level: Option<u8>) -> impl Iterator<Item = &Entry> {
+        let lines = self.levels.iter().filter(|(own, _)| level.is_none_or(|level| level == *own));
+        let mut lines: Vec<_> = lines.map(|(_, line)| line.from(from).peekable()).collect();
+        std::iter::from_fn(move || {
+            let heads = lines.iter_mut().filter_map(|line| Some((line.peek()?.sequence, line)));
+            heads.min_by_key(|(sequence, _)| *sequence)?.1.next()
+        })
+    }
+
+    pub(crate) fn note(&self, sequence: Sequence) -> Option<&Note> {
+        self.notes.get(&sequence).map(Box::as_ref)
+    }
+
+    /// The entry of this number, if it is in memory.
     pub(crate) fn find(&mut self, sequence: Sequence) -> Option<Entry> {
         self.levels.iter_mut().find_map(|(_, line)| line.get_mut(sequence).copied())
     }
@@ -211,14 +292,14 @@ impl QueueIndex {
     /// No entry lives below it. One that is reinserted there later brings its own mark.
     fn floor(&self) -> Sequence {
         let first = |(_, line): &(u8, Line<Entry>)| line.from(0).next().map(|e| e.sequence);
-        self.levels.iter().filter_map(first).min().unwrap_or(self.highest)
+        let paged = self.pages.first_in(0, Sequence::MAX, None).map(|(_, page)| page.members.first());
+        self.levels.iter().filter_map(first).chain(paged).min().unwrap_or(self.highest)
     }
 
     fn take(&mut self, sequence: Sequence) -> Option<(Entry, Option<Box<Note>>)> {
         for (_, line) in &mut self.levels {
             if let Some(entry) = line.get_mut(sequence).copied() {
                 line.remove(sequence, sequence, |e| e.place.segment = DEAD);
-                self.origins.remove(sequence..sequence.saturating_add(1));
                 return Some((entry, self.notes.remove(&sequence)));
             }
         }
@@ -252,6 +333,9 @@ pub(crate) struct Index {
     /// While a checkpoint is being taken: what entries that moved were before, for the replay of their move.
     moved: Option<Vec<(EntryKey, Stored)>>,
     young_marks: YoungMarks,
+    pub(crate) pager: Pager,
+    /// No entry may move between memory and pages, because something other than a checkpoint walks them.
+    pub(crate) frozen: bool,
 }
 
 /// Broker times of exact marks whose suspects a crash would be blamed on, ascending, ms. Those that come close together count as
@@ -286,6 +370,8 @@ impl Index {
             live: Tally::default(),
             moved: None,
             young_marks: YoungMarks::default(),
+            pager: Pager::new(),
+            frozen: false,
         }
     }
 
@@ -294,16 +380,16 @@ impl Index {
     pub(crate) fn apply(&mut self, meta: &[u8], content: Place, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
         let mut records = Records::new(meta);
         let (mut here, mut next) = (content.offset, content.offset);
-        let (mut stored, mut slice) = (0, self.slice);
+        let mut slice = self.slice;
         while let Some(record) = records.next()? {
             match record {
                 Record::Batch { content } => {
                     here = next;
                     next += content;
                 }
-                Record::Enqueue { queue, sequence, head, content: body, volatile } => {
+                Record::Enqueue { queue: id, sequence, head, content: body, volatile } => {
                     // As the fold has it: what comes after the queue's end is lost with it.
-                    let Some(queue) = self.queues.get_mut(&queue) else {
+                    let Some(queue) = self.queues.get_mut(&id) else {
                         if let Where::Large { id, .. } = body {
                             refer(&mut self.references, id);
                             release(&mut self.references, id, unlinks);
@@ -316,22 +402,20 @@ impl Index {
                     let flag = if volatile { VOLATILE } else { 0 };
                     let entry = match body {
                         Where::Body { offset, length, crc } => {
-                            stored += 1;
+                            self.live.add_sized(content.segment, 1, length.into());
                             let place = Place { segment: content.segment, offset: here + offset };
-                            Entry { sequence, place, length: length | flag, crc }
+                            Entry { sequence, place, length: length | flag, crc, head }
                         }
                         Where::Large { id, length } => {
-                            let note = Note { head: Some(head), large: Some((id, length)), ..Note::default() };
+                            let note = Note { large: Some((id, length)), ..Note::default() };
                             queue.notes.insert(sequence, Box::new(note));
                             refer(&mut self.references, id);
-                            Entry { sequence, place: Place { segment: LARGE, offset: 0 }, length: flag, crc: 0 }
+                            Entry { sequence, place: Place { segment: LARGE, offset: 0 }, length: flag, crc: 0, head }
                         }
                     };
-                    queue.insert(head.level(), entry);
+                    self.pager.insert(id, queue, entry);
                 }
                 Record::Acknowledge { queue, ranges } => {
-                    // Those of this very block are counted first.
-                    self.live.add(content.segment, std::mem::take(&mut stored));
                     if self.is_behind() {
                         self.before(queue, ranges.clone(), unlinks)?;
                     }
@@ -341,16 +425,12 @@ impl Index {
                 }
                 Record::Redeliver { entry, deliveries, attempts, overlay } => {
                     self.before(entry.queue, one(entry.sequence), unlinks)?;
-                    if let Some(queue) = self.queues.get_mut(&entry.queue) {
-                        queue.redeliver(entry.sequence, Redelivery { deliveries, attempts, overlay });
-                    }
+                    self.redeliver(entry.queue, entry.sequence, Redelivery { deliveries, attempts, overlay });
                 }
                 Record::Relocate { from, to, head, deliveries, attempts, overlay } => {
-                    self.live.add(content.segment, std::mem::take(&mut stored));
                     self.before(from.queue, one(from.sequence), unlinks)?;
-                    let (overlay, head) = (Some(overlay), Some(head));
-                    let note = Note { deliveries, attempts, overlay, head, ..Note::default() };
-                    self.relocate(from, to, note, unlinks);
+                    let note = Note { deliveries, attempts, overlay: Some(overlay), ..Note::default() };
+                    self.relocate(from, to, head, note, unlinks);
                 }
                 Record::DispatchMark { queue, first, count } => {
                     if let Some(queue) = self.queues.get_mut(&queue) {
@@ -383,26 +463,13 @@ impl Index {
                     }
                 }
                 Record::QueueDelete { id } => {
-                    self.live.add(content.segment, std::mem::take(&mut stored));
                     self.before_number(unlinks)?;
                     self.ids.remove(&id);
                     self.lanes.on_queue_deleted(id);
                     let gone = self.transactions.queue_gone(id);
                     self.give_up(gone);
-                    let Some(queue) = self.queues.remove(&id) else { continue };
-                    for id in queue.notes.into_values().filter_map(|note| note.large) {
-                        release(&mut self.references, id.0, unlinks);
-                    }
-                    // Entries of one segment mostly follow one another.
-                    let (mut segment, mut same) = (LARGE, 0);
-                    for entry in queue.levels.into_iter().flat_map(|(_, line)| line.into_live()) {
-                        if entry.place.segment != segment {
-                            self.forget(segment, std::mem::take(&mut same));
-                            segment = entry.place.segment;
-                        }
-                        same += 1;
-                    }
-                    self.forget(segment, same);
+                    self.acknowledge(id, std::iter::once((0, Sequence::MAX)), unlinks);
+                    self.queues.remove(&id);
                 }
                 Record::Reserve { queue, up_to } => {
                     if let Some(queue) = self.queues.get_mut(&queue) {
@@ -411,6 +478,8 @@ impl Index {
                 }
                 // A start's own, taken in by the fold before there is an index; and what the next start looks for.
                 Record::Start { .. } | Record::Stop => {}
+                // The log has added it already.
+                Record::Page { .. } => {}
                 Record::Producer(told) => {
                     self.before_number(unlinks)?;
                     let exists = self.queues.contains_key(&told.key.0);
@@ -422,19 +491,17 @@ impl Index {
                     self.transactions.identified(key, at_ms, exists);
                 }
                 Record::Reinsert { entry, head, content: body } => {
-                    self.live.add(content.segment, std::mem::take(&mut stored));
                     self.reinsert(entry, head, body.at(Place { segment: content.segment, offset: here })?, unlinks)?;
                 }
                 Record::Lane(op) => self.apply_lane(op.0, op.1),
                 Record::Value(meta) => self.values.apply(*meta),
                 Record::Transaction(record) => {
-                    self.live.add(content.segment, std::mem::take(&mut stored));
                     self.transaction(*record, Place { segment: content.segment, offset: here }, unlinks)?;
                     slice = self.catch_up(slice, unlinks)?;
                 }
             }
         }
-        self.live.add(content.segment, stored);
+        self.pager.sources.clear();
         Ok(())
     }
 
@@ -452,13 +519,16 @@ impl Index {
     #[inline]
     fn acknowledge(
         &mut self,
-        queue: QueueId,
+        id: QueueId,
         ranges: impl Iterator<Item = (Sequence, Sequence)>,
         unlinks: &mut Vec<LargeId>,
     ) {
-        let Some(queue) = self.queues.get_mut(&queue) else { return };
-        let QueueIndex { levels, notes, origins, .. } = queue;
+        let Some(queue) = self.queues.get_mut(&id) else { return };
         for (first, last) in ranges {
+            if !queue.pages.is_empty() {
+                self.pager.remove(id, queue, (first, last), &mut self.live);
+            }
+            let QueueIndex { levels, notes, origins, .. } = queue;
             if !origins.is_empty() {
                 origins.remove(first..last.saturating_add(1));
             }
@@ -471,47 +541,59 @@ impl Index {
                         release(&mut self.references, id, unlinks);
                     }
                     if !entry.large() {
-                        self.live.take(entry.place.segment, 1);
+                        self.live.take(entry.place.segment, 1, entry.plain().length.into());
                     }
                     entry.place.segment = DEAD;
+                    self.pager.resident -= 1;
                 });
             }
         }
     }
 
-    /// So many entries are gone whose bodies lay in this segment.
-    fn forget(&mut self, segment: u32, entries: u64) {
-        if segment != LARGE && entries > 0 {
-            self.live.take(segment, entries);
+    /// An entry has come back from a delivery.
+    fn redeliver(&mut self, id: QueueId, sequence: Sequence, back: Redelivery) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        if queue.find(sequence).is_some() {
+            queue.notes.entry(sequence).or_default().redeliver(back);
+        } else if let Some(key) = queue.pages.redeliver(sequence, back) {
+            self.pager.on_stale(id, key);
         }
     }
 
-    fn relocate(&mut self, from: EntryKey, to: EntryKey, mut note: Note, unlinks: &mut Vec<LargeId>) {
-        let Some((mut entry, before)) = self.queues.get_mut(&from.queue).and_then(|q| q.take(from.sequence)) else {
-            return;
-        };
+    /// Takes an entry out of its queue. Its body stays counted.
+    fn take(&mut self, key: EntryKey) -> Option<(Entry, Option<Box<Note>>)> {
+        let queue = self.queues.get_mut(&key.queue)?;
+        queue.origins.remove(key.sequence..key.sequence.saturating_add(1));
+        if let Some(taken) = queue.take(key.sequence) {
+            self.pager.resident -= 1;
+            return Some(taken);
+        }
+        queue.pages.find(key.sequence)?;
+        let entry = self.pager.sources.remove(&key).expect("sources are resolved before their block is built");
+        self.live.add_sized(entry.place.segment, 1, entry.plain().length.into());
+        self.pager.remove(key.queue, queue, (key.sequence, key.sequence), &mut self.live);
+        Some((entry, None))
+    }
+
+    fn relocate(&mut self, from: EntryKey, to: EntryKey, head: Head, mut note: Note, unlinks: &mut Vec<LargeId>) {
+        let Some((entry, before)) = self.take(from) else { return };
         note.large = before.and_then(|note| note.large);
         if let Some(moved) = &mut self.moved
             && !entry.volatile()
         {
-            let stored = match note.large {
-                Some((id, length)) => Stored::Large { id, length },
-                None => Stored::Body { place: entry.place, length: entry.length, crc: entry.crc },
-            };
-            moved.push((from, stored));
+            moved.push((from, entry.stored(Some(&note))));
         }
         let Some(queue) = self.queues.get_mut(&to.queue) else {
             match note.large {
                 Some((id, _)) => release(&mut self.references, id, unlinks),
-                None => self.live.take(entry.place.segment, 1),
+                None => self.live.take(entry.place.segment, 1, entry.plain().length.into()),
             }
             return;
         };
         if !entry.volatile() {
             queue.facts.reserved = queue.facts.reserved.max(to.sequence.saturating_add(1));
         }
-        entry.sequence = to.sequence;
-        queue.insert(note.head.map_or(0, |head| head.level()), entry);
+        self.pager.insert(to.queue, queue, Entry { sequence: to.sequence, head, ..entry });
         queue.notes.insert(to.sequence, Box::new(note));
     }
 
@@ -522,29 +604,14 @@ impl Index {
     }
 
     /// Puts a recovered entry of a queue that was put in before back.
-    pub(crate) fn restore(
-        &mut self,
-        queue: QueueId,
-        level: u8,
-        sequence: Sequence,
-        stored: Stored,
-        note: Option<Note>,
-    ) {
-        let Some(queue) = self.queues.get_mut(&queue) else { return };
-        let entry = match stored {
-            Stored::Body { place, length, crc } => {
-                self.live.add(place.segment, 1);
-                Entry { sequence, place, length, crc }
-            }
-            Stored::Large { id, .. } => {
-                refer(&mut self.references, id);
-                Entry { sequence, place: Place { segment: LARGE, offset: 0 }, length: 0, crc: 0 }
-            }
-        };
-        queue.insert(level, entry);
-        if let Some(note) = note {
-            queue.notes.insert(sequence, Box::new(note));
+    pub(crate) fn restore(&mut self, id: QueueId, Paged { entry, note }: Paged) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        match entry.stored(note.as_deref()) {
+            Stored::Body { place, length, .. } => self.live.add_sized(place.segment, 1, length.into()),
+            Stored::Large { id, .. } => refer(&mut self.references, id),
         }
+        self.pager.insert(id, queue, entry);
+        queue.notes.extend(note.map(|note| (entry.sequence, note)));
     }
 
     pub(crate) fn restore_next_queue(&mut self, next: u64) {
@@ -569,6 +636,9 @@ impl Index {
 
     /// From now on, what moves is remembered for [`Index::moved`], and what transactions are now for who tells them.
     pub(crate) fn watch(&mut self, watch: bool) {
+        if watch {
+            self.pager.replay_cost = 0;
+        }
         self.moved = watch.then(Vec::new);
         self.transactions.watch(watch);
     }
@@ -588,6 +658,11 @@ impl Index {
         self.live.get(segment)
     }
 
+    /// Upper bound of the bytes of these bodies and of pages. A shared body counts for each of its entries.
+    pub(crate) fn live_bytes_in(&self, segment: u32) -> u64 {
+        self.live.sized(segment).1
+    }
+
     /// A block of this broker time follows: a crash after it is blamed on no mark that is older by [`BLAME_MS`].
     pub(crate) fn acquit(&mut self, block_ms: u64) {
         let marks = &mut self.young_marks.0;
@@ -597,56 +672,6 @@ impl Index {
     /// At which broker time a block is to follow for that purpose, ms.
     pub(crate) fn acquittal_ms(&self) -> Option<u64> {
         self.young_marks.0.front()?.checked_add(BLAME_MS)
-    }
-
-    /// The entries that answer a load, ascending; large ones are not loaded this way, and what a branch in doubt removes is not
-    /// loaded before it is decided.
-    pub(crate) fn find(&self, load: &Load, gone: impl Fn(Sequence) -> bool) -> Vec<Entry> {
-        let Some(queue) = self.queues.get(&load.queue) else { return Vec::new() };
-        let Some((_, line)) = queue.levels.iter().find(|(level, _)| *level == load.level) else { return Vec::new() };
-        let mut bytes = 0u64;
-        let mut found = Vec::new();
-        let held = |sequence| !queue.held.is_empty() && queue.held.contains(&sequence);
-        for entry in line.from(load.from).filter(|e| !e.large() && !held(e.sequence) && !gone(e.sequence)) {
-            let entry = entry.plain();
-            bytes += u64::from(entry.length);
-            if found.len() as u64 >= u64::from(load.count) || (!found.is_empty() && bytes > u64::from(load.bytes)) {
-                break;
-            }
-            found.push(entry);
-        }
-        found
-    }
-}
-
-/// What a checkpoint says of one entry.
-pub(crate) enum Said<'a> {
-    /// Its Enqueue in the log says all.
-    Listed(Place),
-    /// All of it.
-    Whole(Stored, &'a Note),
-    /// Nothing: it is volatile, or what comes behind the checkpoint says it.
-    Nothing,
-}
-
-impl QueueIndex {
-    /// What a checkpoint of all blocks before `boundary` says of this entry.
-    pub(crate) fn said<'a>(&'a self, entry: &Entry, boundary: Place) -> Said<'a> {
-        if entry.volatile() {
-            return Said::Nothing;
-        }
-        let note = if self.notes.is_empty() { None } else { self.notes.get(&entry.sequence) };
-        match note {
-            Some(note) if note.head.is_some() => {
-                let stored = match note.large {
-                    Some((id, length)) => Stored::Large { id, length },
-                    None => Stored::Body { place: entry.place, length: entry.length, crc: entry.crc },
-                };
-                Said::Whole(stored, note)
-            }
-            _ if boundary.covers(entry.place) => Said::Listed(entry.place),
-            _ => Said::Nothing,
-        }
     }
 }
 

@@ -20,6 +20,7 @@ mod large;
 mod line;
 mod load;
 mod log;
+mod page;
 mod record;
 mod recover;
 mod segment;
@@ -39,6 +40,7 @@ pub use io::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Slot, Subject, Volume,
 };
 pub use log::{Log, Options};
+pub use page::Paging;
 pub use record::Encoded;
 pub use recover::{Recovery, Report, Safeguards, recover, recover_after, recover_with};
 pub use space::{Space, check_segment_bytes};

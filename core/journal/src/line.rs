@@ -1,5 +1,5 @@
 //! A line: things in ascending order of their sequence, appended mostly at the end and removed mostly at the front.
-//! 24 to 32 bytes an entry in the index, no node per entry.
+//! 48 bytes an entry in the index, no node per entry.
 
 use packhorse_model::Sequence;
 use std::collections::VecDeque;
@@ -34,6 +34,18 @@ impl<T: Item> Line<T> {
     /// Makes room for so many more.
     pub(crate) fn reserve(&mut self, more: usize) {
         self.items.reserve(more);
+    }
+
+    /// The number of live items.
+    pub(crate) fn len(&self) -> usize {
+        self.items.len() - self.dead
+    }
+
+    /// Frees spare capacity, if there is much.
+    pub(crate) fn shrink(&mut self) {
+        if self.items.capacity() > 4 * self.items.len() {
+            self.items.shrink_to(2 * self.items.len());
+        }
     }
 
     /// Puts an item at its place; one with the same sequence is replaced.
@@ -101,8 +113,8 @@ impl<T: Item> Line<T> {
             self.items.retain(Item::live);
             self.dead = 0;
         }
-        if self.items.is_empty() && self.items.capacity() > 4096 {
-            self.items.shrink_to(1024);
+        if self.items.is_empty() && self.items.capacity() > 512 {
+            self.items.shrink_to(256);
         }
     }
 

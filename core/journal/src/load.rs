@@ -9,12 +9,12 @@ use bytes::Bytes;
 use packhorse_store::{Event, Load, Loaded, LoadedBody};
 
 /// Bodies at most this far apart are read in one go: reading on is cheaper than another operation.
-const GAP_BYTES: u64 = 256 * 1024;
+const GAP_BYTES: u64 = 32 * 1024;
 /// Most bytes of one read that holds several bodies.
 const READ_BYTES: u64 = 4 << 20;
 
 /// So much between the bodies is kept in memory with them; more is worth a copy.
-const GAPS_KEPT_BYTES: u64 = 64 * 1024;
+const GAPS_KEPT_BYTES: u64 = 24 * 1024;
 
 /// A load under way.
 #[derive(Debug)]
@@ -134,7 +134,13 @@ mod tests {
     use packhorse_model::QueueId;
 
     fn entry(sequence: u64, segment: u32, offset: u32, body: &[u8]) -> Entry {
-        Entry { sequence, place: Place { segment, offset }, length: body.len() as u32, crc: crc(0, body) }
+        Entry {
+            sequence,
+            place: Place { segment, offset },
+            length: body.len() as u32,
+            crc: crc(0, body),
+            ..crate::page::tests::entry(0)
+        }
     }
 
     fn load() -> Load {

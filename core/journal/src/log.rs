@@ -8,22 +8,25 @@
 //! Must not know: files' handles, clocks, queues' rules.
 
 mod loads;
+mod pages;
 mod space;
 
 use crate::block::{self, BlockHeader, HEADER};
 use crate::checkpoint::Moment;
 use crate::checkpointer::{Checkpointer, Checkpoints, Kept, Summary};
 use crate::head::LogHead;
-use crate::index::{Index, Place, SLICE_OPERATIONS};
+use crate::index::{Index, Place, Request, SLICE_OPERATIONS};
 use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject};
 use crate::large::{self, Done, LargeFiles};
 use crate::load::LoadJob;
+use crate::page::{Extent, Page};
 use crate::record::{Encoded, stop_meta};
 use crate::space::SpaceMonitor;
 use crate::supply::{Part, Segment, Supply};
 use bytes::Bytes;
-use packhorse_model::{LargeId, Now, Planted, ShardId, planted};
+use packhorse_model::{LargeId, Now, Planted, QueueId, ShardId, planted};
 use packhorse_store::{Event, Failure, LargeOp, Load, LoadLarge, Recovered, Remember, StoreStatus, Ticket};
+use pages::PageReads;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A block takes what waits up to this; a larger batch is a block of its own. The disk's bandwidth is saturated there.
@@ -94,6 +97,8 @@ struct Shard {
     told: Ticket,
     events: Vec<Event>,
     recovered: VecDeque<Recovered>,
+    /// Recovered pages, which take less memory in this form.
+    pages: VecDeque<(QueueId, Page)>,
     woken: bool,
 }
 
@@ -109,6 +114,11 @@ enum Work {
     Read {
         job: u64,
         read: usize,
+        again: bool,
+    },
+    Page {
+        queue: QueueId,
+        extent: Extent,
         again: bool,
     },
     LargeRead {
@@ -141,6 +151,8 @@ pub(crate) struct Beginning {
     pub(crate) checkpoints: Checkpointer,
     pub(crate) index: Index,
     pub(crate) recovered: Vec<Vec<Recovered>>,
+    /// `None` if `recovered` lists every entry.
+    pub(crate) pages: Option<Vec<(QueueId, Page)>>,
 }
 
 /// See the file's head.
@@ -194,7 +206,9 @@ pub struct Log {
     next_job: u64,
     reads: VecDeque<(Work, DiskOp)>,
     /// Loads that wait until all blocks up to the number are durable.
-    parked: VecDeque<(u64, u16, Load)>,
+    parked: VecDeque<(u64, u16, Request)>,
+    pages: PageReads,
+    paged: bool,
 
     running: BTreeMap<IoId, Running>,
     next_io: u64,
@@ -204,7 +218,12 @@ pub struct Log {
 
 impl Log {
     pub(crate) fn new(begin: Beginning) -> Log {
-        let shards = begin.recovered.into_iter().map(|r| Shard { recovered: r.into(), ..Shard::default() }).collect();
+        let mut shards: Vec<Shard> =
+            begin.recovered.into_iter().map(|r| Shard { recovered: r.into(), ..Shard::default() }).collect();
+        let (paged, count) = (begin.pages.is_some(), shards.len() as u16);
+        for (queue, page) in begin.pages.into_iter().flatten() {
+            shards[usize::from(queue.owner(count).0)].pages.push_back((queue, page));
+        }
         let status = StoreStatus {
             segments: begin.segments.len() as u64,
             segment_bytes: begin.segments.values().map(|kept| kept.size).sum(),
@@ -248,6 +267,8 @@ impl Log {
             next_job: 0,
             reads: VecDeque::new(),
             parked: VecDeque::new(),
+            pages: PageReads::default(),
+            paged,
             running: BTreeMap::new(),
             next_io: 0,
             failed: None,
@@ -258,6 +279,11 @@ impl Log {
     /// The number of this start of the store.
     pub fn run(&self) -> u64 {
         u64::from(self.run)
+    }
+
+    /// Returns whether the log was opened with [`crate::Safeguards::paged`].
+    pub fn is_paged(&self) -> bool {
+        self.paged
     }
 
     /// The store's identity, drawn when it was made.
@@ -314,7 +340,7 @@ impl Log {
     /// Takes a request for bodies.
     pub fn load(&mut self, shard: ShardId, load: Load) {
         if self.failed.is_none() {
-            self.plan_load(shard.0, load);
+            self.plan_load(shard.0, Request::Bodies(load));
         }
     }
 
@@ -338,12 +364,19 @@ impl Log {
 
     /// Appends at most `limit` things recovered for a shard; false when there is nothing more.
     pub fn recover(&mut self, shard: ShardId, limit: usize, out: &mut Vec<Recovered>) -> bool {
-        let recovered = &mut self.shards[usize::from(shard.0)].recovered;
-        out.extend(recovered.drain(..limit.min(recovered.len())));
-        if recovered.is_empty() {
-            *recovered = VecDeque::new();
+        let Shard { recovered, pages, .. } = &mut self.shards[usize::from(shard.0)];
+        let next = || {
+            let queue =
+                recovered.pop_front_if(|next| matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_)));
+            let page = || pages.pop_front().map(|(queue, page)| Recovered::Page(Box::new(page.recovered(queue))));
+            queue.or_else(page).or_else(|| recovered.pop_front())
+        };
+        out.extend(std::iter::from_fn(next).take(limit));
+        let is_done = recovered.is_empty() && pages.is_empty();
+        if is_done {
+            (*recovered, *pages) = Default::default();
         }
-        !recovered.is_empty()
+        !is_done
     }
 
     /// Shards that have got something to poll since the last call; to be woken outside the lock.
@@ -438,7 +471,7 @@ impl Log {
 
     /// Whether a flusher would get work now.
     pub fn flush_due(&self, now: Now) -> bool {
-        if self.failed.is_some() || self.blocked.is_some() || self.index.is_behind() {
+        if self.failed.is_some() || self.blocked.is_some() || self.index.is_behind() || self.pages.is_blocking() {
             return false;
         }
         let us = now.mono_us;
@@ -453,7 +486,7 @@ impl Log {
                 }
                 None => {
                     let proof = !self.proved && (self.closing || self.quiet_since_us + IDLE_US <= us);
-                    proof || self.acquittal_us().is_some_and(|at| at <= us)
+                    proof || self.pages_due() || self.acquittal_us().is_some_and(|at| at <= us)
                 }
             },
             (Some(first), None) => {
@@ -511,11 +544,13 @@ impl Log {
         }
         match lane {
             Lane::Side => {
-                let parts = [self.supply.next_deadline(), self.large.next_deadline(), self.checkpoints.next_deadline()];
+                let checkpoint = self.checkpoints.next_deadline().filter(|_| !self.pages_due());
+                let parts =
+                    [self.supply.next_deadline(), self.large.next_deadline(), checkpoint, self.pages.next_round_us];
                 parts.into_iter().flatten().chain(self.monitor.as_ref().and_then(SpaceMonitor::next_deadline)).min()
             }
             Lane::Read => None,
-            Lane::Flush if self.blocked.is_some() => None,
+            Lane::Flush if self.blocked.is_some() || self.pages.is_blocking() => None,
             Lane::Flush => {
                 let mut under_way = self.flights.iter().filter(|f| !f.done);
                 match (under_way.next(), self.waiting.front()) {
@@ -534,6 +569,7 @@ impl Log {
     }
 
     fn next_side_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
+        self.refresh_pages(now.mono_us);
         if self.monitor.as_mut().is_some_and(|monitor| monitor.begin_measurement(now.mono_us)) {
             return Some((Work::Measure, DiskOp::Measure));
         }
@@ -572,8 +608,8 @@ impl Log {
         let pressed = self.blocked.is_some() && self.supply.full();
         let due = self.checkpoints.due(now.mono_us, self.stopping())
             || (pressed && self.checkpoints.pressed(now.mono_us, &self.segments));
-        // It stands for whole blocks.
-        if due && !self.index.is_behind() && !self.supply.is_reclaiming() {
+        // It stands for whole blocks, and would have to copy the entries that are about to be paged.
+        if due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
             let moment = Moment {
                 store: self.store,
                 run: self.run,
@@ -632,6 +668,11 @@ impl Log {
             meta += waiting.batch.meta.len();
             length += bytes;
         }
+        let relocated: Vec<_> = self.waiting.range(..count).flat_map(|w| &w.batch.relocated).copied().collect();
+        if !self.resolve_sources(&relocated) {
+            return None;
+        }
+        let bytes = length - HEADER as u64;
         let stop = count == 0 && self.closing;
         let stop_record = if stop { stop_meta() } else { Vec::new() };
         meta += stop_record.len();
@@ -656,6 +697,10 @@ impl Log {
                 }
             }
         }
+        let pages = self.draft_pages(meta, length);
+        meta += pages.meta.len();
+        length += pages.meta.len() as u64 + pages.content;
+        let (room, batches) = (block::padded(length), count + usize::from(!pages.drafts.is_empty()));
         let mut head = Vec::with_capacity(HEADER + meta);
         head.resize(HEADER, 0);
         let mut pieces = Vec::with_capacity(2 + count);
@@ -670,7 +715,8 @@ impl Log {
                 None => tickets.push((waiting.shard, waiting.ticket)),
             }
         }
-        let bytes = length - HEADER as u64 - stop_record.len() as u64;
+        head.extend_from_slice(&pages.meta);
+        pieces.extend(pages.drafts.iter().map(|draft| draft.bytes.clone()));
         head.extend_from_slice(&stop_record);
         self.waiting_bytes -= bytes;
         let number = self.next_block;
@@ -683,19 +729,23 @@ impl Log {
             wall_ms: now.wall_ms,
             length: u32::try_from(length).expect("a batch is limited to 2 GiB"),
             meta: meta as u32,
-            count: count as u32,
+            count: batches as u32,
             previous: self.chain,
         };
         self.chain = block::finish(&mut head, &header, self.active.salt);
         let offset = self.active.offset;
         let content = Place { segment: self.active.id, offset: (offset + (HEADER + meta) as u64) as u32 };
+        self.index.place_pages(pages.drafts, Place { offset: (offset + length - pages.content) as u32, ..content });
+        // Some may have been paged just now.
+        self.resolve_sources(&relocated);
         let mut unlinks = Vec::new();
         self.index.apply(&head[HEADER..], content, &mut unlinks).expect("what was just encoded can be read");
         pieces[0] = Bytes::from(head);
         pieces.extend(block::padding(length));
         self.active.offset += room;
         self.consume_space(room - bytes);
-        self.checkpoints.block(room, count > 0);
+        self.checkpoints.block(room, batches > 0);
+        self.tend_pages(now.mono_us);
         self.side |= (self.active.half_full() && self.supply.idle()) || self.checkpoints.due(now.mono_us, false);
         self.next_block += 1;
         self.proved = count == 0;
@@ -721,7 +771,7 @@ impl Log {
         if self.failed.is_some() {
             return;
         }
-        self.side |= !matches!(work, Work::Block | Work::Read { .. } | Work::LargeRead { .. });
+        self.side |= !matches!(work, Work::Block | Work::Read { .. } | Work::Page { .. } | Work::LargeRead { .. });
         let no_space = result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NoSpace);
         if no_space {
             self.measure_soon();
@@ -779,6 +829,7 @@ impl Log {
                 }
                 Err(error) => Some(error),
             },
+            Work::Page { queue, extent, again } => self.page_done(queue, extent, again, result).err(),
             Work::Remove => result.err(),
             // What fails once is asked for once more: the cable, not the platter. What comes and is wrong would come again.
             Work::Read { job, read, again: false } if result.is_err() => {

@@ -7,6 +7,7 @@ pub(crate) mod lanes;
 pub(crate) mod transactions;
 
 use crate::bytes_io::{Malformed, Reader, pad_to, put_bytes, put_u32, put_u64, put_varint};
+use crate::page::Extent;
 use crate::transactions::{IdKey, Numbering};
 use bytes::Bytes;
 use packhorse_model::{
@@ -42,6 +43,7 @@ pub(crate) mod code {
     pub(crate) const EXACT_MARK: u8 = 24;
     pub(crate) const TX_DROP: u8 = 25;
     pub(crate) const VALUE: u8 = 27;
+    pub(crate) const PAGE: u8 = 28;
     pub(crate) const BATCH: u8 = 64;
 }
 
@@ -63,6 +65,9 @@ const STORED: u8 = 1;
 
 /// Bytes of an Enqueue record without large content.
 const ENQUEUE_BYTES: usize = 64;
+/// Bytes of a Batch record and of a Page record.
+pub(crate) const BATCH_BYTES: usize = 24;
+pub(crate) const PAGE_BYTES: usize = 32;
 
 /// A batch made ready for a block: metadata, and content in pieces that are written as they are.
 #[derive(Debug)]
@@ -73,6 +78,8 @@ pub struct Encoded {
     pub(crate) urgent: bool,
     /// Large messages that it refers to; mostly none.
     pub(crate) large: Vec<LargeId>,
+    /// Entries that it relocates, whose pages the index must read first.
+    pub(crate) relocated: Vec<EntryKey>,
 }
 
 impl Encoded {
@@ -95,7 +102,7 @@ impl Encoded {
             content += piece.len();
         }
         assert!(content < 1 << 31, "a batch of {content} bytes; the limit is 2 GiB");
-        let mut out = Vec::with_capacity(24 + ops.len() * ENQUEUE_BYTES);
+        let mut out = Vec::with_capacity(BATCH_BYTES + ops.len() * ENQUEUE_BYTES);
         let batch_start = open(&mut out, code::BATCH, 0, 0, 0);
         put_u32(&mut out, content as u32);
         put_u32(&mut out, 0);
@@ -107,6 +114,7 @@ impl Encoded {
         });
         let mut large: Vec<LargeId> = large.collect();
         let bodies = Content { pieces: &pieces, starts: &starts, latest: None.into() };
+        let mut relocated = Vec::new();
         let mut ops = ops.iter().peekable();
         while let Some(op) = ops.next() {
             match op {
@@ -122,10 +130,15 @@ impl Encoded {
                     put_ranges(&mut out, std::iter::once((*first, *last)).chain(more));
                     close(&mut out, start);
                 }
-                op => put_op(&mut out, op, &bodies, &mut large),
+                op => {
+                    if let Op::Relocate { from, .. } = op {
+                        relocated.push(*from);
+                    }
+                    put_op(&mut out, op, &bodies, &mut large);
+                }
             }
         }
-        Encoded { meta: out, pieces, content: content as u32, urgent, large }
+        Encoded { meta: out, pieces, content: content as u32, urgent, large, relocated }
     }
 
     /// Writes shard and ticket into the batch's header.
@@ -177,6 +190,24 @@ pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
     out
 }
 
+/// The metadata of a batch whose content is these index pages.
+pub(crate) fn pages_meta(pages: &[(QueueId, Extent)]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(BATCH_BYTES + pages.len() * PAGE_BYTES);
+    let batch = open(&mut out, code::BATCH, 0, 0, 0);
+    put_u32(&mut out, pages.iter().map(|(_, extent)| extent.length).sum());
+    out.resize(BATCH_BYTES, 0);
+    close(&mut out, batch);
+    let mut offset = 0;
+    for (queue, extent) in pages {
+        let start = open(&mut out, code::PAGE, 0, 0, 0);
+        put_u64(&mut out, queue.0);
+        [offset, extent.length, extent.crc].into_iter().for_each(|n| put_u32(&mut out, n));
+        close(&mut out, start);
+        offset += extent.length;
+    }
+    out
+}
+
 pub(crate) fn open(out: &mut Vec<u8>, code: u8, flags: u8, a: u8, b: u8) -> usize {
     let start = out.len();
     out.extend_from_slice(&[code, flags, a, b, 0, 0, 0, 0]);
@@ -189,11 +220,11 @@ pub(crate) fn close(out: &mut Vec<u8>, start: usize) {
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
 }
 
-fn zigzag(value: i64) -> u64 {
+pub(crate) fn zigzag(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
-fn unzigzag(value: u64) -> i64 {
+pub(crate) fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
@@ -473,6 +504,11 @@ pub(crate) enum Record<'a> {
     },
     Lane(Box<(LaneId, LaneOp)>),
     Value(Box<Meta>),
+    /// An index page. Only checkpoints give it an effect.
+    Page {
+        queue: QueueId,
+        content: Where,
+    },
 }
 
 /// A count, and for each range two varints.
@@ -608,6 +644,10 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             Record::DuplicateId { key, at_ms: r.u64()? }
         }
         code::LANE_OPEN..=code::LANE_FORGET => Record::Lane(lanes::lane(code, flags, &mut r)?),
+        code::PAGE => Record::Page {
+            queue: QueueId(r.u64()?),
+            content: Where::Body { offset: r.u32()?, length: r.u32()?, crc: r.u32()? },
+        },
         code::VALUE => Record::Value(lanes::value(flags, &mut r)?),
         code::COMMIT..=code::FORGET | code::TX_DROP => Record::Transaction(transactions::decode(code, flags, &mut r)?),
         _ => return Err(Malformed),

@@ -22,6 +22,7 @@ use crate::head::LogHead;
 use crate::index::{Index, Place};
 use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, Slot};
 use crate::log::{Beginning, Log, Options};
+use crate::page::{Extent, Paging};
 use crate::record::{End, start_meta, stop_meta};
 use crate::segment::{KNOWN, SegmentHeader, decode_store, encode_store};
 use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
@@ -39,6 +40,9 @@ const FIRST_BYTES: u64 = 16 << 20;
 const WINDOW: u32 = 128 * 1024;
 /// A checkpoint is read in steps of this.
 const READ_BYTES: u32 = 4 << 20;
+
+/// A start checks the blocks before the checkpoint only if their segments are no larger than this in all.
+const CHECKED_BYTES: u64 = 256 << 20;
 
 /// No block that can be put right is longer: one holds as much as one flush.
 const UNCONFIRMED_BYTES: u64 = 256 << 20;
@@ -72,7 +76,7 @@ pub struct Report {
     pub orphans: u64,
 }
 
-/// Settings that guard against a full disk and damaged files.
+/// Settings that guard against a full disk, damaged files and long queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Safeguards {
@@ -81,6 +85,10 @@ pub struct Safeguards {
     /// Whether a missing, truncated or overwritten file of a large message fails the start. Otherwise the message is reported as
     /// damaged when it is read.
     pub verify_large_files: bool,
+    /// Whether the caller accepts [`packhorse_store::Recovered::Page`]. Otherwise a start reads all pages and lists every entry.
+    pub paged: bool,
+    /// When the index moves entries to disk. `None`: in proportion to the segment size.
+    pub paging: Option<Paging>,
 }
 
 /// Opens the journal of a data directory that the caller holds the lock of.
@@ -139,9 +147,11 @@ pub fn recover_after(
         Some(Newest { fold, held, header, .. }) => (fold, held, Some(header)),
         None => (Fold::new(options.remember), Vec::new(), None),
     };
+    let is_held = |segment: &&Found| summary.as_ref().is_some_and(|summary| summary.held.contains(&segment.header.id));
+    let is_small = found.segments.iter().filter(is_held).map(|segment| segment.size).sum::<u64>() <= CHECKED_BYTES;
     for segment in &held {
         let has_covered_blocks = covered.is_some_and(|header| segment.id <= header.moment.place.segment);
-        find_listed(&mut disk, &found.segments, segment, has_covered_blocks, &mut fold)?;
+        find_listed(&mut disk, &found.segments, segment, has_covered_blocks, is_small, &mut fold)?;
     }
     // What lies before the checkpoint's place is needed for its bodies alone.
     let tail_at = covered.map_or(0, |h| found.segments.partition_point(|s| s.header.id < h.moment.place.segment));
@@ -162,7 +172,7 @@ pub fn recover_after(
         // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
         let salt = found.segments[tail_at].header.salt;
         let segment = Held { id: place.segment, salt, end: block + 1, listed: 0, whole: 0 };
-        find_listed(&mut disk, &found.segments, &segment, true, &mut Fold::default())?;
+        find_listed(&mut disk, &found.segments, &segment, true, is_small, &mut Fold::default())?;
     }
 
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
@@ -178,7 +188,10 @@ pub fn recover_after(
         (false, time) => End::Crash(time.map_or(0, |(broker_ms, _)| broker_ms)),
     };
     let meta = start_meta(run, RESERVE, before);
-    fold.apply(&meta, Place::default()).expect("what was just encoded can be read");
+    let read = &mut |extent| disk.read_page(extent);
+    fold.apply_with(&meta, Place::default(), read)
+        .and_then(|()| if safeguards.paged { Ok(()) } else { fold.list_pages(read) })
+        .map_err(|refused| refusal(refused, found.next_id, 0, number, &fold))?;
     if safeguards.verify_large_files {
         verify::check_large_files(&mut disk, &fold, store)?;
     }
@@ -273,6 +286,9 @@ pub fn recover_after(
 
     let mut index = Index::new(options.seed);
     index.set_slice(options.slice_operations);
+    index.pager.rules = safeguards.paging.unwrap_or(Paging::for_segments(options.segment_bytes));
+    fold.summarize = safeguards.paged;
+    let pages = safeguards.paged.then(|| fold.pages().map(|(queue, page)| (queue, page.clone())).collect());
     let (queues, suspects) = (fold.names().len() as u64, fold.suspects());
     let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
     let mended = mended.iter().map(|(id, at)| (FileName::Segment(*id).to_string(), *at)).collect();
@@ -295,6 +311,7 @@ pub fn recover_after(
         checkpoints,
         index,
         recovered,
+        pages,
     });
     log.on_measured(volume, now.mono_us);
     Ok(Recovery { log, report })
@@ -329,6 +346,10 @@ impl Disk<'_> {
             IoDone::Read(bytes) => Ok(bytes),
             IoDone::Done | IoDone::Measured(_) => Ok(Bytes::new()),
         }
+    }
+
+    fn read_page(&mut self, Extent { place, length, .. }: Extent) -> Option<Bytes> {
+        self.read(FileName::Segment(place.segment), place.offset.into(), length).ok()
     }
 
     fn restore_names(&mut self) -> Result<(), JournalError> {
@@ -519,6 +540,7 @@ fn find_listed(
     segments: &[Found],
     held: &Held,
     has_covered_blocks: bool,
+    always_read: bool,
     fold: &mut Fold,
 ) -> Result<(), JournalError> {
     let name = FileName::Segment(held.id);
@@ -532,8 +554,9 @@ fn find_listed(
     }
     let (mut offset, mut found, mut next) = (UNIT, 0, None);
     let mut window = Window::default();
+    let must_read = has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());
     // Blocks follow one another without a gap.
-    while has_covered_blocks && next.is_none_or(|next| next < held.end) {
+    while must_read && next.is_none_or(|next| next < held.end) {
         let bytes = window.bytes(disk, name, offset, HEADER as u32)?;
         let Some((header, _)) = BlockHeader::decode(&bytes, salt) else {
             return damage(offset, "a block that the checkpoint covers cannot be read", fold);
@@ -547,7 +570,9 @@ fn find_listed(
         }
         window.expect(&header);
         let content = content_at(held.id, offset, &header);
-        found += fold.fill(&meta, content).map_err(|_| unknown_record(held.id, header.number))?;
+        if held.listed > 0 {
+            found += fold.fill(&meta, content).map_err(|_| unknown_record(held.id, header.number))?;
+        }
         next = Some(header.number + 1);
         offset += header.padded();
     }
@@ -749,13 +774,9 @@ impl<'a, 'd> Scan<'a, 'd> {
 
     fn take(&mut self, block: &Unproved) -> Result<(), JournalError> {
         let id = self.segments[block.segment].header.id;
-        self.fold.apply(&block.meta, content_of(id, block)).map_err(|refused| match refused {
-            Refused::Malformed => unknown_record(id, block.number),
-            Refused::Missing(what) => {
-                let what = format!("block {}: {what}", block.number);
-                damaged(FileName::Segment(id), block.offset, what, &self.fold)
-            }
-        })?;
+        self.fold
+            .apply_with(&block.meta, content_of(id, block), &mut |extent| self.disk.read_page(extent))
+            .map_err(|refused| refusal(refused, id, block.offset, block.number, &self.fold))?;
         self.time = Some((block.header.broker_ms, block.header.wall_ms));
         self.stopped = block.meta == stop_meta();
         self.blocks += 1;
@@ -831,6 +852,18 @@ fn content_of(segment: u32, block: &Unproved) -> Place {
 fn content_at(segment: u32, offset: u64, header: &BlockHeader) -> Place {
     let offset = offset + HEADER as u64 + u64::from(header.meta);
     Place { segment, offset: u32::try_from(offset).unwrap_or(u32::MAX) }
+}
+
+/// The error for a block that the fold does not take in.
+fn refusal(refused: Refused, segment: u32, offset: u64, block: u64, fold: &Fold) -> JournalError {
+    match refused {
+        Refused::Malformed => unknown_record(segment, block),
+        Refused::Missing(what) => damaged(FileName::Segment(segment), offset, format!("block {block}: {what}"), fold),
+        Refused::Page { place, queue, what } => {
+            let segment = FileName::Segment(place.segment).to_string();
+            JournalError::Damaged { segment, offset: place.offset.into(), what, queues: vec![queue] }
+        }
+    }
 }
 
 fn unknown_record(segment: u32, block: u64) -> JournalError {

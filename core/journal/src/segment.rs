@@ -4,11 +4,11 @@ use crate::block::UNIT;
 use crate::bytes_io::{Reader, crc, pad_to, put_u32, put_u64};
 
 /// The version of all formats in a data directory: what is written.
-pub(crate) const VERSION: u32 = 6;
+pub(crate) const VERSION: u32 = 7;
 /// What can be read.
 pub(crate) const READS: core::ops::RangeInclusive<u32> = 1..=VERSION;
 /// … in words.
-pub(crate) const KNOWN: &str = "formats 1 to 6";
+pub(crate) const KNOWN: &str = "formats 1 to 7";
 const _: () = assert!((KNOWN.as_bytes()[KNOWN.len() - 1] - b'0') as u32 == VERSION, "KNOWN names the current version");
 
 const SEGMENT_MAGIC: &[u8; 8] = b"phSEGMNT";

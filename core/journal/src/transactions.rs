@@ -13,7 +13,7 @@ use crate::index::{Place, Stored};
 use crate::record::Where;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
 use crate::watched::Watched;
-use packhorse_model::{LargeId, QueueId, Sequence, TxnId, Xid};
+use packhorse_model::{LargeId, QueueId, QueueName, Sequence, TxnId, Xid};
 use packhorse_store::{Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, Remember};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +30,8 @@ pub(crate) enum Refused {
     Malformed,
     /// What it rests on is not there: what, in a sentence.
     Missing(String),
+    /// An index page that it needs cannot be read.
+    Page { place: Place, queue: QueueName, what: String },
 }
 
 impl From<Malformed> for Refused {

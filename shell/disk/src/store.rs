@@ -14,8 +14,8 @@ use packhorse_journal::{
 };
 use packhorse_model::{BrokerId, Now, ShardId, TxnId};
 use packhorse_store::{
-    Batch, Capacity, Event, Failure, LargeOp, Load, LoadLarge, Predecessor, Recovered, Remember, Store, StoreStatus,
-    Ticket, UncleanExit,
+    Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Predecessor, Recovered, Remember, Store,
+    StoreStatus, Ticket, UncleanExit,
 };
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -462,6 +462,14 @@ impl Store for ShardStore {
 
     fn load(&mut self, load: Load) {
         self.read(|log| log.load(self.shard, load));
+    }
+
+    fn is_paged(&self) -> bool {
+        self.shared.lock().log.is_paged()
+    }
+
+    fn load_entries(&mut self, load: LoadEntries) {
+        self.read(|log| log.load_entries(self.shard, load));
     }
 
     fn load_large(&mut self, load: LoadLarge) {

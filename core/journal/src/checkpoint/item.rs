@@ -3,9 +3,10 @@
 use super::transactions;
 use crate::bytes_io::{Malformed, Reader, put_u32, put_u64};
 use crate::index::{Facts, Marks, Note, Place, Stored, Suspect};
+use crate::page::{self, Page, Paged};
 use crate::record::{self, Ranges, close, open, put_overlay};
 use crate::transactions::{Branch, IdKey, Kept, Outcome, ProducerKey, Session};
-use packhorse_model::{ClientSession, EntryKey, LaneId, LargeId, QueueId, TxnId, Xid};
+use packhorse_model::{ClientSession, EntryKey, Head, LaneId, LargeId, QueueId, TxnId, Xid};
 use packhorse_store::{Blame, LaneOp, Meta, OriginRun};
 
 /// The kinds of items. Lanes and keyed values use the codes of their records.
@@ -17,6 +18,8 @@ pub(super) mod code {
     pub(crate) const MOVED: u8 = 5;
     pub(crate) const SEGMENT: u8 = 6;
     pub(crate) const ORIGINS: u8 = 20;
+    pub(crate) const PAGE: u8 = 28;
+    pub(crate) const ENTRIES: u8 = 29;
 }
 
 const LARGE: u8 = 2;
@@ -32,7 +35,7 @@ pub(crate) struct Held {
     pub(crate) end: u64,
     /// Entries to be found in it.
     pub(crate) listed: u64,
-    /// Entries told whole, and messages that transactions add, whose bodies it holds.
+    /// Pages, and bodies of other entries and of messages that transactions add, that it holds.
     pub(crate) whole: u64,
 }
 
@@ -43,7 +46,7 @@ pub(crate) enum Item<'a> {
         id: QueueId,
         facts: Facts,
     },
-    /// Entries that are live, and described by their Enqueue in the log.
+    /// Entries that are live, and described by their Enqueue in the log. Formats 1 to 6 only, like `Numbers`.
     Listed {
         queue: QueueId,
         ranges: Ranges<'a>,
@@ -51,6 +54,7 @@ pub(crate) enum Item<'a> {
     /// An entry with all that is to be known of it.
     Entry {
         key: EntryKey,
+        head: Head,
         stored: Stored,
         note: Note,
     },
@@ -65,6 +69,15 @@ pub(crate) enum Item<'a> {
         stored: Stored,
     },
     Segment(Held),
+    Page {
+        queue: QueueId,
+        page: Page,
+    },
+    /// Entries that are in no page.
+    Entries {
+        queue: QueueId,
+        entries: Vec<Paged>,
+    },
     /// A branch, but for its operations.
     Branch {
         txn: TxnId,
@@ -147,12 +160,10 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
         code::ENTRY => {
             let (key, stored, head) =
                 (record::key(&mut r)?, stored(&mut r, flags & LARGE != 0)?, record::head(&mut r)?);
-            let large = match stored {
-                Stored::Large { id, length } => Some((id, length)),
-                Stored::Body { .. } => None,
-            };
-            Item::Entry { key, stored, note: Note { head: Some(head), large, ..numbers(&mut r, flags)? } }
+            Item::Entry { key, head, stored, note: numbers(&mut r, flags)? }
         }
+        code::PAGE => Item::Page { queue: queue(&mut r)?, page: Page::decode(&mut r)? },
+        code::ENTRIES => Item::Entries { queue: queue(&mut r)?, entries: page::decode(r.bytes()?, |_| true)? },
         code::NUMBERS => Item::Numbers { key: record::key(&mut r)?, note: numbers(&mut r, flags)? },
         code::MOVED => Item::Moved { key: record::key(&mut r)?, stored: stored(&mut r, flags & LARGE != 0)? },
         code::SEGMENT => {
@@ -184,7 +195,7 @@ fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
         None
     };
     let overlay = if flags & OVERLAY != 0 { Some(Box::new(record::overlay(r)?)) } else { None };
-    Ok(Note { deliveries, attempts, overlay, head: None, large: None, suspect })
+    Ok(Note { deliveries, attempts, overlay, large: None, suspect })
 }
 
 pub(super) fn put_stored(out: &mut Vec<u8>, stored: &Stored) {

@@ -1,6 +1,7 @@
 //! Checkpoints inside the crate: what the walk tells, slice by slice, and what a start makes of it.
 
 mod lanes;
+mod pages;
 mod transactions;
 
 use super::header::SUMMED;
@@ -8,6 +9,7 @@ use super::*;
 use crate::bytes_io::Draw;
 use crate::fold::Fold;
 use crate::index::{Index, Place};
+use crate::page::Paging;
 use crate::record::{Encoded, End, start_meta};
 use bytes::Bytes;
 use packhorse_model::{
@@ -18,6 +20,7 @@ use packhorse_store::{
     Ahead, BLAME_MS, Batch, Decide, Figures, Load, Op, PASSED, Prepare, RESERVE, Recovered, Remember,
     Stored as Content, TxOps, TxnOp, TxnPart,
 };
+use pages::PageFile;
 use std::collections::BTreeMap;
 
 /// Broker time of crashes, ms.
@@ -201,41 +204,31 @@ fn take(index: &mut Index, boundary: Place, most: usize, mut between: impl FnMut
     }
     walk.moved(index, &mut out);
     index.watch(false);
-    let held = walk.segments().map(|id| {
-        let (listed, whole) = walk.held(id);
-        Held { id, salt: 7, end: 1, listed, whole }
-    });
+    let held = walk.segments().map(|id| Held { id, salt: 7, end: 1, listed: 0, whole: walk.held(id) });
     put_segments(&mut out, held.collect::<Vec<_>>().into_iter());
     (out, walk)
 }
 
-/// The fold of a checkpoint, the blocks that it covers, and those behind them.
-fn fold(next_queue: u64, items: &[u8], covered: &[Block], tail: &[Block]) -> Fold {
+/// The fold of a checkpoint and the blocks behind it.
+fn fold(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> Fold {
     let mut fold = Fold::new(REMEMBER);
     let held = fold.load(next_queue, &[items]).unwrap();
-    let mut found = BTreeMap::new();
-    for (meta, content) in covered {
-        // A segment that the checkpoint does not name is gone.
-        if held.iter().any(|h| h.id == content.segment) {
-            *found.entry(content.segment).or_insert(0) += fold.fill(meta, *content).unwrap();
-        }
-    }
-    for held in held {
-        assert_eq!(found.remove(&held.id).unwrap_or(0), held.listed, "in segment {}", held.id);
-    }
-    tail.iter().for_each(|(meta, content)| fold.apply(meta, *content).unwrap());
+    // A segment that the checkpoint does not name is gone.
+    let read = &mut |extent| file.read(extent).filter(|_| held.iter().any(|h| h.id == extent.place.segment));
+    tail.iter().for_each(|(meta, content)| fold.apply_with(meta, *content, read).unwrap());
+    fold.list_pages(read).unwrap();
     fold
 }
 
 /// What queues are told, and every place.
-fn facts(fold: Fold, queues: u64) -> (Vec<Vec<Recovered>>, Vec<String>, Index) {
+fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<String>, Index) {
     let mut index = Index::new(1);
     let (recovered, _) = fold.finish(&mut index, 2, 0);
     let mut places = Vec::new();
     for queue in (1..=queues).map(QueueId) {
         for level in [0, 4, 9] {
             let load = Load { queue, level, from: 0, count: 100_000, bytes: u32::MAX };
-            places.push(format!("{queue} {level} {:?}", index.find(&load, |_| false)));
+            places.push(format!("{queue} {level} {:?}", file.find(&index, load)));
         }
     }
     (recovered, places, index)
@@ -250,15 +243,16 @@ fn start(run: u32) -> Vec<u8> {
 fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
     let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) = (0, 0, 0, 0, [0; 3], 0);
     // Items of transactions, by kind; and what was recovered of them.
-    let (mut items_of, mut told) = ([0; 10], [0; 6]);
-    for seed in 0..900 {
+    let (mut items_of, mut told) = ([0; 11], [0; 6]);
+    for seed in 0..1400 {
         let mut history = History { draw: Draw::new(seed), with_lanes: seed >= 640, ..empty() };
         // Two runs that ended in a crash, and the start after; the third is the one in which the checkpoint is taken.
         let starts = [(2, 6), (3, FIRST), (4, 39)];
         let blocks = (0..40).map(|n| match starts.iter().find(|(_, at)| *at == n) {
             Some((run, _)) => {
                 history.start();
-                (start(*run), place(n as u32))
+                let is_killed = seed >= 1100;
+                (if is_killed { start_meta(*run, RESERVE, End::Stop) } else { start(*run) }, place(n as u32))
             }
             None => history.block(n as u32),
         });
@@ -271,15 +265,19 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
         let mut slices = Draw::new(seed + 1);
         let mut index = Index::new(2);
         index.set_slice(1 + (slices.next() % 3) as usize);
+        let mut file = PageFile::default();
+        if seed >= 900 {
+            index.pager.rules = Paging::new(2 + seed as usize % 4, 0);
+        }
         before.finish(&mut index, 2, 0);
         let mut applied = FIRST + 1;
         let take_in = |index: &mut Index| {
             index.catch_up(usize::MAX, &mut Vec::new()).unwrap();
         };
-        let apply = |index: &mut Index, applied: &mut usize| {
+        let mut apply = |index: &mut Index, applied: &mut usize| {
             if let Some((meta, content)) = all[..39].get(*applied) {
                 take_in(index);
-                index.apply(meta, *content, &mut Vec::new()).unwrap();
+                file.apply(index, meta, *content);
                 *applied += 1;
             }
         };
@@ -297,7 +295,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
         let mut read = Items::new(&items);
         while let Some(item) = read.next().unwrap() {
             moved += usize::from(matches!(item, Item::Moved { .. }));
-            noted += usize::from(matches!(item, Item::Numbers { .. } | Item::Entry { .. }));
+            noted += usize::from(matches!(item, Item::Entries { .. } | Item::Entry { .. }));
             match item {
                 Item::Branch { .. } => items_of[0] += 1,
                 Item::Ahead { .. } => items_of[1] += 1,
@@ -309,6 +307,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
                 Item::Origins { .. } => items_of[7] += 1,
                 Item::Lane(_) => items_of[8] += 1,
                 Item::Value(_) => items_of[9] += 1,
+                Item::Page { .. } => items_of[10] += 1,
                 _ => {}
             }
         }
@@ -316,7 +315,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
         let next_queue = index.next_queue();
         let mut whole = Fold::new(REMEMBER);
         all.iter().for_each(|(meta, content)| whole.apply(meta, *content).unwrap());
-        let (expected, places, _) = facts(whole, history.queues);
+        let (expected, places, _) = facts(whole, &file, history.queues);
         for thing in expected.iter().flatten() {
             match thing {
                 Recovered::BranchOp(_) => told[0] += 1,
@@ -334,18 +333,17 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
                 passed += u64::from(n.passed() > 0);
             }
         }
-        let again = fold(next_queue, &items, &all[..covered], &all[covered..]);
-        let (found, found_places, mut index) = facts(again, history.queues);
+        let again = fold(next_queue, &items, &file, &all[covered..]);
+        let (found, found_places, mut index) = facts(again, &file, history.queues);
         assert_eq!(found, expected, "seed {seed}");
         assert_eq!(found_places, places, "seed {seed}");
         // What a start has made of it makes the same checkpoint again.
         let (items, walk) = take(&mut index, place(40), most, |_| {});
         for segment in 0..12 {
-            let (listed, whole) = walk.held(segment);
-            assert_eq!(index.live_in(segment), listed + whole, "seed {seed}");
+            assert_eq!(index.live_in(segment), walk.held(segment), "seed {seed}");
         }
-        let again = fold(index.next_queue(), &items, &all, &[]);
-        assert_eq!(facts(again, history.queues).0, expected, "seed {seed}, the second");
+        let again = fold(index.next_queue(), &items, &file, &[]);
+        assert_eq!(facts(again, &file, history.queues).0, expected, "seed {seed}, the second");
     }
     assert!(items_of.iter().all(|n| *n > 200), "items of transactions and lanes, by kind: {items_of:?}");
     assert!(told.iter().all(|n| *n > 300), "operations, branches, completed ones, sessions, producers: {told:?}");
@@ -364,10 +362,12 @@ fn a_long_line_costs_a_few_bytes() {
     batch.push(Op::QueueCreate { id: queue, name, settings: QueueSettings::default(), reserved: RESERVE });
     for sequence in 0..100_000 {
         let content = Content::Body(batch.copy_body(b"x"));
-        let head = Head { priority: 4, ..History::head(&mut empty()) };
+        let head = Head { priority: 4, arrived_ms: 1, ..History::head(&mut empty()) };
         batch.push(Op::Enqueue { queue, sequence, head, content, volatile: false });
     }
     index.apply(&Encoded::new(batch).meta, place(0), &mut Vec::new()).unwrap();
+    index.pager.rules = Paging::new(10_000, 0);
+    PageFile::default().write(&mut index, 1);
     let (items, _) = take(&mut index, place(1_000_000), 8192, |_| {});
     assert!(items.len() < 1000, "{} bytes", items.len());
     // Every other one is gone: the worst that runs can meet.
@@ -488,7 +488,7 @@ fn a_big_branch_is_told_in_slices_while_it_ends() {
     }
     assert_eq!(told, 20_000);
     assert!(slices >= 6, "{slices}");
-    assert_eq!(walk.held(3), (0, 20_000), "its bodies are held");
+    assert_eq!(walk.held(3), 20_000, "its bodies are held");
     assert_eq!(index.live_in(3), 20_000 - 1024, "the record itself takes in no more than a slice");
     take_in(&mut index);
     assert_eq!(index.live_in(3), 0, "and live no more");

@@ -4,18 +4,17 @@ use super::item::{code, flags, put_numbers, put_stored};
 use super::lanes::{put_lane_items, put_origins_item};
 use super::transactions::Telling;
 use crate::bytes_io::{put_bytes, put_u64};
-use crate::index::{Facts, Index, Place, Said, Stored};
+use crate::index::{Entry, Facts, Index, Note, Place, Stored};
+use crate::page::{Encoder, PageKey};
 use crate::record::lanes::put_value;
 use crate::record::{close, open, put_head, put_key, put_ranges, put_settings};
 use crate::tally::Tally;
 use crate::values::ValueKey;
 use packhorse_model::{EntryKey, LaneId, QueueId, Sequence};
-use std::ops::Bound;
 
 /// Queues that a slice looks at.
 const SLICE_QUEUES: usize = 512;
-/// A look at an entry of a queue with notes, and at a note, count as so many entries: they are searched for.
-const SEARCH_COST: usize = 4;
+/// A note, page, lane or value counts as so many entries.
 const NOTE_COST: usize = 8;
 /// Maximum runs of origins in one item.
 const ORIGIN_RUNS: usize = 256;
@@ -29,14 +28,13 @@ enum At {
     Transactions,
     /// The queue after this one is next.
     After(Option<QueueId>),
-    /// Entries of a level, from a number on.
-    Level {
+    /// The page after this one is next.
+    Pages {
         queue: QueueId,
-        level: usize,
-        from: Sequence,
+        after: Option<PageKey>,
     },
-    /// Notes from a number on.
-    Notes {
+    /// Entries in memory, from a number on.
+    Entries {
         queue: QueueId,
         from: Sequence,
     },
@@ -55,11 +53,10 @@ enum At {
 /// Walks through the index and makes sections of it.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    /// Entries stored here or later are told by the blocks that are not covered.
+    /// Entries stored beyond this place are told by the blocks that are not covered.
     boundary: Place,
     at: At,
     telling: Telling,
-    listed: Tally,
     whole: Tally,
 }
 
@@ -67,8 +64,7 @@ impl Walk {
     /// Begins; from now on the index remembers moves, and what transactions are now.
     pub(crate) fn new(index: &mut Index, boundary: Place) -> Walk {
         index.watch(true);
-        let (listed, whole) = (Tally::default(), Tally::default());
-        Walk { boundary, at: At::Transactions, telling: Telling::default(), listed, whole }
+        Walk { boundary, at: At::Transactions, telling: Telling::default(), whole: Tally::default() }
     }
 
     /// Whether all queues have been told.
@@ -77,14 +73,13 @@ impl Walk {
     }
 
     /// Segments with something live, as far as it was told.
-    pub(crate) fn held(&self, segment: u32) -> (u64, u64) {
-        (self.listed.get(segment), self.whole.get(segment))
+    pub(crate) fn held(&self, segment: u32) -> u64 {
+        self.whole.get(segment)
     }
 
     /// Numbers of all segments with something live.
     pub(crate) fn segments(&self) -> impl Iterator<Item = u32> + '_ {
-        let whole = self.whole.iter().filter(|(id, _)| self.listed.get(*id) == 0);
-        self.listed.iter().chain(whole).map(|(id, _)| id)
+        self.whole.iter().map(|(id, _)| id)
     }
 
     /// The next slice, appended to a section: it looks at `most` entries, fewer if there are many queues or bytes.
@@ -103,8 +98,8 @@ impl Walk {
                     Some(id) => self.queue(index, id, out),
                     None => self.at = At::Lanes(None),
                 },
-                At::Level { queue, level, from } => self.level(index, queue, level, from, &mut entries, out),
-                At::Notes { queue, from } => self.notes(index, queue, from, &mut entries, out),
+                At::Pages { queue, after } => self.pages(index, queue, after, &mut entries, out),
+                At::Entries { queue, from } => self.entries(index, queue, from, &mut entries, out),
                 At::Origins { queue, from } => self.origins(index, queue, from, &mut entries, out),
                 At::Lanes(after) => match index.lanes.iter_after(after).next() {
                     Some(lane) => {
@@ -138,94 +133,62 @@ impl Walk {
         put_settings(out, settings);
         put_ranges(out, marks.ranges.iter().copied());
         close(out, start);
-        self.at = At::Level { queue: id, level: 0, from: 0 };
+        self.at = At::Pages { queue: id, after: None };
     }
 
-    fn level(
+    fn pages(
         &mut self,
         index: &mut Index,
         id: QueueId,
-        level: usize,
-        from: Sequence,
+        after: Option<PageKey>,
         entries: &mut usize,
         out: &mut Vec<u8>,
     ) {
+        self.at = At::Entries { queue: id, from: 0 };
         // A queue that is gone in the meantime is gone in what follows the covered block, too.
-        let line = index.queue(id).map(|queue| (&*queue, queue.levels.get(level)));
-        let Some((queue, Some((_, line)))) = line else {
-            self.at = At::Notes { queue: id, from: 0 };
-            return;
-        };
-        self.at = At::Level { queue: id, level: level + 1, from: 0 };
-        let mut ranges: Vec<(Sequence, Sequence)> = Vec::new();
-        // Entries of one segment mostly follow one another.
-        let (mut segment, mut same) = (0, 0);
-        let cost = if queue.notes.is_empty() { 1 } else { SEARCH_COST };
-        for entry in line.from(from) {
-            if *entries == 0 {
-                self.at = At::Level { queue: id, level, from: entry.sequence };
-                break;
+        let Some(queue) = index.queue(id) else { return };
+        for (key, page) in queue.pages.iter_after(after) {
+            if !page.volatile {
+                page.pins().for_each(|used| self.whole.add(used.segment, used.bodies.into()));
+                let start = open(out, code::PAGE, 0, 0, 0);
+                put_u64(out, id.0);
+                page.put(out);
+                close(out, start);
             }
-            *entries = entries.saturating_sub(cost);
-            let Said::Listed(place) = queue.said(entry, self.boundary) else { continue };
-            match ranges.last_mut() {
-                Some(last) if last.1 + 1 == entry.sequence => last.1 = entry.sequence,
-                _ => ranges.push((entry.sequence, entry.sequence)),
+            *entries = entries.saturating_sub(NOTE_COST);
+            if *entries == 0 || out.len() >= SLICE_BYTES {
+                self.at = At::Pages { queue: id, after: Some(key) };
+                return;
             }
-            if place.segment != segment {
-                self.listed.add(segment, std::mem::take(&mut same));
-                segment = place.segment;
-            }
-            same += 1;
-        }
-        self.listed.add(segment, same);
-        if !ranges.is_empty() {
-            let start = open(out, code::LISTED, 0, 0, 0);
-            put_u64(out, id.0);
-            put_ranges(out, ranges.into_iter());
-            close(out, start);
         }
     }
 
-    fn notes(&mut self, index: &mut Index, id: QueueId, from: Sequence, entries: &mut usize, out: &mut Vec<u8>) {
+    fn entries(&mut self, index: &mut Index, id: QueueId, from: Sequence, entries: &mut usize, out: &mut Vec<u8>) {
         self.at = At::Origins { queue: id, from: 0 };
         let Some(queue) = index.queue(id) else { return };
-        let numbers: Vec<Sequence> = queue
-            .notes
-            .range((Bound::Included(from), Bound::Unbounded))
-            .take(*entries / NOTE_COST + 2)
-            .map(|(n, _)| *n)
-            .collect();
-        for sequence in numbers {
-            if *entries == 0 || out.len() >= SLICE_BYTES {
-                self.at = At::Notes { queue: id, from: sequence };
-                return;
+        let mut encoder = Encoder::default();
+        for entry in queue.entries_from(from, None) {
+            if *entries == 0 || out.len() + encoder.bytes.len() >= SLICE_BYTES {
+                self.at = At::Entries { queue: id, from: entry.sequence };
+                break;
             }
-            *entries = entries.saturating_sub(NOTE_COST);
-            let Some(entry) = queue.find(sequence) else { continue };
-            let key = EntryKey { queue: id, sequence };
-            match queue.said(&entry, self.boundary) {
-                Said::Whole(stored, note) => {
-                    if let Stored::Body { place, .. } = stored {
-                        self.whole.add(place.segment, 1);
-                    }
-                    let start = open(out, code::ENTRY, flags(Some(&stored), Some(note)), 0, 0);
-                    put_key(out, key);
-                    put_stored(out, &stored);
-                    put_head(out, &note.head.expect("an entry told whole has its head"));
-                    put_numbers(out, note);
-                    close(out, start);
+            let note = queue.note(entry.sequence);
+            *entries = entries.saturating_sub(if note.is_some() { NOTE_COST } else { 1 });
+            if entry.volatile() || (!entry.large() && entry.place > self.boundary) {
+                continue;
+            }
+            if !entry.large() {
+                self.whole.add(entry.place.segment, 1);
+            }
+            match note {
+                Some(note) if entry.large() || note.suspect.is_some() => {
+                    put_entries(out, id, &std::mem::take(&mut encoder));
+                    put_entry(out, id, entry, note);
                 }
-                Said::Listed(_) => {
-                    let note = &queue.notes[&sequence];
-                    let start = open(out, code::NUMBERS, flags(None, Some(note)), 0, 0);
-                    put_key(out, key);
-                    put_numbers(out, note);
-                    close(out, start);
-                }
-                Said::Nothing => {}
+                _ => encoder.push(entry, note),
             }
         }
+        put_entries(out, id, &encoder);
     }
 
     fn origins(&mut self, index: &mut Index, id: QueueId, from: Sequence, entries: &mut usize, out: &mut Vec<u8>) {
@@ -254,4 +217,23 @@ impl Walk {
             close(out, start);
         }
     }
+}
+
+fn put_entries(out: &mut Vec<u8>, queue: QueueId, entries: &Encoder<'_>) {
+    if !entries.bytes.is_empty() {
+        let start = open(out, code::ENTRIES, 0, 0, 0);
+        put_u64(out, queue.0);
+        put_bytes(out, &entries.bytes);
+        close(out, start);
+    }
+}
+
+fn put_entry(out: &mut Vec<u8>, queue: QueueId, entry: &Entry, note: &Note) {
+    let stored = entry.stored(Some(note));
+    let start = open(out, code::ENTRY, flags(Some(&stored), Some(note)), 0, 0);
+    put_key(out, EntryKey { queue, sequence: entry.sequence });
+    put_stored(out, &stored);
+    put_head(out, &entry.head);
+    put_numbers(out, note);
+    close(out, start);
 }

@@ -37,11 +37,14 @@ impl Queue {
             return;
         }
         let mut gap_start = 0;
-        for entry in self.entries.from(0) {
-            if gap_start < entry.sequence {
-                self.origins.remove(gap_start..entry.sequence);
+        let mut live: Vec<_> = self.entries.from(0).map(|entry| (entry.sequence, entry.sequence)).collect();
+        live.extend(self.pages.iter().flat_map(|page| page.members.ranges()));
+        live.sort_unstable();
+        for (first, last) in live {
+            if gap_start < first {
+                self.origins.remove(gap_start..first);
             }
-            gap_start = entry.sequence.saturating_add(1);
+            gap_start = last.saturating_add(1);
         }
         self.origins.remove(gap_start..u64::MAX);
     }

@@ -6,7 +6,7 @@ use crate::checkpoint::Item;
 use crate::index::{Note, Place, Stored};
 use crate::record::transactions::{Transactional, Work};
 use crate::transactions::{Branch, Committed, Facts, Kept, Leaving, Open, Refused, number, placed};
-use packhorse_model::{Content, Head, QueueId, Resident, Sequence, TxnId};
+use packhorse_model::{Head, QueueId, Sequence, TxnId};
 use packhorse_store::{
     Figures, Numbers, Recovered, RecoveredBranch, RecoveredOp, RecoveredProducer, RecoveredSession, RecoveredWork,
     Redelivery,
@@ -47,8 +47,8 @@ impl Fold {
                 let (committed, _) = self.transactions.commit(commit, |id| self.queues.contains_key(&id))?;
                 for Committed { ahead, at_ms, recorded } in committed {
                     let works = placed(recorded.works, batch)?;
-                    self.add(recorded.queue, ahead.works(), recorded.numbers, true)?;
-                    self.add(recorded.queue, works.iter(), recorded.numbers, false)?;
+                    self.add(recorded.queue, ahead.works(), recorded.numbers)?;
+                    self.add(recorded.queue, works.iter(), recorded.numbers)?;
                     self.remove(recorded.queue, ahead.works().chain(&works));
                     self.number(recorded.queue, ahead.works().chain(&works), at_ms);
                 }
@@ -86,13 +86,12 @@ impl Fold {
         all.into_iter().for_each(|txn| self.hold(txn));
     }
 
-    /// Messages are added to a queue. `noted`: no record tells their heads together with their numbers.
+    /// Messages are added to a queue.
     fn add<'a>(
         &mut self,
         id: QueueId,
         works: impl Iterator<Item = &'a Kept>,
         numbers: Option<Numbers>,
-        noted: bool,
     ) -> Result<(), Refused> {
         let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
         if let Some(Numbers { first, count }) = numbers {
@@ -100,7 +99,7 @@ impl Fold {
         }
         for work in works {
             let Work::Add { index, head, content } = *work else { continue };
-            queue.entries.insert(Folded::new(number(id, numbers, index)?, head, content, noted));
+            queue.entries.insert(Folded::new(number(id, numbers, index)?, head, content));
         }
         Ok(())
     }
@@ -112,7 +111,7 @@ impl Fold {
             let Work::Remove { sequence, redelivery, .. } = work else { continue };
             queue.held.remove(sequence);
             match redelivery {
-                None => queue.entries.remove(*sequence, *sequence, |e| e.live = false),
+                None => queue.remove(*sequence, *sequence),
                 Some(back) => queue.redeliver(*sequence, (**back).clone()),
             }
         }
@@ -127,7 +126,7 @@ impl Fold {
     fn decided(&mut self, left: Leaving) -> Result<(), Refused> {
         let Leaving { queue: id, part, numbers, commit, at_ms } = left;
         if commit {
-            self.add(id, part.works(), numbers, true)?;
+            self.add(id, part.works(), numbers)?;
             self.remove(id, part.works());
             self.number(id, part.works(), at_ms);
         } else if let Some(queue) = self.queues.get_mut(&id) {
@@ -138,11 +137,11 @@ impl Fold {
 
     /// A start has come: transactions without an end are over.
     pub(super) fn start_transactions(&mut self) {
+        for queue in self.queues.values_mut() {
+            queue.held = queue.held.iter().copied().filter(|sequence| queue.contains(*sequence)).collect();
+        }
         let queues = &self.queues;
-        self.transactions.start(|queue, sequence| {
-            let next = queues.get(&queue).and_then(|queue| queue.entries.from(sequence).next());
-            next.is_some_and(|entry| entry.sequence == sequence)
-        });
+        self.transactions.start(|queue, sequence| queues.get(&queue).is_some_and(|queue| queue.contains(sequence)));
     }
 
     /// Operations of branches in doubt, and producers, by shard, and what shard 0 is told of branches, completed ones and sessions.
@@ -157,7 +156,7 @@ impl Fold {
                 for work in part.works() {
                     let op = match work.clone() {
                         Work::Add { index, head, content } => {
-                            let content = told(content);
+                            let content = content.content();
                             survived.adds += 1;
                             survived.bytes += content.length();
                             RecoveredWork::Enqueue { index, head, content }
@@ -214,14 +213,6 @@ impl Fold {
     }
 }
 
-/// A content as a shard is told of it: not in memory.
-pub(super) fn told(stored: Stored) -> Content {
-    match stored {
-        Stored::Body { length, .. } => Content::Body(Resident { buffer: 0, offset: 0, length }),
-        Stored::Large { id, length } => Content::Large { id, length },
-    }
-}
-
 impl Queue {
     /// An entry is removed by a branch in doubt; whoever got it has answered, so that no crash is blamed on it.
     fn hold(&mut self, work: &Kept) {
@@ -242,18 +233,8 @@ impl Queue {
 }
 
 impl Folded {
-    /// A message that has just come in. `moved`: under this key no record tells it.
-    pub(super) fn new(sequence: Sequence, head: Head, stored: Stored, moved: bool) -> Folded {
-        Folded {
-            sequence,
-            live: true,
-            head,
-            stored,
-            deliveries: 0,
-            attempts: 0,
-            overlay: None,
-            suspect: None,
-            moved: moved || matches!(stored, Stored::Large { .. }),
-        }
+    /// A message that has just come in.
+    pub(super) fn new(sequence: Sequence, head: Head, stored: Stored) -> Folded {
+        Folded { sequence, live: true, head, stored, deliveries: 0, attempts: 0, overlay: None, suspect: None }
     }
 }

@@ -18,8 +18,8 @@ use std::sync::Arc;
 /// What becomes of operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fate {
-    /// They happen, at this broker time, ms. What is added gets `numbers`; `noted`: no record tells its heads together with these.
-    Commit { numbers: Option<Numbers>, noted: bool, at_ms: u64 },
+    /// They happen, at this broker time, ms. What is added gets `numbers`.
+    Commit { numbers: Option<Numbers>, at_ms: u64 },
     /// Of a branch in doubt: what is added is dropped, and what is removed comes back.
     Rollback,
     /// Of a transaction that was never in doubt: what is added is dropped.
@@ -151,20 +151,22 @@ impl Index {
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
         match fate {
-            Fate::Commit { numbers, noted, at_ms: _ } => {
+            Fate::Commit { numbers, at_ms: _ } => {
                 self.let_go(id, works);
-                self.add(id, works, numbers, noted, unlinks)?;
+                self.add(id, works, numbers, unlinks)?;
                 self.acknowledge(id, gone(works), unlinks);
-                if let Some(queue) = self.queues.get_mut(&id) {
-                    let back = works.iter().filter_map(returns);
-                    back.for_each(|(sequence, back)| queue.redeliver(sequence, back.clone()));
-                }
+                works
+                    .iter()
+                    .filter_map(returns)
+                    .for_each(|(sequence, back)| self.redeliver(id, sequence, back.clone()));
             }
             Fate::Rollback => {
                 self.let_go(id, works);
                 self.drop_works(works.iter(), unlinks);
-                if let Some(queue) = self.queues.get_mut(&id) {
-                    queue.come_back(works);
+                for work in works {
+                    if let Work::Remove { sequence, deliveries, attempts, .. } = *work {
+                        self.redeliver(id, sequence, Redelivery { deliveries, attempts, overlay: None });
+                    }
                 }
             }
             Fate::Drop => self.drop_works(works.iter(), unlinks),
@@ -191,27 +193,6 @@ impl QueueIndex {
     /// Entries are removed by a branch in doubt.
     pub(super) fn hold(&mut self, works: &[Kept]) {
         self.held.extend(removed(works).map(|(sequence, _)| sequence));
-    }
-
-    /// Entries are not removed after all.
-    fn come_back(&mut self, works: &[Kept]) {
-        for work in works {
-            if let Work::Remove { sequence, deliveries, attempts, .. } = *work {
-                self.redeliver(sequence, Redelivery { deliveries, attempts, overlay: None });
-            }
-        }
-    }
-
-    /// An entry has come back from a delivery.
-    pub(super) fn redeliver(&mut self, sequence: Sequence, back: Redelivery) {
-        if self.find(sequence).is_none() {
-            return;
-        }
-        let note = self.notes.entry(sequence).or_default();
-        (note.deliveries, note.attempts, note.suspect) = (back.deliveries, back.attempts, None);
-        if back.overlay.is_some() {
-            note.overlay = back.overlay;
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds bodies for a copy of the store, including those that prepared branches withhold from loads.
+//! Finds the bodies that a prepared branch adds, for a copy of the store.
 
 use super::{Entry, Index, Stored};
 use crate::record::transactions::Work;
@@ -7,8 +7,8 @@ use packhorse_store::Load;
 
 impl Index {
     /// See [`crate::Log::export`].
-    pub(crate) fn export(&self, load: &Load, txn: Option<TxnId>) -> Vec<Entry> {
-        let mut found = txn.map_or_else(|| self.queued(load), |txn| self.prepared(load, txn));
+    pub(crate) fn export(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
+        let mut found = self.prepared(load, txn);
         found.sort_unstable_by_key(|entry| entry.sequence);
         let mut bytes = 0;
         let fitting = found.iter().take(load.count as usize).take_while(|entry| {
@@ -20,19 +20,11 @@ impl Index {
         found
     }
 
-    fn queued(&self, load: &Load) -> Vec<Entry> {
-        let levels = self.queues.get(&load.queue).into_iter().flat_map(|queue| &queue.levels);
-        levels
-            .flat_map(|(_, line)| line.from(load.from).filter(|entry| !entry.large()).take(load.count as usize))
-            .map(|entry| entry.plain())
-            .collect()
-    }
-
     fn prepared(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
         let part = self.transactions.branches.get(&txn).and_then(|branch| branch.parts.get(&load.queue));
         let adds = part.into_iter().flat_map(|part| part.works()).filter_map(|work| match *work {
-            Work::Add { index, content: Stored::Body { place, length, crc }, .. } => {
-                Some(Entry { sequence: index.into(), place, length, crc })
+            Work::Add { index, content: Stored::Body { place, length, crc }, head } => {
+                Some(Entry { sequence: index.into(), place, length, crc, head })
             }
             _ => None,
         });

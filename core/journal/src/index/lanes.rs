@@ -1,6 +1,7 @@
 //! What the records of lanes do to the index.
 
-use super::{Index, Note, Stored};
+use super::{Index, Stored};
+use crate::page::Paged;
 use crate::transactions::Refused;
 use packhorse_model::{EntryKey, Head, LaneId, LargeId};
 use packhorse_store::LaneOp;
@@ -14,8 +15,7 @@ impl Index {
         }
     }
 
-    /// Adds an entry under a key that was used before. Its note makes checkpoints describe it in full, because a search of
-    /// the log would find the earlier Enqueue.
+    /// Adds an entry under a key that was used before.
     #[inline(never)]
     pub(super) fn reinsert(
         &mut self,
@@ -28,12 +28,7 @@ impl Index {
         if self.is_behind_in(key.queue) {
             self.catch_up(usize::MAX, unlinks)?;
         }
-        let large = match stored {
-            Stored::Large { id, length } => Some((id, length)),
-            Stored::Body { .. } => None,
-        };
-        let note = Note { head: Some(head), large, ..Note::default() };
-        self.restore(key.queue, head.level(), key.sequence, stored, Some(note));
+        self.restore(key.queue, Paged::new(key.sequence, head, stored, None));
         Ok(())
     }
 }

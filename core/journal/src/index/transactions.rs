@@ -2,7 +2,8 @@
 //! that it is kept.
 
 use super::behind::Fate;
-use super::{Entry, Index, LARGE, Note, Place, Stored, refer, release};
+use super::{Index, Place, Stored, refer, release};
+use crate::page::Paged;
 use crate::record::transactions::{Transactional, Work};
 use crate::transactions::{Committed, Kept, Leaving, Part, Refused, Transactions, number, placed};
 use packhorse_model::{LargeId, QueueId};
@@ -39,11 +40,10 @@ impl Index {
                     let (queue, numbers) = (recorded.queue, recorded.numbers);
                     let works = placed(recorded.works, batch)?;
                     self.count(&works);
-                    self.later(queue, ahead, Fate::Commit { numbers, noted: true, at_ms });
-                    // The record itself tells these, as an Enqueue would.
+                    self.later(queue, ahead, Fate::Commit { numbers, at_ms });
                     let mut told = Part::default();
                     told.push(works);
-                    self.later(queue, told, Fate::Commit { numbers, noted: false, at_ms });
+                    self.later(queue, told, Fate::Commit { numbers, at_ms });
                 }
                 self.give_up(left);
             }
@@ -86,7 +86,9 @@ impl Index {
     fn count(&mut self, works: &[Kept]) {
         for work in works {
             match work {
-                Work::Add { content: Stored::Body { place, .. }, .. } => self.live.add(place.segment, 1),
+                Work::Add { content: Stored::Body { place, length, .. }, .. } => {
+                    self.live.add_sized(place.segment, 1, (*length).into())
+                }
                 Work::Add { content: Stored::Large { id, .. }, .. } => refer(&mut self.references, *id),
                 Work::Remove { .. } | Work::Number { .. } | Work::DuplicateId(_) => {}
             }
@@ -97,20 +99,21 @@ impl Index {
     pub(super) fn drop_works<'a>(&mut self, works: impl Iterator<Item = &'a Kept>, unlinks: &mut Vec<LargeId>) {
         for work in works {
             match work {
-                Work::Add { content: Stored::Body { place, .. }, .. } => self.live.take(place.segment, 1),
+                Work::Add { content: Stored::Body { place, length, .. }, .. } => {
+                    self.live.take(place.segment, 1, (*length).into())
+                }
                 Work::Add { content: Stored::Large { id, .. }, .. } => release(&mut self.references, *id, unlinks),
                 Work::Remove { .. } | Work::Number { .. } | Work::DuplicateId(_) => {}
             }
         }
     }
 
-    /// Messages that were counted become entries. `noted`: no record tells their heads together with their numbers.
+    /// Messages that were counted become entries.
     pub(super) fn add(
         &mut self,
         id: QueueId,
         works: &[Kept],
         numbers: Option<Numbers>,
-        noted: bool,
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
         let Some(queue) = self.queues.get_mut(&id) else {
@@ -120,18 +123,9 @@ impl Index {
         for work in works {
             let Work::Add { index, head, content } = *work else { continue };
             let sequence = number(id, numbers, index)?;
-            let (entry, large) = match content {
-                Stored::Body { place, length, crc } => (Entry { sequence, place, length, crc }, None),
-                Stored::Large { id, length } => {
-                    let place = Place { segment: LARGE, offset: 0 };
-                    (Entry { sequence, place, length: 0, crc: 0 }, Some((id, length)))
-                }
-            };
-            if noted || large.is_some() {
-                let note = Note { head: Some(head), large, ..Note::default() };
-                queue.notes.insert(sequence, Box::new(note));
-            }
-            queue.insert(head.level(), entry);
+            let Paged { entry, note } = Paged::new(sequence, head, content, None);
+            queue.notes.extend(note.map(|note| (sequence, note)));
+            self.pager.insert(id, queue, entry);
         }
         Ok(())
     }
@@ -139,7 +133,7 @@ impl Index {
     /// A part of a branch is decided.
     fn decided(&mut self, left: Leaving) {
         let Leaving { queue, part, numbers, commit, at_ms } = left;
-        let fate = if commit { Fate::Commit { numbers, noted: true, at_ms } } else { Fate::Rollback };
+        let fate = if commit { Fate::Commit { numbers, at_ms } } else { Fate::Rollback };
         self.later(queue, part, fate);
     }
 

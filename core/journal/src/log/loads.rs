@@ -1,13 +1,14 @@
 //! Plans the reads that load message bodies, and completes the loads.
 
+use super::pages::Waiter;
 use super::{Log, Work};
-use crate::index::Entry;
+use crate::index::{Entry, Lookup, Request};
 use crate::io::{IoDone, IoResult};
 use crate::large;
 use crate::load::LoadJob;
 use crate::record::{Record, Records};
 use packhorse_model::{QueueId, Sequence, ShardId, TxnId};
-use packhorse_store::{Load, LoadLarge};
+use packhorse_store::{Event, Load, LoadEntries, LoadLarge, LoadedEntries, RecoveredEntry};
 
 impl Log {
     pub(super) fn read_large(&mut self, shard: u16, load: LoadLarge, again: bool) {
@@ -15,21 +16,53 @@ impl Log {
         self.reads.push_back((Work::LargeRead { shard, load, again }, op));
     }
 
-    pub(super) fn plan_load(&mut self, shard: u16, load: Load) {
-        let gone = self.waiting_acknowledgements(load.queue);
-        let entries = self.index.find(&load, |sequence| gone.iter().any(|r| r.0 <= sequence && sequence <= r.1));
-        if entries.iter().any(|e| !self.durable_end.covers(e.place)) || self.index.is_behind_in(load.queue) {
-            // Being written: readable once it is safe. Or being taken in.
-            self.parked.push_back((self.next_block - 1, shard, load));
-            return;
+    /// Takes a request for entries.
+    pub fn load_entries(&mut self, shard: ShardId, load: LoadEntries) {
+        if self.failed.is_none() {
+            self.plan_load(shard.0, Request::Entries(load));
         }
-        self.start_load(shard, load, entries);
+    }
+
+    pub(super) fn plan_load(&mut self, shard: u16, request: Request) {
+        self.continue_load(shard, Lookup::new(request));
+    }
+
+    pub(super) fn continue_load(&mut self, shard: u16, mut lookup: Lookup) {
+        let Lookup { queue, request, .. } = lookup;
+        if self.index.is_behind_in(queue) {
+            return self.parked.push_back((self.next_block - 1, shard, request));
+        }
+        let (gone, earlier) = (self.waiting_acknowledgements(queue), lookup.found.len());
+        if let Some(extent) = self.index.search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1)) {
+            return self.await_page(queue, extent, Waiter::Lookup(shard, lookup));
+        }
+        match request {
+            Request::Entries(load) => {
+                let entries = lookup.found.into_iter().map(|e| RecoveredEntry { suspect: None, ..e.recovered(queue) });
+                self.tell(shard, Event::EntriesLoaded(Box::new(LoadedEntries { load, entries: entries.collect() })));
+            }
+            Request::Bodies(load) | Request::Export(load) => {
+                let entries: Vec<Entry> = lookup.found.into_iter().map(|paged| paged.entry).collect();
+                if entries[..earlier].iter().any(|entry| !self.index.contains(queue, entry.sequence)) {
+                    // Removed while the search waited, so its segment may be gone.
+                    self.plan_load(shard, request);
+                } else if entries.iter().any(|entry| entry.length > 0 && !self.durable_end.covers(entry.place)) {
+                    // Being written: readable once it is durable.
+                    self.parked.push_back((self.next_block - 1, shard, request));
+                } else {
+                    self.start_load(shard, load, entries);
+                }
+            }
+        }
     }
 
     /// Like [`Log::load`], for all priority levels and including entries that a branch holds. With `txn`, it loads the
     /// messages that this prepared branch adds to the queue, numbered by their index. No batch may be in flight.
     pub fn export(&mut self, shard: ShardId, load: Load, txn: Option<TxnId>) {
-        self.start_load(shard.0, load, self.index.export(&load, txn));
+        match txn {
+            Some(txn) => self.start_load(shard.0, load, self.index.export(&load, txn)),
+            None => self.plan_load(shard.0, Request::Export(load)),
+        }
     }
 
     fn start_load(&mut self, shard: u16, load: Load, entries: Vec<Entry>) {

@@ -56,11 +56,22 @@ impl Log {
         if monitor.is_tight() {
             self.supply.release_surplus();
             self.reclaim_segments(now_us);
+        } else if available.is_some_and(|available| available < self.empty_segment_bytes()) {
+            // Producers could otherwise reach the watermark before two checkpoints have freed them.
+            self.reclaim_segments(now_us);
         }
         if self.is_space_low() {
             self.attic.drain(..).for_each(|name| self.supply.discard(name));
         }
         self.report_low_space(was_low);
+    }
+
+    fn empty_segment_bytes(&self) -> u64 {
+        self.segments
+            .range(..self.active.id)
+            .filter(|(id, _)| self.index.live_in(**id) == 0)
+            .map(|(_, kept)| kept.size)
+            .sum()
     }
 
     /// Asks for a checkpoint if a segment holds nothing live. Returns whether that segment will be freed.

@@ -52,7 +52,7 @@ pub(super) fn check_large_files(disk: &mut Disk<'_>, fold: &Fold, store: [u8; 16
 
 impl Found {
     /// Returns whether something other than a start has shortened the file.
-    fn is_truncated(&self) -> bool {
+    pub(super) fn is_truncated(&self) -> bool {
         self.size < self.header.size && !self.is_trimmed()
     }
 }

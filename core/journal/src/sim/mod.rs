@@ -4,11 +4,13 @@ mod crash_points;
 mod disk;
 mod model;
 mod trouble;
+mod upgrade;
 mod workloads;
 mod world;
 
 pub use crash_points::{Player, Points, Tally, crash_everywhere, crash_everywhere_on};
 pub use disk::{CrashMode, SimDisk, SimFault, When};
 pub use trouble::{Effect, Struck, Trouble, Verb};
+pub use upgrade::crash_upgrades;
 pub use workloads::{Workload, workloads};
 pub use world::{Sim, SimStore};

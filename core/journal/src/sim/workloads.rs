@@ -1,6 +1,7 @@
 //! The workloads of the crash points: each stresses another part of the journal.
 
 mod lanes;
+mod pages;
 mod transactions;
 
 use crate::checkpointer::Checkpoints;
@@ -125,6 +126,16 @@ pub fn workloads() -> Vec<Workload> {
         },
         Workload { name: "everything", shards: 3, segment_bytes: 32 * 1024, slow: 2, turn: everything, ..base },
     ];
+    all.push(Workload {
+        name: "paging",
+        segment_bytes: 16 * 1024,
+        slow: 4,
+        checkpoints: often(16 * 1024, 64),
+        earlier: 1,
+        turns: 30,
+        turn: pages::turn,
+        ..base
+    });
     all.extend(transactions::workloads(base));
     all.push(Workload {
         name: "lanes",

@@ -10,7 +10,7 @@ use crate::recover::{Recovery, Report, Safeguards, recover_with};
 use crate::sim::{CrashMode, SimDisk};
 use packhorse_model::{BrokerId, Now, ShardId};
 use packhorse_store::{
-    Batch, Capacity, Event, LargeOp, Load, LoadLarge, Recovered, Store, StoreStatus, Ticket, UncleanExit,
+    Batch, Capacity, Event, LargeOp, Load, LoadEntries, LoadLarge, Recovered, Store, StoreStatus, Ticket, UncleanExit,
 };
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -52,12 +52,26 @@ impl Sim {
     /// # Errors
     /// As [`Sim::open`].
     pub fn open_after(
-        mut disk: SimDisk,
+        disk: SimDisk,
         options: &Options,
         now: Now,
         exit: UncleanExit,
     ) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
-        match recover_with(&mut disk, options, Safeguards::default(), now, exit) {
+        Sim::open_with(disk, options, Safeguards::default(), now, exit)
+    }
+
+    /// Like [`Sim::open_after`], with explicit safeguards.
+    ///
+    /// # Errors
+    /// As [`Sim::open`].
+    pub fn open_with(
+        mut disk: SimDisk,
+        options: &Options,
+        safeguards: Safeguards,
+        now: Now,
+        exit: UncleanExit,
+    ) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
+        match recover_with(&mut disk, options, safeguards, now, exit) {
             Ok(Recovery { log, report }) => {
                 disk.set_now_us(now.mono_us);
                 let draw = Draw::new(options.seed ^ log.run());
@@ -171,7 +185,7 @@ impl World {
         lanes.rotate_left((self.draw.next() % 3) as usize);
         let mut again = true;
         // A flush that has no room to go to makes work for the side lane.
-        while std::mem::take(&mut again) || self.log.side_due() {
+        while std::mem::take(&mut again) || self.log.side_due() || self.log.read_due() {
             for lane in lanes {
                 if let Some((id, op)) = self.log.next_io(lane, self.now) {
                     look(&self.disk, id, &op);
@@ -221,6 +235,14 @@ impl Store for SimStore {
 
     fn load(&mut self, load: Load) {
         self.world.borrow_mut().log.load(self.shard, load);
+    }
+
+    fn is_paged(&self) -> bool {
+        self.world.borrow().log.is_paged()
+    }
+
+    fn load_entries(&mut self, load: LoadEntries) {
+        self.world.borrow_mut().log.load_entries(self.shard, load);
     }
 
     fn load_large(&mut self, load: LoadLarge) {

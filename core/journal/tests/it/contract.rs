@@ -1,22 +1,26 @@
 //! The journal over the simulated disk passes the contract of all stores.
 
-use packhorse_journal::Options;
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk, SimStore};
+use packhorse_journal::{Options, Paging, Safeguards};
 use packhorse_model::{Now, ShardId};
 use packhorse_store::contract::{FEW, StoreUnderTest};
-use packhorse_store::{Remember, Store};
+use packhorse_store::{Remember, Store, UncleanExit};
 
 struct Journal {
     sim: Sim,
     handles: Vec<SimStore>,
+    paged: bool,
 }
 
-fn open(disk: SimDisk, shards: u16) -> Journal {
+fn open(disk: SimDisk, shards: u16, paged: bool) -> Journal {
     let options = Options { segment_bytes: 64 * 1024, remember: FEW, slice_operations: 2, ..Options::new(shards, 7) };
     let now = Now { mono_us: 0, wall_ms: 1_000_000 };
-    let (sim, _) = Sim::open(disk, &options, now).unwrap_or_else(|(error, _)| panic!("{error}"));
+    let mut safeguards = Safeguards::default();
+    (safeguards.paged, safeguards.paging) = (paged, paged.then(|| Paging::new(3, 0)));
+    let (sim, _) = Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
+        .unwrap_or_else(|(error, _)| panic!("{error}"));
     let handles = (0..shards).map(|shard| sim.handle(ShardId(shard))).collect();
-    Journal { sim, handles }
+    Journal { sim, handles, paged }
 }
 
 impl StoreUnderTest for Journal {
@@ -29,7 +33,7 @@ impl StoreUnderTest for Journal {
     }
 
     fn restart(self, shards: u16) -> Journal {
-        open(self.sim.stop(), shards)
+        open(self.sim.stop(), shards, self.paged)
     }
 
     fn crash(self, shards: u16, seed: u64) -> Journal {
@@ -38,7 +42,7 @@ impl StoreUnderTest for Journal {
             self.sim.step(&mut |_, _, _| {});
         }
         let mode = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096), CrashMode::Kill][seed as usize % 4];
-        open(self.sim.disk().crash(mode, seed), shards)
+        open(self.sim.disk().crash(mode, seed), shards, self.paged)
     }
 
     fn pass(&mut self, ms: u64) -> bool {
@@ -51,4 +55,10 @@ impl StoreUnderTest for Journal {
     }
 }
 
-packhorse_store::contract_tests!(|shards| open(SimDisk::new(u64::from(shards)), shards));
+packhorse_store::contract_tests!(|shards| open(SimDisk::new(u64::from(shards)), shards, false));
+
+mod paged {
+    use super::*;
+
+    packhorse_store::contract_tests!(|shards| open(SimDisk::new(u64::from(shards)), shards, true));
+}

@@ -1,6 +1,6 @@
 //! Crashes at every disk operation of all workloads, as `cargo xtask crash-points` prints them.
 
-use packhorse_journal::sim::{Points, crash_everywhere, workloads};
+use packhorse_journal::sim::{Points, crash_everywhere, crash_upgrades, workloads};
 
 #[test]
 fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
@@ -18,6 +18,13 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     assert!(failures.is_empty(), "{} failures, the first:\n{}", failures.len(), failures[0]);
     assert!(recoveries >= 2000, "only {recoveries} recoveries");
     assert!(checkpoints >= 20 && recycled >= 10, "{checkpoints} checkpoints, {recycled} segments used again");
+}
+
+#[test]
+fn a_crash_at_any_disk_operation_of_an_upgrade_loses_nothing() {
+    let tally = crash_upgrades(1);
+    assert_eq!(tally.failures.first(), None);
+    assert!(tally.passed > 500, "{tally:?}");
 }
 
 #[test]

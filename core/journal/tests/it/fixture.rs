@@ -18,6 +18,20 @@ use std::sync::Arc;
 
 /// What this version makes of [`history`].
 const FILES: [(FileName, &[u8]); 5] = [
+    (FileName::Store, include_bytes!("../fixtures/v7/STORE")),
+    (FileName::Segment(1), include_bytes!("../fixtures/v7/00000001.seg")),
+    (FileName::Segment(3), include_bytes!("../fixtures/v7/00000003.seg")),
+    (FileName::Segment(5), include_bytes!("../fixtures/v7/00000005.seg")),
+    (FileName::Large(0x1_0000_0001), include_bytes!("../fixtures/v7/0000000100000001")),
+];
+
+const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+    (FileName::Checkpoint(Slot::A), include_bytes!("../fixtures/v7/ckpt.A")),
+    (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v7/ckpt.B")),
+];
+
+/// What version 6 made of the same, without pages.
+const FILES_6: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v6/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v6/00000001.seg")),
     (FileName::Segment(3), include_bytes!("../fixtures/v6/00000003.seg")),
@@ -25,7 +39,7 @@ const FILES: [(FileName, &[u8]); 5] = [
     (FileName::Large(0x1_0000_0001), include_bytes!("../fixtures/v6/0000000100000001")),
 ];
 
-const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+const CHECKPOINTS_6: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::A), include_bytes!("../fixtures/v6/ckpt.A")),
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v6/ckpt.B")),
 ];
@@ -359,14 +373,15 @@ fn the_same_history_makes_the_same_checkpoints() {
     let disk = history(AT_STOP);
     same_bytes(&disk, &CHECKPOINTS);
     // And with them the same is found, though the log before them is not looked at.
-    check(open(disk), 4, (5, None), LIMITS, 6);
+    check(open(disk), 4, (5, None), LIMITS, 7);
 }
 
 #[expect(clippy::disallowed_methods, reason = "new bytes are left beside the build for whoever makes a new version")]
 fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
     let mut changed = Vec::new();
     for (name, kept) in files.iter().copied() {
-        let written = disk.content(name).expect("the file is there");
+        let written =
+            disk.content(name).unwrap_or_else(|| panic!("{name} is not in {:?}", Vec::from_iter(disk.names())));
         // Segments are kept without the zeros at their end.
         let end = written.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1);
         let written = if name.dir() == Dir::Journal { &written[..end] } else { written };
@@ -378,7 +393,7 @@ fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
     }
     assert!(
         changed.is_empty(),
-        "not as version 6 wrote it, which needs a new version; the new bytes are in {changed:?}"
+        "not as version 7 wrote it, which needs a new version; the new bytes are in {changed:?}"
     );
 }
 
@@ -395,10 +410,74 @@ fn planted(files: &[(FileName, &[u8])]) -> SimDisk {
     disk
 }
 
+/// What version 7 makes of [`paged_history`].
+const PAGED: [(FileName, &[u8]); 5] = [
+    FILES[0],
+    (FileName::Segment(1), include_bytes!("../fixtures/v7/paged/00000001.seg")),
+    (FileName::Segment(2), include_bytes!("../fixtures/v7/paged/00000002.seg")),
+    (FileName::Segment(4), include_bytes!("../fixtures/v7/paged/00000004.seg")),
+    (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v7/paged/ckpt.B")),
+];
+
+/// Leaves pages with overlays, gaps, marks and returns.
+fn paged_history() -> SimDisk {
+    let redeliver = |sequence| Op::Redeliver {
+        entry: EntryKey { queue: A, sequence },
+        deliveries: 4,
+        attempts: 4,
+        overlay: Some(overlay()),
+    };
+    let mut batches = <[Batch; 3]>::default();
+    let name = QueueName::new("orders").unwrap();
+    batches[0].push(Op::QueueCreate { id: A, name, settings: settings(NONE), reserved: RESERVE });
+    for sequence in 0..20 {
+        let content = Stored::Body(batches[0].copy_body(b"body"));
+        batches[0].push(Op::Enqueue { queue: A, sequence, head: head(sequence as u8 / 3), content, volatile: false });
+    }
+    (0..2).for_each(|sequence| batches[0].push(redeliver(sequence)));
+    batches[1].push(Op::DispatchMark { queue: A, first: 1, count: 6 });
+    batches[2].acknowledge(A, 9);
+    batches[2].push(redeliver(5));
+    batches.chunks(2).fold(SimDisk::new(1), |disk, run| {
+        let sim = open_with(disk, AT_STOP);
+        for batch in run {
+            sim.handle(ShardId(0)).submit(batch.clone());
+            sim.settle();
+        }
+        sim.stop()
+    })
+}
+
+#[test]
+fn pages_of_version_7_are_written_and_read() {
+    same_bytes(&paged_history(), &PAGED);
+    let (mut handle, mut found) = (open(planted(&PAGED)).handle(ShardId(0)), Vec::new());
+    while handle.recover(100, &mut found) {}
+    let found = found.into_iter().filter_map(|item| match item {
+        Recovered::Entry(entry) => Some((entry.key.sequence, entry.head, entry.deliveries, entry.overlay)),
+        _ => None,
+    });
+    let expected = (0..20).filter(|n| *n != 9).map(|n| {
+        let deliveries = [4, 5, 1, 1, 1, 4, 1].get(n as usize).copied().unwrap_or(0);
+        (n, head(n as u8 / 3), deliveries, (deliveries > 1).then(overlay))
+    });
+    assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+}
+
+#[test]
+fn version_7_is_read() {
+    check(open(planted(&FILES)), 4, (5, None), LIMITS, 7);
+    check(open(planted(&[&FILES[..], &CHECKPOINTS].concat())), 4, (5, None), LIMITS, 7);
+}
+
 #[test]
 fn version_6_is_read() {
-    check(open(planted(&FILES)), 4, (5, None), LIMITS, 6);
-    check(open(planted(&[&FILES[..], &CHECKPOINTS].concat())), 4, (5, None), LIMITS, 6);
+    let disk = planted(&FILES_6);
+    check(open(disk.clone()), 4, (5, None), LIMITS, 6);
+    check(open(planted(&[&FILES_6[..], &CHECKPOINTS_6].concat())), 4, (5, None), LIMITS, 6);
+    // A program that takes checkpoints goes on with it.
+    let disk = open_with(disk, AT_STOP).stop();
+    check(open_with(disk, AT_STOP), 5, (5, None), LIMITS, 6);
 }
 
 #[test]

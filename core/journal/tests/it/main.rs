@@ -8,6 +8,7 @@ mod faults;
 mod file_damage;
 mod fixture;
 mod full_disk;
+mod pages;
 mod recovery;
 mod small;
 mod transactions;

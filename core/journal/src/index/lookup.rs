@@ -1,0 +1,117 @@
+//! Finds the entries that answer a load, in memory and in pages.
+
+use super::{Entry, Index, Place, QueueIndex};
+use crate::page::{Extent, Page, Paged};
+use bytes::Bytes;
+use packhorse_model::{QueueId, Sequence};
+use packhorse_store::{Load, LoadEntries};
+
+/// What a shard asks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Request {
+    /// Bodies of one level, except large ones and those that a branch holds.
+    Bodies(Load),
+    /// Bodies of all levels, including those that a branch holds.
+    Export(Load),
+    Entries(LoadEntries),
+}
+
+/// A search in ascending order that can wait for pages. Each step covers a range of sequences at one moment, so entries
+/// that move between memory and pages in the meantime are found exactly once.
+#[derive(Debug)]
+pub(crate) struct Lookup {
+    pub(crate) request: Request,
+    pub(crate) queue: QueueId,
+    pub(crate) found: Vec<Paged>,
+    /// Pages that the current step has waited for, which the cache may have dropped again.
+    pub(crate) pages: Vec<(Place, Bytes)>,
+    level: Option<u8>,
+    /// Where the next step begins; `None` when the search is complete.
+    from: Option<Sequence>,
+    last: Sequence,
+    count: usize,
+    bytes_left: i64,
+}
+
+impl Lookup {
+    pub(crate) fn new(request: Request) -> Lookup {
+        let (queue, level, from, last, count, bytes_left) = match request {
+            Request::Bodies(l) => (l.queue, Some(l.level), l.from, Sequence::MAX, l.count, l.bytes.into()),
+            Request::Export(l) => (l.queue, None, l.from, Sequence::MAX, l.count, l.bytes.into()),
+            Request::Entries(l) => (l.queue, Some(l.level), l.first, l.last, l.count, i64::MAX),
+        };
+        let (found, pages, from) = (Vec::new(), Vec::new(), (count > 0).then_some(from));
+        Lookup { request, queue, found, pages, level, from, last, count: count as usize, bytes_left }
+    }
+
+    fn accepts(&self, queue: &QueueIndex, entry: &Entry) -> bool {
+        self.level.is_none_or(|level| level == entry.head.level())
+            && match self.request {
+                Request::Bodies(_) => !entry.large() && !queue.held.contains(&entry.sequence),
+                Request::Export(_) => !entry.large(),
+                Request::Entries(_) => true,
+            }
+    }
+
+    /// The end of the step that begins at `from`, and the pages that it needs.
+    fn plan<'a>(&self, queue: &'a QueueIndex, from: Sequence) -> (Sequence, Vec<&'a Page>) {
+        let mut pages: Vec<&Page> = queue.pages.first_in(from, self.last, self.level).map(|(_, page)| page).collect();
+        let last = match pages.iter().filter_map(|page| page.members.next(from)).min() {
+            // What lies before the first page may be enough.
+            Some(next) if next > from => next - 1,
+            _ => pages.iter().map(|page| page.members.last()).fold(self.last, Sequence::min),
+        };
+        pages.retain(|page| page.members.intersects(from, last));
+        (last, pages)
+    }
+
+    /// Takes ascending entries. Returns whether there is room for more.
+    fn extend(&mut self, entries: Vec<Paged>) -> bool {
+        for Paged { entry, note } in entries {
+            let entry = entry.plain();
+            self.bytes_left -= i64::from(entry.length);
+            if self.found.len() == self.count || (self.bytes_left < 0 && !self.found.is_empty()) {
+                return false;
+            }
+            self.found.push(Paged { entry, note });
+        }
+        self.found.len() < self.count
+    }
+}
+
+impl Index {
+    /// Continues a search, skipping entries that are `gone`. Returns the page that it must wait for, if any.
+    pub(crate) fn search(&self, lookup: &mut Lookup, gone: impl Fn(Sequence) -> bool) -> Option<Extent> {
+        let queue = self.queues.get(&lookup.queue)?;
+        while let Some(from) = lookup.from.filter(|from| *from <= lookup.last) {
+            let (last, pages) = lookup.plan(queue, from);
+            let wanted =
+                |e: &Entry| (from..=last).contains(&e.sequence) && lookup.accepts(queue, e) && !gone(e.sequence);
+            let mut entries = Vec::new();
+            for page in pages {
+                let own = lookup.pages.iter().find(|(place, _)| *place == page.extent.place).map(|(_, bytes)| bytes);
+                let Some(bytes) = own.or_else(|| self.pager.cached(page.extent.place)) else {
+                    return Some(page.extent);
+                };
+                entries.extend(page.select(bytes, wanted).expect("the page has passed its checksum"));
+            }
+            let resident = queue.entries_from(from, lookup.level).take_while(|entry| entry.sequence <= last);
+            entries.extend(resident.filter(|entry| wanted(entry)).take(lookup.count - lookup.found.len()).map(
+                |entry| {
+                    let needs_note = matches!(lookup.request, Request::Entries(_));
+                    let note = needs_note.then(|| queue.notes.get(&entry.sequence).cloned()).flatten();
+                    Paged { entry: *entry, note }
+                },
+            ));
+            entries.sort_by_key(|paged| paged.entry.sequence);
+            lookup.from = if lookup.extend(entries) { last.checked_add(1) } else { None };
+            lookup.pages.clear();
+        }
+        None
+    }
+
+    /// Returns whether a queue has this entry.
+    pub(crate) fn contains(&mut self, id: QueueId, sequence: Sequence) -> bool {
+        self.queues.get_mut(&id).is_some_and(|q| q.pages.find(sequence).is_some() || q.find(sequence).is_some())
+    }
+}

@@ -1,0 +1,250 @@
+//! Index pages: the entries of a long queue, kept in the log instead of in memory
+//! (`docs/decisions/0029-paged-index.md`).
+//!
+//! The bytes of a page never change. A [`Page`] records what has happened to its entries since they were written, so that
+//! acknowledgements and returns need no read.
+//!
+//! Must not know: files, blocks, when a page is written or read.
+
+mod codec;
+mod directory;
+mod item;
+mod members;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use crate::bytes_io::{Malformed, crc};
+use crate::index::{Entry, Note, Place};
+use packhorse_model::{QueueId, QueueName, Sequence};
+use packhorse_store::{RecoveredPage, Redelivery, Summary};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(crate) use codec::{Encoder, decode};
+pub(crate) use directory::{PageKey, Pages};
+pub(crate) use members::Members;
+
+/// Upper limit of [`Paging::new`], and of what a checkpoint may claim about a page.
+const MAX_ENTRIES: usize = 1 << 16;
+/// A page that has collected more ranges of dispatch marks is dissolved when it is next refreshed.
+const MAX_MARKS: usize = 16;
+
+/// When the index moves entries to disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Paging {
+    pub(crate) page_entries: usize,
+    pub(crate) resident_entries: usize,
+}
+
+impl Paging {
+    /// Pages hold up to `page_entries` entries. Full pages are written once all queues together have an eighth of
+    /// `resident_entries` in memory, and partial pages above `resident_entries`.
+    pub fn new(page_entries: usize, resident_entries: usize) -> Paging {
+        Paging { page_entries: page_entries.clamp(2, MAX_ENTRIES), resident_entries }
+    }
+
+    /// The defaults. They shrink with the segments, so that checkpoints fit the reserve of a small volume.
+    pub(crate) fn for_segments(bytes: u64) -> Paging {
+        Paging::new((bytes / 4096).clamp(4, 1024) as usize, (bytes / 256).min(1 << 18) as usize)
+    }
+
+    /// The size of the smallest page that is worth its directory entry.
+    pub(crate) fn min_entries(self) -> usize {
+        (self.page_entries / 8).max(2)
+    }
+
+    pub(crate) fn cached_pages(self) -> usize {
+        self.page_entries / 4
+    }
+
+    /// How long a page may be stale: time for a consumer to finish it, which makes the refresh unnecessary.
+    pub(crate) fn refresh_us(self) -> u64 {
+        self.page_entries as u64 * 2000
+    }
+}
+
+/// The location and checksum of a page's bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extent {
+    pub(crate) place: Place,
+    pub(crate) length: u32,
+    pub(crate) crc: u32,
+}
+
+impl Extent {
+    pub(crate) fn matches(&self, bytes: &[u8]) -> bool {
+        bytes.len() == self.length as usize && crc(0, bytes) == self.crc
+    }
+}
+
+/// An entry with its note, if it has one.
+#[derive(Clone, Debug)]
+pub(crate) struct Paged {
+    pub(crate) entry: Entry,
+    pub(crate) note: Option<Box<Note>>,
+}
+
+/// What a page keeps alive in one segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) segment: u32,
+    pub(crate) bodies: u32,
+    pub(crate) bytes: u64,
+}
+
+/// Changes to the counts that the page's bytes state.
+#[derive(Clone, Debug, Default)]
+struct Changes {
+    /// Inclusive ranges that starts found marked as dispatched, and how often.
+    marks: Vec<(Sequence, Sequence, u32)>,
+    /// Returns since the last start. They override the marks.
+    returns: BTreeMap<Sequence, Redelivery>,
+}
+
+/// What memory and checkpoints hold of a page.
+#[derive(Clone, Debug)]
+pub(crate) struct Page {
+    pub(crate) extent: Extent,
+    /// The live entries, always exact.
+    pub(crate) members: Members,
+    pub(crate) usage: Box<[Usage]>,
+    /// All of a page's entries are volatile, or none.
+    pub(crate) volatile: bool,
+    /// Entries were removed or returned since `usage`, `levels` and `summaries` were computed.
+    pub(crate) stale: bool,
+    /// One bit for each priority level in use.
+    levels: u16,
+    /// An encoded [`Summary`] for each of these levels.
+    summaries: Arc<[u8]>,
+    changes: Option<Box<Changes>>,
+}
+
+impl Page {
+    /// Describes the page that holds these entries, which are ascending and at least one.
+    pub(crate) fn new(extent: Extent, entries: &[Entry]) -> Page {
+        let mut summaries: [Summary; 10] = std::array::from_fn(|level| Summary::new(level as u8));
+        let mut usage: Vec<Usage> = Vec::new();
+        let mut levels = 0;
+        for entry in entries {
+            let (segment, bytes) = (entry.place.segment, u64::from(entry.plain().length));
+            levels |= 1 << entry.head.level();
+            summaries[usize::from(entry.head.level())].add(entry.sequence, &entry.head, bytes);
+            match usage.iter_mut().rfind(|used| used.segment == segment) {
+                Some(used) => (used.bodies, used.bytes) = (used.bodies + 1, used.bytes + bytes),
+                None => usage.push(Usage { segment, bodies: 1, bytes }),
+            }
+        }
+        Page {
+            extent,
+            members: Members::new(entries.iter().map(|entry| entry.sequence)),
+            usage: usage.into(),
+            volatile: entries[0].volatile(),
+            stale: false,
+            levels,
+            summaries: item::encode_summaries(&summaries).into(),
+            changes: None,
+        }
+    }
+
+    pub(crate) fn has_level(&self, level: u8) -> bool {
+        self.levels.checked_shr(level.into()).is_some_and(|bits| bits & 1 == 1)
+    }
+
+    /// Everything that the page keeps alive: the bodies and its own bytes.
+    pub(crate) fn pins(&self) -> impl Iterator<Item = Usage> {
+        let own = Usage { segment: self.extent.place.segment, bodies: 1, bytes: self.extent.length.into() };
+        self.usage.iter().copied().chain([own])
+    }
+
+    /// Verifies the page's bytes and returns its live entries.
+    pub(crate) fn read(&self, bytes: &[u8]) -> Result<Vec<Paged>, Malformed> {
+        if !self.extent.matches(bytes) {
+            return Err(Malformed);
+        }
+        let entries = self.select(bytes, |_| true)?;
+        if entries.len() == self.members.len() { Ok(entries) } else { Err(Malformed) }
+    }
+
+    /// Returns the live entries that are `wanted`, from bytes that were verified before.
+    pub(crate) fn select(&self, bytes: &[u8], wanted: impl Fn(&Entry) -> bool) -> Result<Vec<Paged>, Malformed> {
+        let mut entries = decode(bytes, |entry| wanted(entry) && self.members.contains(entry.sequence))?;
+        for paged in &mut entries {
+            if self.volatile {
+                paged.entry.set_volatile();
+            }
+            if let Some(changes) = &self.changes {
+                changes.apply(paged);
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Counts a delivery for the entries in this inclusive range. The page must not be stale.
+    pub(crate) fn count_delivery(&mut self, first: Sequence, last: Sequence) {
+        let range = (first.max(self.members.first()), last.min(self.members.last()));
+        let marks = &mut self.changes.get_or_insert_default().marks;
+        match marks.iter_mut().find(|mark| (mark.0, mark.1) == range) {
+            Some(mark) => mark.2 = mark.2.saturating_add(1),
+            None => marks.push((range.0, range.1, 1)),
+        }
+    }
+
+    fn redeliver(&mut self, sequence: Sequence, mut back: Redelivery) {
+        let returns = &mut self.changes.get_or_insert_default().returns;
+        back.overlay = back.overlay.or(returns.remove(&sequence).and_then(|before| before.overlay));
+        returns.insert(sequence, back);
+    }
+
+    /// Returns the page with exact figures, unless it is empty, and the entries that leave it for memory: those that were
+    /// returned and those that `extract` selects.
+    pub(crate) fn refresh(
+        &self,
+        bytes: &[u8],
+        extract: impl Fn(Sequence) -> bool,
+    ) -> Result<(Option<Page>, Vec<Paged>), Malformed> {
+        let Changes { marks, returns } = self.changes.as_deref().cloned().unwrap_or_default();
+        let (mut kept, mut extracted) = (Vec::new(), Vec::new());
+        for paged in self.read(bytes)? {
+            let sequence = paged.entry.sequence;
+            if marks.len() > MAX_MARKS || returns.contains_key(&sequence) || extract(sequence) {
+                extracted.push(paged);
+            } else {
+                kept.push(paged.entry);
+            }
+        }
+        let changes = (!marks.is_empty()).then(|| Box::new(Changes { marks, ..Changes::default() }));
+        Ok(((!kept.is_empty()).then(|| Page { changes, ..Page::new(self.extent, &kept) }), extracted))
+    }
+
+    /// What the queue learns at a start. The page must not be stale.
+    pub(crate) fn recovered(&self, queue: QueueId) -> RecoveredPage {
+        let mut page = RecoveredPage::new(queue);
+        page.sequences = self.members.ranges().map(|(first, last)| first..last + 1).collect();
+        page.levels = item::decode_summaries(&self.summaries).expect("summaries are verified when they are loaded");
+        page
+    }
+
+    /// Describes the loss of this page for an operator.
+    pub(crate) fn describe_damage(&self, queue: &QueueName) -> String {
+        format!(
+            "an index page cannot be read; it lists {} messages of queue {:?}, sequences {} to {}",
+            self.members.len(),
+            queue.as_str(),
+            self.members.first(),
+            self.members.last()
+        )
+    }
+}
+
+impl Changes {
+    fn apply(&self, paged: &mut Paged) {
+        let sequence = paged.entry.sequence;
+        for mark in self.marks.iter().filter(|mark| (mark.0..=mark.1).contains(&sequence)) {
+            let note = paged.note.get_or_insert_default();
+            note.deliveries = note.deliveries.saturating_add(mark.2);
+        }
+        if let Some(back) = self.returns.get(&sequence) {
+            paged.note.get_or_insert_default().redeliver(back.clone());
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The bytes of a page: each entry as its difference from the one before (`docs/formats/journal.md`, "Index pages").
+
+use super::Paged;
+use crate::bytes_io::{Malformed, Reader, put_u32, put_varint};
+use crate::index::{Entry, Note, Place};
+use crate::record::{self, put_overlay, unzigzag, zigzag};
+use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay, Sequence};
+
+/// Bits of an entry's first byte, which say what follows its fixed fields.
+const SEGMENT: u8 = 1;
+const HEAD: u8 = 2;
+const COUNTS: u8 = 4;
+const OVERLAY: u8 = 8;
+const SIMILAR_OVERLAY: u8 = 16;
+
+/// What the first entry is compared with.
+const ORIGIN: Entry = Entry {
+    sequence: 0,
+    place: Place { segment: 0, offset: 0 },
+    length: 0,
+    crc: 0,
+    head: Head {
+        arrived_ms: 0,
+        ttl_ms: 0,
+        message_format: 0,
+        priority: 0,
+        flags: HeadFlags(0),
+        format: ContentFormat::Amqp10,
+    },
+};
+
+/// Encodes ascending entries that are neither large nor suspects.
+pub(crate) struct Encoder<'a> {
+    pub(crate) bytes: Vec<u8>,
+    previous: Entry,
+    overlay: Option<&'a Overlay>,
+}
+
+impl Default for Encoder<'_> {
+    fn default() -> Self {
+        Encoder { bytes: Vec::new(), previous: ORIGIN, overlay: None }
+    }
+}
+
+impl<'a> Encoder<'a> {
+    pub(crate) fn push(&mut self, entry: &Entry, note: Option<&'a Note>) {
+        let entry = entry.plain();
+        let (previous, head) = (std::mem::replace(&mut self.previous, entry), entry.head);
+        let (start, out) = (self.bytes.len(), &mut self.bytes);
+        out.push(0);
+        put_varint(out, entry.sequence - previous.sequence);
+        put_varint(out, zigzag(head.arrived_ms.wrapping_sub(previous.head.arrived_ms) as i64));
+        put_varint(out, zigzag((entry.place.offset.wrapping_sub(end_of(&previous)) as i32).into()));
+        put_varint(out, entry.length.into());
+        put_u32(out, entry.crc);
+        if entry.place.segment != previous.place.segment {
+            out[start] |= SEGMENT;
+            put_varint(out, entry.place.segment.into());
+        }
+        if head != (Head { arrived_ms: head.arrived_ms, ..previous.head }) {
+            out[start] |= HEAD;
+            put_varint(out, head.ttl_ms.into());
+            put_varint(out, head.message_format.into());
+            out.extend_from_slice(&[head.priority, head.flags.0, head.format as u8]);
+        }
+        let Some(note) = note else { return };
+        out[start] |= COUNTS;
+        put_varint(out, note.deliveries.into());
+        put_varint(out, note.attempts.into());
+        let Some(overlay) = note.overlay.as_deref() else { return };
+        if self.overlay.replace(overlay).is_some_and(|before| is_similar(before, overlay)) {
+            out[start] |= SIMILAR_OVERLAY;
+            put_varint(out, overlay.dead_letter.as_ref().map_or(0, |letter| letter.sequence));
+        } else {
+            out[start] |= OVERLAY;
+            put_overlay(out, overlay);
+        }
+    }
+}
+
+fn end_of(entry: &Entry) -> u32 {
+    entry.place.offset.wrapping_add(entry.length)
+}
+
+/// Returns whether two overlays differ at most in the dead letter's former sequence.
+fn is_similar<'a>(a: &'a Overlay, b: &'a Overlay) -> bool {
+    let rest = |overlay: &'a Overlay| {
+        let letter = overlay.dead_letter.as_deref()?;
+        Some((letter.reason, &letter.detail, &letter.address, letter.deliveries, letter.leaving))
+    };
+    a.annotations == b.annotations && rest(a) == rest(b)
+}
+
+/// Decodes the entries that are `wanted`.
+pub(crate) fn decode(bytes: &[u8], wanted: impl Fn(&Entry) -> bool) -> Result<Vec<Paged>, Malformed> {
+    let (mut r, mut entries) = (Reader::new(bytes), Vec::new());
+    let (mut entry, mut overlay) = (ORIGIN, Overlay::default());
+    while !r.is_empty() {
+        let flags = r.u8()?;
+        advance(&mut entry, flags, &mut r)?;
+        let counts = if flags & COUNTS == 0 { None } else { Some((r.varint32()?, r.varint32()?)) };
+        if flags & OVERLAY != 0 {
+            overlay = record::overlay(&mut r)?;
+        } else if flags & SIMILAR_OVERLAY != 0 {
+            let sequence: Sequence = r.varint()?;
+            overlay.dead_letter.iter_mut().for_each(|letter| letter.sequence = sequence);
+        }
+        if wanted(&entry) {
+            let note = counts.map(|(deliveries, attempts)| {
+                let overlay = (flags & (OVERLAY | SIMILAR_OVERLAY) != 0).then(|| Box::new(overlay.clone()));
+                Box::new(Note { deliveries, attempts, overlay, ..Note::default() })
+            });
+            entries.push(Paged { entry, note });
+        }
+    }
+    Ok(entries)
+}
+
+/// Turns the previous entry into the next one.
+#[inline]
+fn advance(entry: &mut Entry, flags: u8, r: &mut Reader<'_>) -> Result<(), Malformed> {
+    if flags >= 2 * SIMILAR_OVERLAY {
+        return Err(Malformed);
+    }
+    entry.sequence = entry.sequence.checked_add(r.varint()?).ok_or(Malformed)?;
+    entry.head.arrived_ms = entry.head.arrived_ms.wrapping_add_signed(unzigzag(r.varint()?));
+    entry.place.offset = end_of(entry).wrapping_add(unzigzag(r.varint()?) as u32);
+    (entry.length, entry.crc) = (r.varint32()?, r.u32()?);
+    if flags & SEGMENT != 0 {
+        entry.place.segment = r.varint32()?;
+    }
+    if flags & HEAD != 0 {
+        let head = &mut entry.head;
+        (head.ttl_ms, head.message_format) = (r.varint32()?, r.varint32()?);
+        (head.priority, head.flags) = (r.u8()?, HeadFlags(r.u8()?));
+        head.format = ContentFormat::from_code(r.u8()?).ok_or(Malformed)?;
+    }
+    Ok(())
+}

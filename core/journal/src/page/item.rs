@@ -1,0 +1,97 @@
+//! A page's directory entry, as a checkpoint stores it.
+
+use super::{Changes, Extent, Members, Page, Usage};
+use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_varint};
+use crate::index::Place;
+use crate::record::{self, put_overlay};
+use packhorse_store::{Redelivery, Summary};
+
+fn put_varints<const N: usize>(out: &mut Vec<u8>, values: [u64; N]) {
+    values.into_iter().for_each(|value| put_varint(out, value));
+}
+
+impl Page {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        let Extent { place, length, crc } = self.extent;
+        [place.segment, place.offset, length, crc].into_iter().for_each(|n| put_u32(out, n));
+        out.push(self.stale.into());
+        self.members.put(out);
+        put_bytes(out, &self.summaries);
+        put_varint(out, self.usage.len() as u64);
+        for used in &self.usage {
+            put_varints(out, [used.segment.into(), used.bodies.into(), used.bytes]);
+        }
+        self.changes.as_deref().unwrap_or(&Changes::default()).put(out);
+    }
+
+    pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Page, Malformed> {
+        let extent = Extent { place: Place { segment: r.u32()?, offset: r.u32()? }, length: r.u32()?, crc: r.u32()? };
+        let (stale, members, summaries) = (r.u8()? != 0, Members::decode(r)?, r.bytes()?);
+        let levels = decode_summaries(summaries)?.iter().fold(0, |levels, summary| levels | 1 << summary.level);
+        let usage = (0..r.varint()?)
+            .map(|_| Ok(Usage { segment: r.varint32()?, bodies: r.varint32()?, bytes: r.varint()? }))
+            .collect::<Result<_, Malformed>>()?;
+        let changes = Changes::decode(r)?;
+        let changes = (!changes.marks.is_empty() || !changes.returns.is_empty()).then(|| Box::new(changes));
+        Ok(Page { extent, members, usage, volatile: false, stale, levels, summaries: summaries.into(), changes })
+    }
+}
+
+impl Changes {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.marks.len() as u64);
+        for &(first, last, times) in &self.marks {
+            put_varints(out, [first, last, times.into()]);
+        }
+        put_varint(out, self.returns.len() as u64);
+        for (&sequence, back) in &self.returns {
+            put_varints(out, [sequence, back.deliveries.into(), back.attempts.into(), back.overlay.is_some().into()]);
+            if let Some(overlay) = &back.overlay {
+                put_overlay(out, overlay);
+            }
+        }
+    }
+
+    fn decode(r: &mut Reader<'_>) -> Result<Changes, Malformed> {
+        let mut changes = Changes::default();
+        for _ in 0..r.varint()? {
+            changes.marks.push((r.varint()?, r.varint()?, r.varint32()?));
+        }
+        for _ in 0..r.varint()? {
+            let (sequence, deliveries, attempts) = (r.varint()?, r.varint32()?, r.varint32()?);
+            let overlay = if r.varint()? == 0 { None } else { Some(Box::new(record::overlay(r)?)) };
+            changes.returns.insert(sequence, Redelivery { deliveries, attempts, overlay });
+        }
+        Ok(changes)
+    }
+}
+
+/// Encodes the summaries that are not empty.
+pub(super) fn encode_summaries(summaries: &[Summary]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for s in summaries.iter().filter(|summary| summary.count > 0) {
+        out.push(s.level);
+        let expires = s.expires_ms.wrapping_add(1);
+        put_varints(&mut out, [s.first, s.last - s.first, s.count, s.bytes, s.arrived_ms, expires, s.delayed]);
+        if s.delayed > 0 {
+            put_varints(&mut out, [s.first_due_ms, s.last_due_ms]);
+        }
+    }
+    out
+}
+
+pub(super) fn decode_summaries(bytes: &[u8]) -> Result<Vec<Summary>, Malformed> {
+    let (mut r, mut summaries) = (Reader::new(bytes), Vec::with_capacity(1));
+    while !r.is_empty() {
+        let mut s = Summary::new(Some(r.u8()?).filter(|level| *level <= 9).ok_or(Malformed)?);
+        s.first = r.varint()?;
+        s.last = s.first.checked_add(r.varint()?).ok_or(Malformed)?;
+        (s.count, s.bytes, s.arrived_ms) = (r.varint()?, r.varint()?, r.varint()?);
+        (s.expires_ms, s.delayed) = (r.varint()?.wrapping_sub(1), r.varint()?);
+        if s.delayed > 0 {
+            (s.first_due_ms, s.last_due_ms) = (r.varint()?, r.varint()?);
+        }
+        summaries.push(s);
+    }
+    Ok(summaries)
+}

@@ -1,0 +1,163 @@
+//! The set of sequences that are live in a page.
+
+use super::MAX_ENTRIES;
+use crate::bytes_io::{Malformed, Reader, put_u64, put_varint};
+use packhorse_model::Sequence;
+
+/// A set that only shrinks. It needs no heap memory while it is a single range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Members {
+    first: Sequence,
+    len: usize,
+    /// A sparse bitmap: `sequence / 64` and the bits of that word, ascending and never 0. Empty for a single range.
+    words: Vec<(u64, u64)>,
+}
+
+/// The bits of a word that lie in an inclusive range, which must overlap the word.
+fn mask(word: u64, first: Sequence, last: Sequence) -> u64 {
+    let (low, high) = (first.saturating_sub(word * 64), (last - word * 64).min(63));
+    (u64::MAX << low) & (u64::MAX >> (63 - high))
+}
+
+impl Members {
+    /// The set of these ascending sequences.
+    pub(crate) fn new(sequences: impl Iterator<Item = Sequence>) -> Members {
+        let mut words: Vec<(u64, u64)> = Vec::new();
+        for sequence in sequences {
+            match words.last_mut() {
+                Some((word, bits)) if *word == sequence / 64 => *bits |= 1 << (sequence % 64),
+                _ => words.push((sequence / 64, 1 << (sequence % 64))),
+            }
+        }
+        Members::from_words(words)
+    }
+
+    fn from_words(mut words: Vec<(u64, u64)>) -> Members {
+        words.retain(|(_, bits)| *bits != 0);
+        let Some(&(word, bits)) = words.first() else { return Members::default() };
+        let len = words.iter().map(|(_, bits)| bits.count_ones() as usize).sum();
+        let mut members = Members { first: word * 64 + u64::from(bits.trailing_zeros()), len, words };
+        if members.last() - members.first == len as u64 - 1 {
+            members.words.clear();
+        }
+        members.words.shrink_to_fit();
+        members
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(crate) fn has_gaps(&self) -> bool {
+        !self.words.is_empty()
+    }
+
+    pub(crate) fn first(&self) -> Sequence {
+        self.first
+    }
+
+    pub(crate) fn last(&self) -> Sequence {
+        match self.words.last() {
+            Some((word, bits)) => word * 64 + u64::from(bits.ilog2()),
+            None => self.first + (self.len as u64).saturating_sub(1),
+        }
+    }
+
+    /// The lowest member at or above `from`.
+    pub(crate) fn next(&self, from: Sequence) -> Option<Sequence> {
+        if !self.has_gaps() {
+            return (!self.is_empty() && from <= self.last()).then_some(from.max(self.first));
+        }
+        self.words[self.words.partition_point(|(word, _)| *word < from / 64)..].iter().find_map(|&(word, bits)| {
+            let bits = bits & mask(word, from, Sequence::MAX);
+            (bits != 0).then(|| word * 64 + u64::from(bits.trailing_zeros()))
+        })
+    }
+
+    pub(crate) fn contains(&self, sequence: Sequence) -> bool {
+        self.next(sequence) == Some(sequence)
+    }
+
+    /// Returns whether a member lies in this inclusive range.
+    pub(crate) fn intersects(&self, first: Sequence, last: Sequence) -> bool {
+        self.next(first).is_some_and(|next| next <= last)
+    }
+
+    /// Removes an inclusive range. Returns whether it held a member.
+    pub(crate) fn remove(&mut self, first: Sequence, last: Sequence) -> bool {
+        if !self.intersects(first, last) {
+            return false;
+        }
+        if !self.has_gaps() {
+            let end = self.last();
+            if first <= self.first {
+                (self.first, self.len) = (last.saturating_add(1), end.saturating_sub(last) as usize);
+                return true;
+            }
+            self.words = (self.first / 64..=end / 64).map(|word| (word, mask(word, self.first, end))).collect();
+        }
+        let mut words = std::mem::take(&mut self.words);
+        for (word, bits) in words.iter_mut().filter(|(word, _)| (first / 64..=last / 64).contains(word)) {
+            *bits &= !mask(*word, first, last);
+        }
+        *self = Members::from_words(words);
+        true
+    }
+
+    /// The members as maximal inclusive ranges, ascending.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Sequence, Sequence)> {
+        let runs = self.words.iter().flat_map(|&(word, mut bits)| {
+            std::iter::from_fn(move || {
+                let low = bits.trailing_zeros();
+                let length = bits.checked_shr(low)?.trailing_ones();
+                let (first, last) = (word * 64 + u64::from(low), word * 64 + u64::from(low + length - 1));
+                bits &= !mask(word, first, last);
+                Some((first, last))
+            })
+        });
+        let single = (!self.has_gaps() && !self.is_empty()).then(|| (self.first, self.last()));
+        let mut runs = runs.chain(single).peekable();
+        std::iter::from_fn(move || {
+            let (first, mut last) = runs.next()?;
+            while let Some(next) = runs.next_if(|next| next.0 - 1 == last) {
+                last = next.1;
+            }
+            Some((first, last))
+        })
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.words.len() as u64);
+        if !self.has_gaps() {
+            put_varint(out, self.first);
+            put_varint(out, self.len as u64);
+        }
+        let mut next = 0;
+        for &(word, bits) in &self.words {
+            put_varint(out, word - next);
+            put_u64(out, bits);
+            next = word + 1;
+        }
+    }
+
+    /// Reads a set that is not empty.
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Members, Malformed> {
+        let (mut words, mut next) = (Vec::new(), 0);
+        for _ in 0..r.varint()? {
+            let word = r.varint()?.checked_add(next).filter(|word| *word < u64::MAX / 64).ok_or(Malformed)?;
+            words.push((word, r.u64()?));
+            next = word + 1;
+        }
+        let members = if words.is_empty() {
+            Members { first: r.varint()?, len: r.varint32()? as usize, words }
+        } else {
+            Members::from_words(words)
+        };
+        let fits = (1..=MAX_ENTRIES).contains(&members.len) && members.first.checked_add(members.len as u64).is_some();
+        fits.then_some(members).ok_or(Malformed)
+    }
+}
