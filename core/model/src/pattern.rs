@@ -46,8 +46,15 @@ impl Pattern {
 
     /// Reads the topic that a subscriber names. A final `>` means `#`, and only whole segments are wildcards.
     pub fn of_topic(topic: &QueueName) -> Pattern {
-        match topic.as_str().strip_suffix('>').filter(|start| start.is_empty() || start.ends_with('.')) {
-            Some(start) => Pattern(QueueName::new(&alloc::format!("{start}#")).expect("the length is the same")),
+        // ActiveMQ reads `a.>.>` as `a.>`.
+        let mut text = topic.as_str();
+        while text == ">.>" || text.ends_with(".>.>") {
+            text = &text[..text.len() - 2];
+        }
+        match text.strip_suffix('>').filter(|start| start.is_empty() || start.ends_with('.')) {
+            Some(start) => {
+                Pattern(QueueName::new(&alloc::format!("{start}#")).expect("the name is no longer than before"))
+            }
             None => Pattern(topic.clone()),
         }
     }
@@ -165,5 +172,12 @@ mod tests {
             assert_eq!(Pattern::new(text), Err(PatternError::Wildcard(text.into())));
         }
         assert_eq!(Pattern::new(""), Err(PatternError::Name(AddressError::Empty)));
+    }
+
+    #[test]
+    fn repeated_final_wildcards_count_once() {
+        for (topic, pattern) in [("a.*.>.>", "a.*.#"), (">.>.>", "#"), ("a>.>", "a>.#")] {
+            assert_eq!(Pattern::of_topic(&QueueName::new(topic).unwrap()).as_str(), pattern);
+        }
     }
 }
