@@ -302,6 +302,7 @@ impl Fold {
     }
 
     /// Like [`Fold::apply_with`], for a fold without pages.
+    #[cfg(test)]
     pub(crate) fn apply(&mut self, meta: &[u8], content: Place) -> Result<(), Refused> {
         self.apply_with(meta, content, &mut |_| None)
     }

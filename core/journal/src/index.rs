@@ -658,11 +658,6 @@ impl Index {
         self.live.get(segment)
     }
 
-    /// Upper bound of the bytes of these bodies and of pages. A shared body counts for each of its entries.
-    pub(crate) fn live_bytes_in(&self, segment: u32) -> u64 {
-        self.live.sized(segment).1
-    }
-
     /// A block of this broker time follows: a crash after it is blamed on no mark that is older by [`BLAME_MS`].
     pub(crate) fn acquit(&mut self, block_ms: u64) {
         let marks = &mut self.young_marks.0;

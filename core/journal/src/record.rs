@@ -506,7 +506,6 @@ pub(crate) enum Record<'a> {
     Value(Box<Meta>),
     /// An index page. Only checkpoints give it an effect.
     Page {
-        queue: QueueId,
         content: Where,
     },
 }
@@ -644,10 +643,10 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             Record::DuplicateId { key, at_ms: r.u64()? }
         }
         code::LANE_OPEN..=code::LANE_FORGET => Record::Lane(lanes::lane(code, flags, &mut r)?),
-        code::PAGE => Record::Page {
-            queue: QueueId(r.u64()?),
-            content: Where::Body { offset: r.u32()?, length: r.u32()?, crc: r.u32()? },
-        },
+        code::PAGE => {
+            let _queue = r.u64()?;
+            Record::Page { content: Where::Body { offset: r.u32()?, length: r.u32()?, crc: r.u32()? } }
+        }
         code::VALUE => Record::Value(lanes::value(flags, &mut r)?),
         code::COMMIT..=code::FORGET | code::TX_DROP => Record::Transaction(transactions::decode(code, flags, &mut r)?),
         _ => return Err(Malformed),
