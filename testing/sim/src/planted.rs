@@ -61,7 +61,8 @@ fn one_in(fault: Planted) -> u32 {
     match fault {
         // What is never flushed is missed at the next start, which is refused, and no message is judged.
         Planted::SkipFlush => 3,
-        Planted::ConfirmEarly => 20,
+        // Most swaps involve a redelivery or two producers, and break no order.
+        Planted::ConfirmEarly | Planted::SwapMessages => 20,
         Planted::ForgetCount => 2,
         Planted::KeepSource => 1,
         fault => fault.usual(),
