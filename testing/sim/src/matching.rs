@@ -33,6 +33,8 @@ pub(crate) enum Matching {
     Neutral,
     /// There are real selectors, groups and exclusive consumers.
     Selective,
+    /// For scripts: even messages are red and odd ones green. All may be in one group.
+    Alternating { is_grouped: bool },
 }
 
 impl Matching {
@@ -44,6 +46,11 @@ impl Matching {
         }
     }
 
+    /// Returns whether a consumer may leave messages for others.
+    pub(crate) fn is_selective(self) -> bool {
+        matches!(self, Matching::Selective | Matching::Alternating { .. })
+    }
+
     pub(crate) fn address_rule(self) -> Option<AddressRule> {
         let mut settings = PolicyPatch::default();
         settings.set("last_value_key", DUPLICATE_ID).expect("the setting is valid");
@@ -52,6 +59,10 @@ impl Matching {
 
     /// A message that is sent again gets the same properties.
     pub(crate) fn properties(self, id: MessageId) -> Properties<'static> {
+        if let Matching::Alternating { is_grouped } = self {
+            let (subject, group_id) = (Some(COLORS[id.sequence as usize % 2]), is_grouped.then_some(GROUPS[0]));
+            return Properties { subject, group_id, ..Properties::default() };
+        }
         if self != Matching::Selective {
             return Properties::default();
         }
@@ -84,8 +95,14 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    pub(crate) fn selects(&self, id: MessageId) -> bool {
-        Matching::Selective.properties(id).subject.is_some_and(|color| self.colors.contains(&color))
+    /// Returns the terms of a consumer that selects one color.
+    pub(crate) fn only(color: &str) -> Terms {
+        let (selector, colors) = SELECTORS.into_iter().find(|(_, colors)| *colors == [color]).expect("a known color");
+        Terms { selector, colors, priority: 0, exclusive: false }
+    }
+
+    pub(crate) fn selects(&self, matching: Matching, id: MessageId) -> bool {
+        matching.properties(id).subject.is_none_or(|color| self.colors.contains(&color))
     }
 
     pub(crate) fn attach(

@@ -4,7 +4,7 @@ use super::controller::Tx;
 use super::{Around, Lost, Queue, known, misuse};
 use crate::contents::{Contents, Delivery, Said};
 use crate::draw::Draw;
-use crate::matching::{Matching, Terms};
+use crate::matching::Terms;
 use crate::message::Seen;
 use packhorse_client_core::codec::{Map, ValueWriter, put_symbol, put_uint};
 use packhorse_client_core::{
@@ -177,7 +177,7 @@ impl In {
         self.attached_ns = around.books.stamp();
         let (consumer, Manner { presettled, credit, careful, .. }) = (self.number, self.manner);
         if self.purpose == Use::Consume {
-            let filtered = around.press.matching == Matching::Selective;
+            let filtered = around.press.matching.is_selective();
             around.put(&Event::Attach { consumer, queue: &self.queue.full, presettled, filtered });
             around.put(&Event::Credit { consumer, credit });
         }
@@ -187,7 +187,7 @@ impl In {
         let link = match self.terms {
             Some(terms) => terms.attach(client, session, &options, careful),
             // A consumer would miss the messages of a group that belongs to another broker.
-            None if self.purpose == Use::Survey && around.press.matching == Matching::Selective => {
+            None if self.purpose == Use::Survey && around.press.matching.is_selective() => {
                 let link = super::browser::show(client, session, &self.queue, &name, presettled, token)?;
                 client.grant(link, credit).map(|()| link)
             }
@@ -222,7 +222,7 @@ impl In {
         if self.purpose == Use::DeadLetters {
             self.reason = reason_of(bytes);
         }
-        if let Some(terms) = self.terms.filter(|terms| !terms.selects(message)) {
+        if let Some(terms) = self.terms.filter(|terms| !terms.selects(around.press.matching, message)) {
             around.books.contents.wrong.push(format!("message {message} does not match its consumer's {terms:?}"));
         }
         let dead = self.queue.name == DEAD_LETTERS;

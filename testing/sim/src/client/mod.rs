@@ -15,6 +15,7 @@ mod outlet;
 mod producer;
 mod publisher;
 mod replier;
+mod requester;
 mod scripted;
 mod subscriber;
 mod transactor;
@@ -37,6 +38,7 @@ use packhorse_client_core::{Client, Event, Input, LinkId, Login, Options, Sessio
 pub(crate) use producer::Producer;
 pub(crate) use publisher::Publisher;
 pub(crate) use replier::Replier;
+pub(crate) use requester::Rpc;
 pub use scripted::Got;
 pub(crate) use scripted::{Order, Scripted};
 pub(crate) use subscriber::Subscriber;
@@ -72,6 +74,7 @@ pub(crate) enum Role {
     Annoy(Hostile),
     Browse(Browser),
     Reply(Replier),
+    Rpc(Rpc),
     Transact(Box<Transactor>),
     Manage(Box<Manager>),
     Help(Box<Helper>),
@@ -235,6 +238,7 @@ impl Person {
             Role::Annoy(hostile) => hostile.lost(),
             Role::Browse(browser) => browser.lost(around),
             Role::Reply(replier) => replier.lost(),
+            Role::Rpc(rpc) => rpc.lost(),
             Role::Transact(transactor) => transactor.lost(around),
             Role::Manage(manager) => manager.lost(around),
             Role::Help(helper) => helper.lost(around),
@@ -250,6 +254,7 @@ impl Person {
             | Role::Annoy(_)
             | Role::Browse(_)
             | Role::Reply(_)
+            | Role::Rpc(_)
             | Role::Transact(_)
             | Role::Manage(_)
             | Role::Help(_)
@@ -282,6 +287,7 @@ impl Person {
                         Role::Annoy(_) => Ok(()),
                         Role::Browse(browser) => browser.on(line, event, around),
                         Role::Reply(replier) => replier.on(line, event, around),
+                        Role::Rpc(rpc) => rpc.on(line, event),
                         Role::Transact(transactor) => transactor.on(line, event, around),
                         Role::Manage(manager) => manager.on(line, event, around),
                         Role::Help(helper) => helper.on(line, event, around),
@@ -333,6 +339,7 @@ impl Person {
                 Role::Annoy(hostile) => hostile.act(line, leaving, around)?,
                 Role::Browse(browser) => browser.act(line, leaving, around)?,
                 Role::Reply(replier) => replier.act(line, leaving, around)?,
+                Role::Rpc(rpc) => rpc.act(line, leaving, around)?,
                 Role::Transact(transactor) => transactor.act(line, leaving, around)?,
                 Role::Manage(manager) => manager.act(line, leaving, around)?,
                 Role::Help(helper) => helper.act(line, leaving, around)?,
@@ -359,6 +366,7 @@ impl Person {
             | Role::Annoy(_)
             | Role::Browse(_)
             | Role::Reply(_)
+            | Role::Rpc(_)
             | Role::Publish(_)
             | Role::Subscribe(_) => false,
         }
@@ -393,6 +401,7 @@ impl Person {
             Role::Annoy(hostile) => hostile.next_at(),
             Role::Browse(browser) => browser.next_at(),
             Role::Reply(replier) => replier.next_at(),
+            Role::Rpc(_) => None,
             Role::Transact(transactor) => transactor.next_at(),
             Role::Manage(manager) => manager.next_at(),
             Role::Help(helper) => helper.next_at(),
@@ -415,7 +424,7 @@ impl Person {
             Role::Consume(_) => "consumes",
             Role::Annoy(_) => "annoys",
             Role::Browse(_) => "browses",
-            Role::Reply(_) => "replies",
+            Role::Reply(_) | Role::Rpc(_) => "replies",
             Role::Transact(_) => "has transactions",
             Role::Manage(_) => "manages branches",
             Role::Help(_) => "helps in branches",
@@ -431,7 +440,12 @@ impl Person {
         match &self.role {
             Role::Produce(producer) => producer.unconfirmed(),
             Role::Consume(consumer) => consumer.open(),
-            Role::Annoy(_) | Role::Browse(_) | Role::Reply(_) | Role::Publish(_) | Role::Subscribe(_) => 0,
+            Role::Annoy(_)
+            | Role::Browse(_)
+            | Role::Reply(_)
+            | Role::Rpc(_)
+            | Role::Publish(_)
+            | Role::Subscribe(_) => 0,
             Role::Transact(transactor) => transactor.open(),
             Role::Manage(manager) => manager.open(),
             Role::Help(helper) => helper.open(),
@@ -443,7 +457,7 @@ impl Person {
     pub(crate) fn is_done(&self) -> bool {
         match &self.role {
             Role::Produce(producer) => producer.is_done(),
-            Role::Consume(_) | Role::Annoy(_) | Role::Browse(_) | Role::Reply(_) => true,
+            Role::Consume(_) | Role::Annoy(_) | Role::Browse(_) | Role::Reply(_) | Role::Rpc(_) => true,
             Role::Transact(transactor) => transactor.is_done(),
             Role::Manage(manager) => manager.is_done(),
             Role::Help(helper) => helper.is_done(),

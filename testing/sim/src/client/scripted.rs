@@ -5,6 +5,7 @@ use super::controller::{TOKEN, Tx};
 use super::desk::{Desk, Identity, Question};
 use super::work::read_outcome;
 use super::{Around, In, Line, Lost, Manner, Out, Queue, Use, misuse};
+use crate::matching::Terms;
 use crate::message::{Habits, Seen, Shape};
 use packhorse_client_core::codec::{
     DeliveryState, Disposition, FrameHeader, FrameKind, Outcome, Role, TransactionalState,
@@ -19,7 +20,7 @@ pub(crate) enum Order {
     /// A producing link.
     Produce(Queue),
     /// A consuming link: with its first credit, and whether it wants answers to ends of deliveries.
-    Consume { queue: Queue, purpose: Use, credit: u32, careful: bool },
+    Consume { queue: Queue, purpose: Use, credit: u32, careful: bool, terms: Option<Terms> },
     /// A browsing link.
     Browse(Queue),
     /// A message, as soon as there is credit for it, in a transaction or in none.
@@ -207,9 +208,10 @@ impl Scripted {
                 self.outs.push(out);
                 self.outcomes.push(BTreeMap::new());
             }
-            Order::Consume { queue, purpose, credit, careful } => {
+            Order::Consume { queue, purpose, credit, careful, terms } => {
                 let manner = Manner { careful, presettled: false, credit, hold: 0, hold_us: 1, accepts: 100 };
                 let mut input = In::new(queue, purpose, manner);
+                input.terms = terms;
                 input.attach(client, session, INS + self.ins.len() as u64, around)?;
                 self.ins.push(input);
                 self.got.push(Vec::new());

@@ -6,6 +6,7 @@
 
 mod branches;
 mod network;
+mod requests;
 mod topics;
 
 use super::power::End;
@@ -15,6 +16,7 @@ use crate::damage;
 use crate::draw::Draw;
 use crate::fault;
 use crate::host::{Host, Setup};
+use crate::matching::{Matching, Terms};
 use crate::message::Shape;
 use crate::net::Way;
 use crate::plan::{Cast, Plan, Settings};
@@ -219,18 +221,28 @@ impl Script {
 
     /// A consuming link of a client with its first credit; it wants answers to ends of deliveries.
     pub fn consumer(&mut self, who: Who, queue: &str, credit: u32) -> Receiver {
-        self.attach(who, queue, credit, true)
+        self.attach(who, queue, credit, true, None)
     }
 
     /// One that wants no answers.
     pub fn careless_consumer(&mut self, who: Who, queue: &str, credit: u32) -> Receiver {
-        self.attach(who, queue, credit, false)
+        self.attach(who, queue, credit, false, None)
     }
 
-    fn attach(&mut self, who: Who, queue: &str, credit: u32, careful: bool) -> Receiver {
+    /// Colors even messages `red` and odd ones `green`, and may put all in one group. Call it before the first link.
+    pub fn color_messages(&mut self, is_grouped: bool) {
+        self.world.press.matching = Matching::Alternating { is_grouped };
+    }
+
+    /// Attaches a consumer whose selector matches one of the [colors](Script::color_messages).
+    pub fn selecting_consumer(&mut self, who: Who, queue: &str, credit: u32, color: &str) -> Receiver {
+        self.attach(who, queue, credit, true, Some(Terms::only(color)))
+    }
+
+    fn attach(&mut self, who: Who, queue: &str, credit: u32, careful: bool, terms: Option<Terms>) -> Receiver {
         let input = self.orders(who, |order| matches!(order, Order::Consume { .. })) + self.scripted(who).got.len();
         let purpose = if queue == self.dead_letters.name { Use::DeadLetters } else { Use::Consume };
-        self.order(who, Order::Consume { queue: Queue::new(self.host, queue), purpose, credit, careful });
+        self.order(who, Order::Consume { queue: Queue::new(self.host, queue), purpose, credit, careful, terms });
         Receiver { who, input }
     }
 

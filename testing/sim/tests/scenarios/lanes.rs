@@ -4,7 +4,9 @@ mod connections;
 mod crashes;
 mod demand;
 mod flow;
+mod matching;
 mod refusals;
+mod replies;
 mod times;
 mod topics;
 

@@ -53,7 +53,7 @@ impl Script {
         self.world.books.topics.oracle.received()
     }
 
-    fn enter(&mut self, role: Role) -> Who {
+    pub(super) fn enter(&mut self, role: Role) -> Who {
         self.world.join(self.host, role, self.world.now_us + 1);
         Who(self.world.people.len() - 1)
     }

@@ -179,7 +179,7 @@ fn fs_78_lost_changes_of_demand_are_repaired_by_the_next_connection() {
 }
 
 #[test]
-fn fs_98_a_local_consumer_that_takes_nothing_does_not_keep_messages_from_others() {
+fn a_local_consumer_that_takes_nothing_does_not_keep_messages_from_others() {
     run_on_demand(98, |script| {
         let (_, local) = consumer(script, Q, 5);
         fill(script, Q, 50);
