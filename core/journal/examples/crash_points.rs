@@ -35,25 +35,27 @@ fn main() -> ExitCode {
     chosen.push(("format-upgrade", Box::new(crash_upgrades)));
     chosen.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
     assert!(!chosen.is_empty(), "there is no workload {only:?}");
-    let titles = ["disk ops", "checkpoints", "recycled", "recoveries", "failed"];
+    let titles = ["disk ops", "checkpoints", "recycled", "compacted", "recoveries", "failed"];
     println!(
-        "{:28} {:>9} {:>11} {:>8} {:>11} {:>8}",
-        "workload", titles[0], titles[1], titles[2], titles[3], titles[4]
+        "{:28} {:>9} {:>11} {:>8} {:>9} {:>11} {:>8}",
+        "workload", titles[0], titles[1], titles[2], titles[3], titles[4], titles[5]
     );
     let (mut passed, mut failures_of_all, mut recoveries) = (0, 0, 0);
     for (name, run) in &chosen {
         let (mut ops, mut checkpoints, mut recycled, mut starts, mut failures) = (0, 0, 0, 0, Vec::new());
+        let mut compacted = 0;
         for seed in seeds.clone() {
             let tally = run(seed);
             ops += tally.disk_ops;
             checkpoints += tally.checkpoints;
             recycled += tally.recycled;
+            compacted += tally.compacted;
             starts += tally.recoveries;
             passed += tally.passed;
             failures.extend(tally.failures);
         }
         let failed = failures.len();
-        println!("{name:28} {ops:>9} {checkpoints:>11} {recycled:>8} {starts:>11} {failed:>8}");
+        println!("{name:28} {ops:>9} {checkpoints:>11} {recycled:>8} {compacted:>9} {starts:>11} {failed:>8}");
         for failure in failures.iter().take(3) {
             println!("  {failure}");
         }

@@ -50,7 +50,7 @@ impl Checkpoints {
 pub(crate) struct Kept {
     pub(crate) size: u64,
     pub(crate) salt: u32,
-    /// It holds no block from this one on; of the segment in use the highest number.
+    /// It holds no block from this one on; of the segment in use the highest number, and of a cold segment 0.
     pub(crate) end: u64,
 }
 
@@ -121,6 +121,8 @@ pub(crate) struct Checkpointer {
     begun_us: u64,
     not_before_us: u64,
     number: u64,
+    /// The size of the last checkpoint of this run.
+    last_bytes: u64,
 }
 
 impl Checkpointer {
@@ -147,6 +149,7 @@ impl Checkpointer {
             changed: true,
             begun_us: now_us,
             not_before_us: 0,
+            last_bytes: 0,
         }
     }
 
@@ -154,6 +157,32 @@ impl Checkpointer {
     pub(crate) fn block(&mut self, bytes: u64, batches: bool) {
         self.bytes += bytes;
         self.changed |= batches;
+    }
+
+    /// Returns whether checkpoints are taken while the log runs. Otherwise no segment is ever freed.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.rules.every_us < u64::MAX
+    }
+
+    /// After this long without a batch the log counts as idle.
+    pub(crate) fn idle_us(&self) -> u64 {
+        self.rules.every_us / 2
+    }
+
+    pub(crate) fn every_bytes(&self) -> u64 {
+        self.rules.every_bytes
+    }
+
+    pub(crate) fn slice_entries(&self) -> usize {
+        self.rules.slice_entries
+    }
+
+    pub(crate) fn last_bytes(&self) -> u64 {
+        self.last_bytes
+    }
+
+    pub(crate) fn newest(&self) -> Option<&Summary> {
+        self.newest.as_ref()
     }
 
     /// The number of paged entries that justifies [`Checkpointer::make_due`].
@@ -346,7 +375,8 @@ impl Checkpointer {
             Stage::Slices => Stage::Sync,
             Stage::Sync => Stage::Header,
             Stage::Header => {
-                let Job { slot, moment, number, held, .. } = self.job.take().expect("it was just used");
+                let Job { slot, moment, number, held, length, .. } = self.job.take().expect("it was just used");
+                self.last_bytes = length;
                 let (segment, block) = (moment.place.segment, moment.block);
                 self.not_before_us = 0;
                 return Ok(self.newest.replace(Summary { number, slot, segment, block, held }));

@@ -7,6 +7,7 @@
 //! Must not know: files.
 
 mod behind;
+mod compaction;
 mod export;
 mod lanes;
 mod lookup;
@@ -31,6 +32,7 @@ use pages::Pager;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
+pub(crate) use compaction::{Cursor, Pinned, Reference};
 pub(crate) use lookup::{Lookup, Request};
 pub(crate) use pages::Draft;
 

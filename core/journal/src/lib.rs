@@ -1,4 +1,5 @@
-//! The journal: the durable store as a state machine over disk operations. Records, blocks, segments, group commit, checkpoints, recovery.
+//! The journal: the durable store as a state machine over disk operations. Records, blocks, segments, group commit, checkpoints,
+//! compaction, recovery.
 //!
 //! A [`Log`] takes batches ([`Encoded`]), hands out disk operations ([`DiskOp`]) by lane, is told how they ended and releases
 //! events in order. [`recover`] opens one. Whoever drives it brings files, threads and clocks: `shell/disk` real ones, the
@@ -10,6 +11,7 @@ mod block;
 mod bytes_io;
 mod checkpoint;
 mod checkpointer;
+mod compaction;
 mod error;
 mod fold;
 mod head;
@@ -34,6 +36,7 @@ mod values;
 mod watched;
 
 pub use checkpointer::Checkpoints;
+pub use compaction::Compaction;
 pub use error::JournalError;
 pub use head::LogHead;
 pub use io::{

@@ -7,13 +7,15 @@
 //!
 //! Must not know: files' handles, clocks, queues' rules.
 
+mod compaction;
 mod loads;
 mod pages;
+mod reclaim;
 mod space;
 
 use crate::block::{self, BlockHeader, HEADER};
 use crate::checkpoint::Moment;
-use crate::checkpointer::{Checkpointer, Checkpoints, Kept, Summary};
+use crate::checkpointer::{Checkpointer, Checkpoints, Kept};
 use crate::head::LogHead;
 use crate::index::{Index, Place, Request, SLICE_OPERATIONS};
 use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject};
@@ -24,9 +26,11 @@ use crate::record::{Encoded, stop_meta};
 use crate::space::SpaceMonitor;
 use crate::supply::{Part, Segment, Supply};
 use bytes::Bytes;
+use compaction::Compactor;
 use packhorse_model::{LargeId, Now, Planted, QueueId, ShardId, planted};
 use packhorse_store::{Event, Failure, LargeOp, Load, LoadLarge, Recovered, Remember, StoreStatus, Ticket};
 use pages::PageReads;
+use reclaim::Reclaimer;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A block takes what waits up to this; a larger batch is a block of its own. The disk's bandwidth is saturated there.
@@ -107,6 +111,7 @@ enum Work {
     Block,
     Supply(Part),
     Checkpoint,
+    Compaction,
     Large(LargeId, Done),
     Remove,
     Measure,
@@ -149,6 +154,7 @@ pub(crate) struct Beginning {
     pub(crate) monitor: Option<SpaceMonitor>,
     pub(crate) attic: Vec<FileName>,
     pub(crate) checkpoints: Checkpointer,
+    pub(crate) compaction_allowance: Option<u64>,
     pub(crate) index: Index,
     pub(crate) recovered: Vec<Vec<Recovered>>,
     /// `None` if `recovered` lists every entry.
@@ -198,6 +204,8 @@ pub struct Log {
     checkpoints: Checkpointer,
     /// The side lane's next step is a checkpoint's, if it has one: turn and turn about.
     checkpoint_next: bool,
+    compactor: Compactor,
+    reclaimer: Reclaimer,
 
     index: Index,
     large: LargeFiles,
@@ -229,6 +237,7 @@ impl Log {
             segment_bytes: begin.segments.values().map(|kept| kept.size).sum(),
             ..StoreStatus::default()
         };
+        let compactor = Compactor::new(begin.compaction_allowance, begin.supply.segment_bytes());
         Log {
             store: begin.store,
             run: begin.run,
@@ -260,6 +269,8 @@ impl Log {
             segments: begin.segments,
             checkpoints: begin.checkpoints,
             checkpoint_next: false,
+            compactor,
+            reclaimer: Reclaimer::new(begin.now.mono_us),
             index: begin.index,
             large: LargeFiles::default(),
             removals: VecDeque::new(),
@@ -435,10 +446,9 @@ impl Log {
         let nothing = self.idle() && self.jobs.is_empty() && self.reads.is_empty() && self.parked.is_empty();
         let large = self.large.quiet() && self.removals.is_empty();
         let large = large && !self.index.is_behind();
-        let running = self
-            .running
-            .values()
-            .all(|r| matches!(r.work, Work::Supply(_) | Work::Checkpoint | Work::Block | Work::Measure));
+        let running = self.running.values().all(|r| {
+            matches!(r.work, Work::Supply(_) | Work::Checkpoint | Work::Compaction | Work::Block | Work::Measure)
+        });
         (nothing && large && running) || self.failed.is_some()
     }
 
@@ -486,7 +496,10 @@ impl Log {
                 }
                 None => {
                     let proof = !self.proved && (self.closing || self.quiet_since_us + IDLE_US <= us);
-                    proof || self.pages_due() || self.acquittal_us().is_some_and(|at| at <= us)
+                    proof
+                        || self.pages_due()
+                        || self.is_roll_due(block::UNIT)
+                        || self.acquittal_us().is_some_and(|at| at <= us)
                 }
             },
             (Some(first), None) => {
@@ -545,8 +558,14 @@ impl Log {
         match lane {
             Lane::Side => {
                 let checkpoint = self.checkpoints.next_deadline().filter(|_| !self.pages_due());
-                let parts =
-                    [self.supply.next_deadline(), self.large.next_deadline(), checkpoint, self.pages.next_round_us];
+                let parts = [
+                    self.supply.next_deadline(),
+                    self.large.next_deadline(),
+                    checkpoint,
+                    self.pages.next_round_us,
+                    self.next_review_us(),
+                    self.compactor.next_deadline(),
+                ];
                 parts.into_iter().flatten().chain(self.monitor.as_ref().and_then(SpaceMonitor::next_deadline)).min()
             }
             Lane::Read => None,
@@ -570,10 +589,13 @@ impl Log {
 
     fn next_side_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
         self.refresh_pages(now.mono_us);
+        self.review_segments(now.mono_us);
         if self.monitor.as_mut().is_some_and(|monitor| monitor.begin_measurement(now.mono_us)) {
             return Some((Work::Measure, DiskOp::Measure));
         }
-        if let Some(room) = self.blocked.or(self.active.half_full().then_some(block::UNIT))
+        let is_early = self.reclaimer.wants_roll || self.compactor.wants_segment;
+        let wants_segment = self.active.half_full() || is_early || self.supply.full();
+        if let Some(room) = self.blocked.or(wants_segment.then_some(block::UNIT))
             && !self.must_reclaim_first(now.mono_us)
         {
             self.supply.want(room, self.next_block, now.mono_us);
@@ -601,6 +623,9 @@ impl Log {
         if let Some((part, op)) = self.supply.next_io(now.mono_us) {
             return Some((Work::Supply(part), op));
         }
+        if let Some(op) = self.next_compaction_io(now.mono_us) {
+            return Some((Work::Compaction, op));
+        }
         self.next_checkpoint_io(now).map(|op| (Work::Checkpoint, op))
     }
 
@@ -623,24 +648,6 @@ impl Log {
             self.checkpoints.begin(moment, &mut self.index, now.mono_us);
         }
         self.checkpoints.next_io(&mut self.index, &self.segments, self.next_block, self.durable)
-    }
-
-    /// Gives back the segments that a checkpoint does not need and that no newer one does either.
-    fn free_segments(&mut self, checkpoint: &Summary) {
-        let needed = |id: u32| {
-            checkpoint.needs(id) || self.index.live_in(id) > 0 || self.jobs.values().any(|job| job.reads_from(id))
-        };
-        let free: Vec<u32> = self.segments.keys().copied().filter(|id| !needed(*id)).collect();
-        for id in &free {
-            let kept = self.segments.remove(id).expect("it was just found");
-            self.status.segments -= 1;
-            self.status.segment_bytes -= kept.size;
-            self.supply.covers(checkpoint.block);
-            self.supply.give_back(*id, kept.size);
-        }
-        if !free.is_empty() {
-            self.supply.end_give_back();
-        }
     }
 
     fn broker_ms(&self, now: Now) -> u64 {
@@ -678,17 +685,20 @@ impl Log {
         meta += stop_record.len();
         length += stop_record.len() as u64;
         let room = block::padded(length);
-        if self.active.offset + room > self.active.size {
+        if self.active.offset + room > self.active.size || self.is_roll_due(room) {
             match self.supply.take(room) {
                 Some(segment) => {
                     let Segment { size, salt, .. } = segment;
                     if let Some(before) = self.segments.get_mut(&self.active.id) {
                         before.end = self.next_block;
                     }
-                    self.segments.insert(segment.id, Kept { size, salt, end: u64::MAX });
+                    self.add_segment(segment.id, Kept { size, salt, end: u64::MAX });
                     self.active = segment;
-                    self.status.segments += 1;
-                    self.status.segment_bytes += segment.size;
+                    if std::mem::take(&mut self.reclaimer.wants_roll) {
+                        self.measure_soon();
+                        self.side = true;
+                    }
+                    self.review_soon(now.mono_us);
                 }
                 None => {
                     self.blocked = Some(room);
@@ -746,6 +756,10 @@ impl Log {
         self.consume_space(room - bytes);
         self.checkpoints.block(room, batches > 0);
         self.tend_pages(now.mono_us);
+        if count > 0 {
+            self.reclaimer.last_batch_us = now.mono_us;
+            self.review_soon(now.mono_us);
+        }
         self.side |= (self.active.half_full() && self.supply.idle()) || self.checkpoints.due(now.mono_us, false);
         self.next_block += 1;
         self.proved = count == 0;
@@ -787,30 +801,37 @@ impl Log {
             },
             Work::Supply(part) => {
                 let failed = self.supply.on_io(part, result, now.mono_us).err();
+                if part == Part::Back {
+                    self.review_soon(now.mono_us);
+                }
                 if self.supply.ready() {
                     self.blocked = None;
                 }
                 // An attempt under way says nothing yet.
                 if self.supply.full() || self.supply.ready() {
-                    self.space((self.supply.full(), self.full.1));
+                    // A segment that only compaction wants is no reason to stop producers.
+                    let is_needed = self.blocked.is_some() || self.active.half_full();
+                    self.space((self.supply.full() && is_needed, self.full.1));
                 }
                 failed
             }
             Work::Checkpoint => match self.checkpoints.on_io(result, &mut self.index, now.mono_us) {
                 Ok(before) => {
                     if let Some(before) = before {
-                        self.free_segments(&before);
+                        self.on_checkpoint(before, now.mono_us);
                     }
                     if no_space && self.supply.release_spare(now.mono_us) {
                         self.checkpoints.retry();
                     }
                     if !self.checkpoints.busy() {
                         self.measure_soon();
+                        self.review_soon(now.mono_us);
                     }
                     None
                 }
                 Err(error) => Some(error),
             },
+            Work::Compaction => self.compaction_done(result, now.mono_us).err(),
             Work::Large(file, done) => match self.large.on_io(file, done, result, now.mono_us) {
                 Ok(event) => {
                     if no_space {
@@ -829,7 +850,10 @@ impl Log {
                 }
                 Err(error) => Some(error),
             },
-            Work::Page { queue, extent, again } => self.page_done(queue, extent, again, result).err(),
+            Work::Page { queue, extent, again } => {
+                self.review_soon(now.mono_us);
+                self.page_done(queue, extent, again, result).err()
+            }
             Work::Remove => result.err(),
             // What fails once is asked for once more: the cable, not the platter. What comes and is wrong would come again.
             Work::Read { job, read, again: false } if result.is_err() => {

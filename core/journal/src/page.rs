@@ -165,6 +165,18 @@ impl Page {
         if entries.len() == self.members.len() { Ok(entries) } else { Err(Malformed) }
     }
 
+    /// Like [`Page::read`], with the counts that the bytes state instead of the current ones.
+    pub(crate) fn read_stored(&self, bytes: &[u8]) -> Result<Vec<Paged>, Malformed> {
+        Page { changes: None, ..self.clone() }.read(bytes)
+    }
+
+    /// Makes the page refer to new bytes. These hold `entries`: an earlier result of [`Page::read_stored`] with other places.
+    pub(crate) fn replace_bytes(&mut self, extent: Extent, entries: &[Paged]) {
+        let live: Vec<Entry> = entries.iter().map(|p| p.entry).filter(|e| self.members.contains(e.sequence)).collect();
+        assert_eq!(live.len(), self.members.len(), "a page only loses entries");
+        (self.extent, self.usage) = (extent, Page::new(extent, &live).usage);
+    }
+
     /// Returns the live entries that are `wanted`, from bytes that were verified before.
     pub(crate) fn select(&self, bytes: &[u8], wanted: impl Fn(&Entry) -> bool) -> Result<Vec<Paged>, Malformed> {
         let mut entries = decode(bytes, |entry| wanted(entry) && self.members.contains(entry.sequence))?;

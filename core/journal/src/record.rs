@@ -7,6 +7,7 @@ pub(crate) mod lanes;
 pub(crate) mod transactions;
 
 use crate::bytes_io::{Malformed, Reader, pad_to, put_bytes, put_u32, put_u64, put_varint};
+use crate::index::Entry;
 use crate::page::Extent;
 use crate::transactions::{IdKey, Numbering};
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use packhorse_model::{
 use packhorse_store::{Batch, LaneOp, Meta, Op, Stored};
 use transactions::{Content, Transactional};
 
-/// Record codes. Reserved for later: Schedule 4, Damage 6, Reloc 23.
+/// Record codes. Reserved for later: Schedule 4, Damage 6.
 pub(crate) mod code {
     pub(crate) const ENQUEUE: u8 = 1;
     pub(crate) const ACKNOWLEDGE: u8 = 2;
@@ -64,7 +65,7 @@ const OVERLAY: u8 = 4;
 const STORED: u8 = 1;
 
 /// Bytes of an Enqueue record without large content.
-const ENQUEUE_BYTES: usize = 64;
+pub(crate) const ENQUEUE_BYTES: usize = 64;
 /// Bytes of a Batch record and of a Page record.
 pub(crate) const BATCH_BYTES: usize = 24;
 pub(crate) const PAGE_BYTES: usize = 32;
@@ -192,12 +193,26 @@ pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
 
 /// The metadata of a batch whose content is these index pages.
 pub(crate) fn pages_meta(pages: &[(QueueId, Extent)]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(BATCH_BYTES + pages.len() * PAGE_BYTES);
+    copies_meta(&[], pages)
+}
+
+/// The metadata of a batch whose content is the bodies of these entries, followed by these index pages.
+pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(BATCH_BYTES + entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);
     let batch = open(&mut out, code::BATCH, 0, 0, 0);
-    put_u32(&mut out, pages.iter().map(|(_, extent)| extent.length).sum());
+    let bodies = entries.iter().map(|(_, entry)| entry.plain().length);
+    put_u32(&mut out, bodies.chain(pages.iter().map(|(_, extent)| extent.length)).sum());
     out.resize(BATCH_BYTES, 0);
     close(&mut out, batch);
     let mut offset = 0;
+    for (queue, entry) in entries {
+        let start = open(&mut out, code::ENQUEUE, if entry.volatile() { VOLATILE } else { 0 }, 0, 0);
+        put_key(&mut out, EntryKey { queue: *queue, sequence: entry.sequence });
+        put_head(&mut out, &entry.head);
+        [offset, entry.plain().length, entry.crc, 0].into_iter().for_each(|n| put_u32(&mut out, n));
+        close(&mut out, start);
+        offset += entry.plain().length;
+    }
     for (queue, extent) in pages {
         let start = open(&mut out, code::PAGE, 0, 0, 0);
         put_u64(&mut out, queue.0);

@@ -16,6 +16,7 @@ use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::{Draw, crc};
 use crate::checkpoint::{self, Header, Held, Moment};
 use crate::checkpointer::{Checkpointer, Kept, Summary};
+use crate::compaction::COLD_END;
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
@@ -89,6 +90,9 @@ pub struct Safeguards {
     pub paged: bool,
     /// When the index moves entries to disk. `None`: in proportion to the segment size.
     pub paging: Option<Paging>,
+    /// Compaction begins when sparse segments exceed twice their live bytes by more than this. `None`: one segment, at least
+    /// 256 KiB.
+    pub compaction_allowance: Option<u64>,
 }
 
 /// Opens the journal of a data directory that the caller holds the lock of.
@@ -214,6 +218,7 @@ pub fn recover_after(
     let is_used = |segment: &Found| {
         let id = segment.header.id;
         segment.blocks
+            || segment.cold
             || mended.iter().any(|(segment, _)| *segment == id)
             || held.iter().any(|held| held.id == id)
             || covered.is_some_and(|header| header.moment.place.segment == id)
@@ -309,6 +314,7 @@ pub fn recover_after(
         monitor,
         attic,
         checkpoints,
+        compaction_allowance: safeguards.compaction_allowance,
         index,
         recovered,
         pages,
@@ -552,6 +558,11 @@ fn find_listed(
     if salt != held.salt {
         return damage(0, "it is not the one that the checkpoint names", fold);
     }
+    // Nothing depends on the metadata of a cold segment, and its bodies are verified when they are read.
+    if held.end == COLD_END {
+        let what = "it is truncated, and the checkpoint names messages in it";
+        return if segment.is_truncated() { damage(segment.size, what, fold) } else { Ok(()) };
+    }
     let (mut offset, mut found, mut next) = (UNIT, 0, None);
     let mut window = Window::default();
     let must_read = has_covered_blocks && (always_read || held.listed > 0 || segment.is_truncated());
@@ -623,6 +634,8 @@ struct Found {
     size: u64,
     /// Its first block is whole.
     blocks: bool,
+    /// It begins with a block of copies instead.
+    cold: bool,
 }
 
 fn damaged(name: FileName, offset: u64, what: String, fold: &Fold) -> JournalError {

@@ -21,8 +21,8 @@ const FILL_PACE_US: u64 = 20_000;
 const FILL_SYNC_STEPS: u64 = 4;
 /// A file system that is full is asked again after this.
 const RETRY_US: u64 = 1_000_000;
-/// Spare files kept at most; a steady flow needs fewer.
-const POOL_MOST: usize = 8;
+/// Spare files kept beyond the reserve: what a steady flow uses between two checkpoints.
+const POOL_SURPLUS: usize = 4;
 
 /// A segment in use or ready for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +154,7 @@ impl Supply {
 
     /// A segment that holds nothing, or nothing that is needed: it goes to the pool, to be used again.
     pub(crate) fn give_back(&mut self, id: u32, size: u64) {
-        let most = POOL_MOST.max(self.spares as usize);
+        let most = POOL_SURPLUS + self.spares as usize;
         if size == self.segment_bytes && self.pool.len() + self.coming.len() < most {
             let number = self.next_pool;
             self.next_pool += 1;
@@ -243,6 +243,18 @@ impl Supply {
                 self.end_give_back();
                 None
             }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    /// Bytes for blocks in the segment that is ready, if one is.
+    pub(crate) fn ready_room(&self) -> Option<u64> {
+        match self.next {
+            Next::Ready(segment) => Some(segment.size - segment.offset),
             _ => None,
         }
     }

@@ -40,6 +40,12 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         self.things.iter().map(|(key, (_, value))| (key, value))
     }
 
+    /// Things from this key on, or all.
+    pub(crate) fn iter_from(&self, from: Option<K>) -> impl Iterator<Item = (&K, &V)> {
+        let from = from.map_or(Bound::Unbounded, Bound::Included);
+        self.things.range((from, Bound::Unbounded)).map(|(key, (_, value))| (key, value))
+    }
+
     /// Keys from this one on.
     pub(crate) fn keys_from(&self, from: K) -> impl Iterator<Item = &K> {
         self.things.range(from..).map(|(key, _)| key)

@@ -15,5 +15,7 @@ pub use files::Files;
 pub use files::{Probe, watch};
 pub use lock::Lock;
 pub use migration::OfflineDirectory;
-pub use packhorse_journal::{Checkpoints, JournalError as OpenError, Paging, Safeguards, check_segment_bytes};
+pub use packhorse_journal::{
+    Checkpoints, Compaction, JournalError as OpenError, Paging, Safeguards, check_segment_bytes,
+};
 pub use store::{DiskStore, Maintenance, OpenOptions, OpenReport, ShardStore};

@@ -5,6 +5,7 @@
 
 mod maintenance;
 
+use maintenance::CompactionObserver;
 pub use maintenance::Maintenance;
 
 use crate::files::Files;
@@ -92,6 +93,7 @@ struct State {
     asleep: usize,
     /// Who waits for the store to come to rest.
     resting: usize,
+    compaction_observer: Option<CompactionObserver>,
 }
 
 struct Shared {
@@ -237,11 +239,22 @@ impl Shared {
                 return;
             }
             let now = self.now();
+            if lane == Lane::Side
+                && let Some(report) = state.due_compaction_report(now.mono_us)
+            {
+                drop(state);
+                report();
+                continue;
+            }
             if let Some((id, op)) = state.log.next_io(lane, now) {
                 drop(state);
                 let result = self.files.run(op);
                 self.report(lane, id, result, &mut wakes);
                 continue;
+            }
+            // A review of the segments can make a block due without any operation.
+            if state.parked > 0 && state.log.flush_due(now) {
+                self.flush.notify_one();
             }
             self.nudge(&state);
             match state.log.next_deadline(lane) {
@@ -323,7 +336,14 @@ impl DiskStore {
         };
         let (run, started_at_ms) = (recovery.log.run(), recovery.log.started_at_ms());
         let shared = Arc::new(Shared {
-            state: Mutex::new(State { log: recovery.log, stop: false, parked: 0, asleep: 0, resting: 0 }),
+            state: Mutex::new(State {
+                log: recovery.log,
+                stop: false,
+                parked: 0,
+                asleep: 0,
+                resting: 0,
+                compaction_observer: None,
+            }),
             flush: Condvar::new(),
             side: Condvar::new(),
             read: Condvar::new(),

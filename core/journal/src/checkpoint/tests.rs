@@ -1,5 +1,6 @@
 //! Checkpoints inside the crate: what the walk tells, slice by slice, and what a start makes of it.
 
+mod compaction;
 mod lanes;
 mod pages;
 mod transactions;
@@ -228,7 +229,7 @@ fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<
     for queue in (1..=queues).map(QueueId) {
         for level in [0, 4, 9] {
             let load = Load { queue, level, from: 0, count: 100_000, bytes: u32::MAX };
-            places.push(format!("{queue} {level} {:?}", file.find(&index, load)));
+            places.push(format!("{queue} {level} {:?}", compaction::with_original_places(file.find(&index, load))));
         }
     }
     (recovered, places, index)
@@ -244,6 +245,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
     let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) = (0, 0, 0, 0, [0; 3], 0);
     // Items of transactions, by kind; and what was recovered of them.
     let (mut items_of, mut told) = ([0; 11], [0; 6]);
+    let mut compacted = 0;
     for seed in 0..1400 {
         let mut history = History { draw: Draw::new(seed), with_lanes: seed >= 640, ..empty() };
         // Two runs that ended in a crash, and the start after; the third is the one in which the checkpoint is taken.
@@ -274,19 +276,22 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
         let take_in = |index: &mut Index| {
             index.catch_up(usize::MAX, &mut Vec::new()).unwrap();
         };
-        let mut apply = |index: &mut Index, applied: &mut usize| {
+        let apply = |index: &mut Index, file: &mut PageFile, applied: &mut usize| {
             if let Some((meta, content)) = all[..39].get(*applied) {
                 take_in(index);
                 file.apply(index, meta, *content);
                 *applied += 1;
             }
         };
-        (FIRST + 1..covered).for_each(|_| apply(&mut index, &mut applied));
+        (FIRST + 1..covered).for_each(|_| apply(&mut index, &mut file, &mut applied));
         take_in(&mut index);
+        if seed % 3 == 0 {
+            compacted += compaction::empty_segment(&mut index, &mut file, 2 + seed as u32 % 4, most);
+        }
         let (items, _) = take(&mut index, place(covered as u32), most, |index| {
             behind += usize::from(index.is_behind());
             if history.below(3) == 0 {
-                apply(index, &mut applied);
+                apply(index, &mut file, &mut applied);
                 between += 1;
             } else if slices.next().is_multiple_of(2) {
                 index.catch_up(1, &mut Vec::new()).unwrap();
@@ -347,6 +352,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
     }
     assert!(items_of.iter().all(|n| *n > 200), "items of transactions and lanes, by kind: {items_of:?}");
     assert!(told.iter().all(|n| *n > 300), "operations, branches, completed ones, sessions, producers: {told:?}");
+    assert!(compacted > 500, "bodies and pages that compaction moved: {compacted}");
     assert!(moved > 100 && noted > 1000 && between > 1000 && behind > 100, "{moved} {noted} {between} {behind}");
     assert!(
         crashes[0] > 500 && crashes[1] > 30 && crashes[2] > 0 && passed > 0,

@@ -43,8 +43,11 @@ impl Log {
             }
             Request::Bodies(load) | Request::Export(load) => {
                 let entries: Vec<Entry> = lookup.found.into_iter().map(|paged| paged.entry).collect();
-                if entries[..earlier].iter().any(|entry| !self.index.contains(queue, entry.sequence)) {
-                    // Removed while the search waited, so its segment may be gone.
+                let is_outdated = |entry: &Entry| {
+                    !self.index.contains(queue, entry.sequence) || !self.segments.contains_key(&entry.place.segment)
+                };
+                if entries[..earlier].iter().any(is_outdated) {
+                    // Removed or compacted while the search waited.
                     self.plan_load(shard, request);
                 } else if entries.iter().any(|entry| entry.length > 0 && !self.durable_end.covers(entry.place)) {
                     // Being written: readable once it is durable.

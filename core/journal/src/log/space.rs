@@ -25,6 +25,10 @@ impl Log {
         self.monitor.as_ref().is_some_and(SpaceMonitor::is_low)
     }
 
+    pub(super) fn is_space_tight(&self) -> bool {
+        self.monitor.as_ref().is_some_and(SpaceMonitor::is_tight)
+    }
+
     pub(super) fn lazy_us(&self) -> u64 {
         if self.is_space_low() { LAZY_LOW_SPACE_US } else { LAZY_US }
     }
@@ -69,14 +73,14 @@ impl Log {
     fn empty_segment_bytes(&self) -> u64 {
         self.segments
             .range(..self.active.id)
-            .filter(|(id, _)| self.index.live_in(**id) == 0)
+            .filter(|(id, _)| self.is_empty_segment(**id))
             .map(|(_, kept)| kept.size)
             .sum()
     }
 
     /// Asks for a checkpoint if a segment holds nothing live. Returns whether that segment will be freed.
     fn reclaim_segments(&mut self, now_us: u64) -> bool {
-        self.segments.range(..self.active.id).any(|(id, _)| self.index.live_in(*id) == 0)
+        self.segments.range(..self.active.id).any(|(id, _)| self.is_empty_segment(*id))
             && self.checkpoints.request(now_us)
     }
 

@@ -42,6 +42,10 @@ impl Pages {
         self.layers.get(key.layer)?.get(&key.last).map(Box::as_ref)
     }
 
+    pub(crate) fn get_mut(&mut self, key: PageKey) -> Option<&mut Page> {
+        self.layers.get_mut(key.layer)?.get_mut(&key.last).map(Box::as_mut)
+    }
+
     pub(crate) fn take(&mut self, key: PageKey) -> Option<Page> {
         let page = self.layers.get_mut(key.layer)?.remove(&key.last)?;
         while self.layers.pop_if(|layer| layer.is_empty()).is_some() {}

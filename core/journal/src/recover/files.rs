@@ -3,6 +3,7 @@
 use super::{Disk, Found, damaged, verify};
 use crate::block::{self, BlockHeader, UNIT};
 use crate::checkpointer::Summary;
+use crate::compaction::COLD_RUN;
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::io::{Dir, DiskOp, FileName};
@@ -116,10 +117,11 @@ impl Files {
             files.next_id = files.next_id.max(header.id + 1);
             let first = bytes.get(UNIT as usize..).and_then(|b| BlockHeader::decode(b, header.salt));
             let blocks = first.is_some_and(|(b, _)| b.run == header.run);
+            let cold = first.is_some_and(|(b, _)| b.run == COLD_RUN);
             let own_name = name == FileName::Segment(header.id);
             // One that was freed, in the pool, or taken from there for a use whose header was never written.
             let freed = newest.is_some_and(|newest| !newest.needs(header.id));
-            if !own_name && (!blocks || freed) {
+            if !own_name && (!(blocks || cold) || freed) {
                 // Renamed for a new use whose header was never written, or given back.
                 if in_pool {
                     files.spares.push((name, size))
@@ -137,7 +139,7 @@ impl Files {
                 }
                 disk.misnamed.insert(to, name);
             }
-            files.segments.push(Found { header, size, blocks });
+            files.segments.push(Found { header, size, blocks, cold });
         }
         files.segments.sort_unstable_by_key(|s| s.header.id);
         Ok(files)

@@ -4,14 +4,16 @@
 //! change nothing.
 
 use crate::bytes_io::Draw;
+use crate::error::JournalError;
 use crate::io::{DiskOp, FileName, IoId};
 use crate::log::Options;
+use crate::recover::{Report, Safeguards};
 use crate::sim::model::{Model, Stuff};
 use crate::sim::workloads::end_branches;
 use crate::sim::{CrashMode, Sim, SimDisk, SimStore, When, Workload};
 use bytes::Bytes;
 use packhorse_model::{Now, ShardId, TxnId};
-use packhorse_store::{Batch, Event, LargeOp, Load, LoadLarge, Recovered, Store, Ticket};
+use packhorse_store::{Batch, Event, LargeOp, Load, LoadLarge, Recovered, Store, Ticket, UncleanExit};
 use std::collections::BTreeMap;
 
 /// Turns before a crash that comes before the play.
@@ -26,6 +28,8 @@ pub struct Tally {
     pub checkpoints: u64,
     /// Segments that were used again.
     pub recycled: u64,
+    /// Segments that compaction emptied.
+    pub compacted: u64,
     /// Starts after a crash, each of them compared with the model.
     pub recoveries: u64,
     /// Comparisons that held, of workloads run at all.
@@ -113,6 +117,7 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
             }
         }
     }
+    tally.compacted = player.sim.compaction().segments;
     if player.told + 1 != player.states.len() {
         tally.failures.push(format!("{} seed {seed}: not all batches became durable", workload.name));
     }
@@ -186,7 +191,7 @@ impl Case<'_> {
                 let when = [When::Before, When::During, When::After][(self.draw.next() % 3) as usize];
                 disk.crash_at(n, when);
                 let seed = self.draw.next();
-                let Err((_, disk)) = Sim::open(disk, &options(workload, seed), now()) else { break };
+                let Err((_, disk)) = open(disk, workload, seed) else { break };
                 if !disk.crashed() {
                     return Err(format!("the start that was to be cut off at its operation {n} failed before"));
                 }
@@ -228,8 +233,7 @@ impl Case<'_> {
         self.tally.recoveries += 1;
         let seed = self.draw.next();
         let workload = self.point.workload;
-        let (sim, _) =
-            Sim::open(left, &options(workload, seed), now()).map_err(|(e, _)| format!("the start failed: {e}"))?;
+        let (sim, _) = open(left, workload, seed).map_err(|(e, _)| format!("the start failed: {e}"))?;
         let facts: Vec<Vec<Recovered>> = (0..workload.shards)
             .map(|shard| {
                 let mut out = Vec::new();
@@ -256,14 +260,14 @@ impl Case<'_> {
     }
 }
 
-fn options(workload: &Workload, seed: u64) -> Options {
+fn open(disk: SimDisk, workload: &Workload, seed: u64) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
     let Workload { shards, segment_bytes, checkpoints, .. } = *workload;
     // So few that transactions are taken in by several slices.
-    Options { segment_bytes, spare_segments: 1, checkpoints, slice_operations: 2, ..Options::new(shards, seed) }
-}
-
-fn now() -> Now {
-    Now { mono_us: 5_000_000, wall_ms: 1_700_000_000_000 }
+    let options =
+        Options { segment_bytes, spare_segments: 1, checkpoints, slice_operations: 2, ..Options::new(shards, seed) };
+    let safeguards = Safeguards { compaction_allowance: Some(segment_bytes), ..Safeguards::default() };
+    let now = Now { mono_us: 5_000_000, wall_ms: 1_700_000_000_000 };
+    Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
 }
 
 /// Who plays a workload: submits, keeps the model of each prefix, and listens.
@@ -287,7 +291,7 @@ pub struct Player {
 
 impl Player {
     fn open(disk: SimDisk, workload: &Workload, seed: u64, state: Model) -> Result<Player, String> {
-        let (sim, _) = Sim::open(disk, &options(workload, seed), now()).map_err(|(e, _)| e.to_string())?;
+        let (sim, _) = open(disk, workload, seed).map_err(|(e, _)| e.to_string())?;
         Ok(Player::new(sim, workload, seed, state))
     }
 

@@ -1,5 +1,6 @@
 //! The workloads of the crash points: each stresses another part of the journal.
 
+mod compaction;
 mod lanes;
 mod pages;
 mod transactions;
@@ -147,6 +148,7 @@ pub fn workloads() -> Vec<Workload> {
         turn: lanes::turn,
         ..base
     });
+    all.extend(compaction::workloads(base));
     all
 }
 

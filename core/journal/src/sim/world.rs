@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_types, reason = "the handles of all shards and the test share one journal, on one thread")]
 
 use crate::bytes_io::Draw;
+use crate::compaction::Compaction;
 use crate::error::JournalError;
 use crate::io::{DiskOp, IoId, Lane};
 use crate::log::{Log, Options};
@@ -130,6 +131,11 @@ impl Sim {
     pub fn step(&self, look: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) -> bool {
         let mut world = self.world.borrow_mut();
         world.begin(look);
+        // A review of the segments is no event of its own: what it begins is.
+        while let Some(at) = world.next_event_us().filter(|at| world.is_only_a_review(*at)) {
+            world.step_to(at);
+            world.begin(look);
+        }
         let Some(at) = world.next_event_us() else { return false };
         world.step_to(at);
         true
@@ -171,6 +177,11 @@ impl Sim {
         self.world.borrow().log.is_behind()
     }
 
+    /// What compaction has done since the start.
+    pub fn compaction(&self) -> Compaction {
+        self.world.borrow().log.compaction()
+    }
+
     /// Shards with something to poll since the last call.
     pub fn take_wakes(&self, out: &mut Vec<ShardId>) {
         self.world.borrow_mut().log.take_wakes(out);
@@ -185,7 +196,7 @@ impl World {
         lanes.rotate_left((self.draw.next() % 3) as usize);
         let mut again = true;
         // A flush that has no room to go to makes work for the side lane.
-        while std::mem::take(&mut again) || self.log.side_due() || self.log.read_due() {
+        while std::mem::take(&mut again) || self.log.side_due() || self.log.read_due() || self.log.flush_due(self.now) {
             for lane in lanes {
                 if let Some((id, op)) = self.log.next_io(lane, self.now) {
                     look(&self.disk, id, &op);
@@ -203,6 +214,10 @@ impl World {
         let slice = self.log.is_behind().then_some(self.now.mono_us + SLICE_US);
         let deadlines = deadlines.chain(slice);
         deadlines.chain(self.disk.next_completion()).min()
+    }
+
+    fn is_only_a_review(&self, at_us: u64) -> bool {
+        self.log.next_review_us() == Some(at_us) && self.disk.next_completion() != Some(at_us) && !self.log.is_behind()
     }
 
     fn step_to(&mut self, at_us: u64) {

@@ -2,6 +2,7 @@
 #![cfg(feature = "sim")]
 
 mod checkpoints;
+mod compaction;
 mod contract;
 mod crash_points;
 mod faults;

@@ -1,8 +1,30 @@
 //! A handle for work beside the shards: status, backups and the scrub.
 
-use super::{DiskStore, Shared};
-use packhorse_journal::Space;
+use super::{DiskStore, Shared, State};
+use packhorse_journal::{Compaction, Space};
 use std::sync::{Arc, Weak};
+
+/// The shortest interval between two reports of compaction.
+const REPORT_US: u64 = 10_000_000;
+
+pub(super) struct CompactionObserver {
+    callback: fn(Compaction, Compaction),
+    reported: Compaction,
+    not_before_us: u64,
+}
+
+impl State {
+    /// Returns the call of the observer, to be made without the lock, if compaction has news for it.
+    pub(super) fn due_compaction_report(&mut self, now_us: u64) -> Option<impl FnOnce() + use<>> {
+        let observer = self.compaction_observer.as_mut().filter(|observer| observer.not_before_us <= now_us)?;
+        let (callback, before, after) = (observer.callback, observer.reported, self.log.compaction());
+        if (before.segments, before.read_errors) == (after.segments, after.read_errors) {
+            return None;
+        }
+        (observer.reported, observer.not_before_us) = (after, now_us + REPORT_US);
+        Some(move || callback(before, after))
+    }
+}
 
 /// Access to a running store. It does not keep the store open.
 #[derive(Clone)]
@@ -11,6 +33,13 @@ pub struct Maintenance {
 }
 
 impl DiskStore {
+    /// Calls `callback` with the previous and the current statistics when compaction has emptied a segment or failed to read
+    /// one, at most every ten seconds. It runs on a thread of the store and must be quick.
+    pub fn observe_compaction(&self, callback: fn(Compaction, Compaction)) {
+        let observer = CompactionObserver { callback, reported: Compaction::default(), not_before_us: 0 };
+        self.shared.lock().compaction_observer = Some(observer);
+    }
+
     /// Returns a handle for any thread.
     pub fn maintenance(&self) -> Maintenance {
         Maintenance { shared: Arc::downgrade(&self.shared) }
@@ -21,5 +50,10 @@ impl Maintenance {
     /// Returns the free space, if the file system reports it.
     pub fn space(&self) -> Option<Space> {
         self.shared.upgrade()?.lock().log.disk_space()
+    }
+
+    /// Returns what compaction has done since the start.
+    pub fn compaction(&self) -> Option<Compaction> {
+        Some(self.shared.upgrade()?.lock().log.compaction())
     }
 }

@@ -15,11 +15,16 @@ impl PageFile {
         self.0.get(&extent.place).cloned()
     }
 
+    pub(super) fn insert(&mut self, segment: u32, bytes: Bytes) -> Place {
+        let place = Place { segment, offset: self.0.len() as u32 };
+        self.0.insert(place, bytes);
+        place
+    }
+
     /// Writes the pages that are due, into this segment.
     pub(super) fn write(&mut self, index: &mut Index, segment: u32) {
         for draft in index.draft_pages(usize::MAX, usize::MAX, usize::MAX) {
-            let place = Place { segment, offset: self.0.len() as u32 };
-            self.0.insert(place, draft.bytes.clone());
+            let place = self.insert(segment, draft.bytes.clone());
             index.place_pages(vec![draft], place);
         }
     }

@@ -374,6 +374,23 @@ fn branches(player: &mut Player, turn: u64) {
     }
 }
 
+/// Small transactions that stay open or in doubt for many turns.
+pub(super) fn linger(player: &mut Player, turn: u64) {
+    let both = queues(player);
+    let (txn, step) = (some_open(player), Step { adds: 1, bytes: 120, removes: player.below(2) });
+    ahead(player, txn, both[(turn % 2) as usize], step);
+    match player.below(8) {
+        0..=2 => prepare(player, txn, &both[..1], step, turn),
+        3 => commit(player, txn, &both[1..], step, turn),
+        4 => {
+            if let Some((xid, branch)) = in_doubt(player) {
+                decide(player, xid, &branch, turn.is_multiple_of(2), turn);
+            }
+        }
+        _ => {}
+    }
+}
+
 /// What is removed is marked before and after, held, and comes back.
 fn held_and_back(player: &mut Player, turn: u64) {
     let both = queues(player);

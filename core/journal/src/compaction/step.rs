@@ -1,0 +1,252 @@
+//! One step of a pass: reads a bounded amount of bodies and pages, writes them as one cold block, and moves the references.
+
+use super::ColdSegment;
+use crate::block::HEADER;
+use crate::bytes_io::crc;
+use crate::index::{Entry, Index, Place, Reference};
+use crate::io::{DiskOp, FileName};
+use crate::page::{Encoder, Extent, Page, PageKey, Paged};
+use crate::record::{BATCH_BYTES, ENQUEUE_BYTES, PAGE_BYTES, copies_meta};
+use packhorse_model::{QueueId, Sequence};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Limits of a step, which bound its memory and its work under the log's lock. Its first body or page may exceed them.
+const MAX_BYTES: usize = 1 << 20;
+const MAX_ENTRIES: usize = 1024;
+/// Bodies at most this far apart are read together, up to this many bytes.
+const GAP_BYTES: u32 = 32 * 1024;
+const READ_BYTES: u32 = 256 * 1024;
+/// A new place adds at most this to an entry in a page: two varints.
+const MAX_ENTRY_GROWTH: usize = 10;
+
+/// Identifies a body by place and length. An empty body has the same place as its successor.
+type BodyId = (Place, u32);
+
+/// Where bodies were copied to.
+pub(super) type Copies = BTreeMap<BodyId, Place>;
+
+fn body_id(entry: &Entry) -> BodyId {
+    (entry.place, entry.plain().length)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Added,
+    /// It belongs to a later step, and this one is closed.
+    Full,
+    /// No cold segment can hold it.
+    TooLarge,
+}
+
+#[derive(Debug)]
+struct PageCopy {
+    queue: QueueId,
+    key: PageKey,
+    old: Extent,
+    /// Known once the step is written.
+    new: Option<Extent>,
+    entries: Vec<Paged>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Step {
+    is_closed: bool,
+    is_written: bool,
+    /// Bytes for records and content in the cold segment, and in a new one.
+    room: usize,
+    segment_room: usize,
+    bytes: usize,
+    entries: usize,
+    references: Vec<Reference>,
+    pages: Vec<PageCopy>,
+    page_read: Option<Extent>,
+    /// Bodies to read, each with the first entry that refers to it.
+    unread: BTreeMap<BodyId, (QueueId, Entry)>,
+    reading: VecDeque<(QueueId, Entry)>,
+    /// Verified bodies, in the order of `content`.
+    verified: Vec<(QueueId, Entry)>,
+    content: Vec<u8>,
+}
+
+impl Step {
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_closed
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries == 0
+    }
+
+    pub(super) fn set_room(&mut self, room: u64, segment_room: u64) {
+        let usable = |room: u64| (room as usize).saturating_sub(HEADER + BATCH_BYTES);
+        (self.room, self.segment_room) = (usable(room), usable(segment_room));
+    }
+
+    /// Reserves bytes. `needed` includes the bytes that must be in the same block.
+    fn admit(&mut self, bytes: usize, needed: usize) -> Admission {
+        let limit = if self.is_empty() { self.room } else { self.room.min(MAX_BYTES) };
+        if needed > self.segment_room {
+            Admission::TooLarge
+        } else if self.bytes + bytes > limit {
+            self.close();
+            Admission::Full
+        } else {
+            self.bytes += bytes;
+            Admission::Added
+        }
+    }
+
+    /// The bytes that an entry's body adds to the step.
+    fn cost(&self, entry: &Entry, copies: &Copies) -> usize {
+        let id = body_id(entry);
+        if copies.contains_key(&id) || self.unread.contains_key(&id) { 0 } else { ENQUEUE_BYTES + id.1 as usize }
+    }
+
+    pub(super) fn add_reference(&mut self, reference: Reference, copies: &Copies) -> Admission {
+        let cost = self.cost(&reference.entry, copies);
+        let admission = self.admit(cost, cost);
+        if admission == Admission::Added {
+            if cost > 0 {
+                self.unread.insert(body_id(&reference.entry), (reference.queue, reference.entry));
+            }
+            self.references.push(reference);
+            self.entries += 1;
+            self.is_closed = self.entries >= MAX_ENTRIES;
+        }
+        admission
+    }
+
+    /// Returns the read of a page, or closes the step if the page has too many entries for it.
+    pub(super) fn read_page(&mut self, page: &Page) -> Option<DiskOp> {
+        if !self.is_empty() && self.entries + page.members.len() > MAX_ENTRIES {
+            self.close();
+            return None;
+        }
+        let Extent { place, length, .. } = *self.page_read.insert(page.extent);
+        Some(DiskOp::Read { name: FileName::Segment(place.segment), offset: place.offset.into(), length })
+    }
+
+    pub(super) fn has_read(&self, page: &Page) -> bool {
+        self.page_read == Some(page.extent)
+    }
+
+    /// Adds a page with the bodies that are `wanted` by sequence and segment. With [`Admission::Full`], the bodies from the
+    /// returned sequence on are left for a later step.
+    pub(super) fn add_page(
+        &mut self,
+        (queue, key): (QueueId, PageKey),
+        page: &Page,
+        entries: Vec<Paged>,
+        wanted: impl Fn(Sequence, u32) -> bool,
+        copies: &Copies,
+    ) -> (Admission, Sequence) {
+        let page_bytes = PAGE_BYTES + page.extent.length as usize + entries.len() * MAX_ENTRY_GROWTH;
+        let mut bodies = entries.iter().map(|paged| paged.entry).filter(|e| wanted(e.sequence, e.place.segment));
+        // The page is admitted together with its first body, so that every step makes progress.
+        let (mut next, mut unreserved) = (bodies.next(), page_bytes);
+        let outcome = loop {
+            let cost = next.map_or(0, |entry| self.cost(&entry, copies));
+            let admission = self.admit(unreserved + cost, page_bytes + cost);
+            if admission != Admission::Added {
+                break (admission, next.map_or(0, |entry| entry.sequence));
+            }
+            if std::mem::take(&mut unreserved) > 0 {
+                self.entries += entries.len();
+            }
+            if let Some(entry) = next.filter(|_| cost > 0) {
+                self.unread.insert(body_id(&entry), (queue, entry));
+            }
+            next = bodies.next();
+            if next.is_none() {
+                break (Admission::Added, 0);
+            }
+        };
+        if unreserved == 0 {
+            self.pages.push(PageCopy { queue, key, old: page.extent, new: None, entries });
+        }
+        outcome
+    }
+
+    /// The next read of bodies that lie close together.
+    pub(super) fn next_read(&mut self) -> Option<DiskOp> {
+        let ((start, length), first) = self.unread.pop_first()?;
+        let mut end = start.offset + length;
+        self.reading.push_back(first);
+        while let Some(next) = self.unread.first_entry() {
+            let (place, length) = *next.key();
+            let is_near = place.segment == start.segment && place.offset <= end.saturating_add(GAP_BYTES);
+            if !is_near || place.offset + length - start.offset > READ_BYTES {
+                break;
+            }
+            end = end.max(place.offset + length);
+            self.reading.push_back(next.remove());
+        }
+        let (name, length) = (FileName::Segment(start.segment), end - start.offset);
+        Some(DiskOp::Read { name, offset: start.offset.into(), length })
+    }
+
+    /// Keeps the bodies of a read that match their checksums. Returns the segment of each other one.
+    pub(super) fn on_bodies(&mut self, bytes: &[u8]) -> Vec<u32> {
+        let start = self.reading.front().map_or(0, |(_, entry)| entry.place.offset);
+        let mut failed = Vec::new();
+        self.content.reserve_exact(self.bytes.saturating_sub(self.content.len()));
+        for (queue, entry) in self.reading.drain(..) {
+            let (place, length) = body_id(&entry);
+            let at = (place.offset - start) as usize;
+            match bytes.get(at..at + length as usize).filter(|body| crc(0, body) == entry.crc) {
+                Some(body) => {
+                    self.content.extend_from_slice(body);
+                    self.verified.push((queue, entry));
+                }
+                None => failed.push(place.segment),
+            }
+        }
+        failed
+    }
+
+    /// Returns the write of the step's block, once, and adds its bodies to `copies`.
+    pub(super) fn write(&mut self, cold: &mut ColdSegment, copies: &mut Copies) -> Option<DiskOp> {
+        if std::mem::replace(&mut self.is_written, true) || (self.verified.is_empty() && self.pages.is_empty()) {
+            return None;
+        }
+        let mut place =
+            cold.content_place(BATCH_BYTES + self.verified.len() * ENQUEUE_BYTES + self.pages.len() * PAGE_BYTES);
+        let start = place;
+        for (_, entry) in &self.verified {
+            copies.insert(body_id(entry), place);
+            place.offset += entry.plain().length;
+        }
+        let mut extents = Vec::with_capacity(self.pages.len());
+        for page in &mut self.pages {
+            for Paged { entry, .. } in &mut page.entries {
+                entry.place = copies.get(&body_id(entry)).copied().unwrap_or(entry.place);
+            }
+            let mut encoder = Encoder::default();
+            page.entries.iter().for_each(|paged| encoder.push(&paged.entry, paged.note.as_deref()));
+            let extent = Extent { place, length: encoder.bytes.len() as u32, crc: crc(0, &encoder.bytes) };
+            self.content.extend_from_slice(&encoder.bytes);
+            place.offset += extent.length;
+            page.new = Some(extent);
+            extents.push((page.queue, extent));
+        }
+        let meta = copies_meta(&self.verified, &extents);
+        assert_eq!(cold.content_place(meta.len()), start, "the records of copies have a fixed size");
+        Some(cold.append(&meta, std::mem::take(&mut self.content)))
+    }
+
+    /// Makes the index refer to the copies, which must be durable.
+    pub(super) fn apply(self, index: &mut Index, copies: &Copies) {
+        for reference in &self.references {
+            if let Some(place) = copies.get(&body_id(&reference.entry)) {
+                index.move_body(reference, *place);
+            }
+        }
+        for PageCopy { queue, key, old, new, entries } in self.pages {
+            index.move_page(queue, key, old, new.expect("a step with pages is written"), &entries);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The index's part of compaction: finds what refers to a set of segments, and makes it refer to copies.
+//!
+//! The search runs in slices while the index changes, so it can miss an entry that moves behind its cursor. That entry keeps its
+//! segment alive until a later search finds it.
+
+use super::{Entry, Index, Place, Stored};
+use crate::page::{Extent, Page, PageKey, Paged};
+use crate::record::transactions::Work;
+use crate::transactions::{Kept, Part};
+use packhorse_model::{QueueId, Sequence, TxnId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A queue, a page or a transaction's part costs a slice as much as this many entries.
+const ITEM_COST: usize = 4;
+
+/// Something that keeps one of the searched segments alive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Pinned {
+    Body(Reference),
+    /// A page, by its own bytes or by the bodies of its entries from a sequence on.
+    Page {
+        queue: QueueId,
+        key: PageKey,
+        from: Sequence,
+    },
+}
+
+/// A reference to a body from memory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reference {
+    pub(crate) queue: QueueId,
+    /// A message that a transaction adds is described as a volatile entry whose sequence is its index.
+    pub(crate) entry: Entry,
+    work: Option<(TxnId, Position)>,
+}
+
+/// An operation in a part: its list, and its place in that list.
+type Position = (usize, usize);
+
+/// Where a search continues.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cursor {
+    /// The parts of open transactions, and then those of branches.
+    Parts {
+        in_doubt: bool,
+        from: Option<(TxnId, QueueId)>,
+        position: Position,
+    },
+    QueueAfter(Option<QueueId>),
+    Entries {
+        queue: QueueId,
+        from: Sequence,
+    },
+    Pages {
+        queue: QueueId,
+        after: Option<PageKey>,
+    },
+    Done,
+}
+
+impl Default for Cursor {
+    fn default() -> Cursor {
+        Cursor::Parts { in_doubt: false, from: None, position: (0, 0) }
+    }
+}
+
+impl Cursor {
+    pub(crate) fn is_done(&self) -> bool {
+        matches!(self, Cursor::Done)
+    }
+}
+
+/// One slice of a search.
+struct Slice<'a> {
+    segments: &'a BTreeSet<u32>,
+    looks: usize,
+    found: Vec<Pinned>,
+}
+
+impl Slice<'_> {
+    /// Searches a part from `start`. Returns where to continue, unless the part is finished.
+    fn search_part(&mut self, (txn, queue): (TxnId, QueueId), part: &Part, start: Position) -> Option<Position> {
+        for (list, works) in part.lists.iter().enumerate().skip(start.0) {
+            for (at, work) in works.iter().enumerate().skip(if list == start.0 { start.1 } else { 0 }) {
+                if self.looks == 0 {
+                    return Some((list, at));
+                }
+                self.looks -= 1;
+                if let Work::Add { index, head, content: Stored::Body { place, length, crc } } = *work
+                    && self.segments.contains(&place.segment)
+                {
+                    let mut entry = Entry { sequence: index.into(), place, length, crc, head };
+                    entry.set_volatile();
+                    self.found.push(Pinned::Body(Reference { queue, entry, work: Some((txn, (list, at))) }));
+                }
+            }
+        }
+        None
+    }
+}
+
+impl Index {
+    /// Looks at about `looks` entries, and returns what among them lies in `segments`.
+    pub(crate) fn find_pinned(&self, cursor: &mut Cursor, segments: &BTreeSet<u32>, looks: usize) -> Vec<Pinned> {
+        let mut slice = Slice { segments, looks: looks.max(1), found: Vec::new() };
+        while slice.looks > 0 {
+            *cursor = match *cursor {
+                Cursor::Parts { in_doubt, from, position } => self.search_parts(in_doubt, from, position, &mut slice),
+                Cursor::QueueAfter(before) => {
+                    slice.looks = slice.looks.saturating_sub(ITEM_COST);
+                    self.queue_after(before).map_or(Cursor::Done, |queue| Cursor::Entries { queue, from: 0 })
+                }
+                Cursor::Entries { queue, from } => self.search_entries(queue, from, &mut slice),
+                Cursor::Pages { queue, after } => self.search_pages(queue, after, &mut slice),
+                Cursor::Done => break,
+            };
+        }
+        slice.found
+    }
+
+    fn search_parts(
+        &self,
+        in_doubt: bool,
+        from: Option<(TxnId, QueueId)>,
+        position: Position,
+        slice: &mut Slice<'_>,
+    ) -> Cursor {
+        let open = self.transactions.open.iter_from(from).map(|(key, open)| (*key, &open.part));
+        let branches = self.transactions.branches.iter_from(from.map(|(txn, _)| txn));
+        let branches = branches.flat_map(|(txn, branch)| branch.parts.iter().map(|(id, part)| ((*txn, *id), part)));
+        let parts: &mut dyn Iterator<Item = _> = if in_doubt { &mut { branches } } else { &mut { open } };
+        for (key, part) in parts.filter(|(key, _)| Some(*key) >= from) {
+            if let Some(position) = slice.search_part(key, part, if Some(key) == from { position } else { (0, 0) }) {
+                return Cursor::Parts { in_doubt, from: Some(key), position };
+            }
+            slice.looks = slice.looks.saturating_sub(ITEM_COST);
+        }
+        if in_doubt { Cursor::QueueAfter(None) } else { Cursor::Parts { in_doubt: true, from: None, position: (0, 0) } }
+    }
+
+    fn search_entries(&self, queue: QueueId, from: Sequence, slice: &mut Slice<'_>) -> Cursor {
+        for entry in self.queues.get(&queue).into_iter().flat_map(|index| index.entries_from(from, None)) {
+            if slice.looks == 0 {
+                return Cursor::Entries { queue, from: entry.sequence };
+            }
+            slice.looks -= 1;
+            if slice.segments.contains(&entry.place.segment) {
+                slice.found.push(Pinned::Body(Reference { queue, entry: *entry, work: None }));
+            }
+        }
+        Cursor::Pages { queue, after: None }
+    }
+
+    fn search_pages(&self, queue: QueueId, after: Option<PageKey>, slice: &mut Slice<'_>) -> Cursor {
+        for (key, page) in self.queues.get(&queue).into_iter().flat_map(|index| index.pages.iter_after(after)) {
+            if page.pins().any(|used| slice.segments.contains(&used.segment)) {
+                slice.found.push(Pinned::Page { queue, key, from: 0 });
+            }
+            slice.looks = slice.looks.saturating_sub(ITEM_COST + page.usage.len());
+            if slice.looks == 0 {
+                return Cursor::Pages { queue, after: Some(key) };
+            }
+        }
+        Cursor::QueueAfter(Some(queue))
+    }
+
+    pub(crate) fn page(&self, queue: QueueId, key: PageKey) -> Option<&Page> {
+        self.queues.get(&queue)?.pages.get(key)
+    }
+
+    /// The bodies and pages in a segment, and their bytes. A shared body counts for each of its entries.
+    pub(crate) fn occupancy(&self, segment: u32) -> (u64, u64) {
+        self.live.sized(segment)
+    }
+
+    /// Returns whether places may change: no checkpoint walks the index, and no decided transaction is partly applied.
+    pub(crate) fn can_move(&self) -> bool {
+        self.can_page() && !self.is_behind()
+    }
+
+    /// Makes a reference point to a copy of its body, unless it has gone or changed since it was found.
+    pub(crate) fn move_body(&mut self, reference: &Reference, to: Place) {
+        let Reference { queue, entry, work } = *reference;
+        let (from, length) = (entry.place, entry.plain().length);
+        let found = match work {
+            Some((txn, position)) => match self.work_mut(txn, queue, position) {
+                Some(Work::Add { content: Stored::Body { place, length, .. }, .. }) => Some((place, *length)),
+                _ => None,
+            },
+            None => self.queues.get_mut(&queue).and_then(|index| {
+                let own = index.levels.iter_mut().find_map(|(_, line)| line.get_mut(entry.sequence))?;
+                let length = own.plain().length;
+                Some((&mut own.place, length))
+            }),
+        };
+        if let Some((place, _)) = found.filter(|found| (*found.0, found.1) == (from, length)) {
+            *place = to;
+            self.live.add_sized(to.segment, 1, length.into());
+            self.live.take(from.segment, 1, length.into());
+        }
+    }
+
+    fn work_mut(&mut self, txn: TxnId, queue: QueueId, (list, at): Position) -> Option<&mut Kept> {
+        let part = match self.transactions.branches.get_mut(&txn) {
+            Some(branch) => branch.parts.get_mut(&queue)?,
+            None => &mut self.transactions.open.get_mut(&(txn, queue))?.part,
+        };
+        Arc::make_mut(part.lists.get_mut(list)?).get_mut(at)
+    }
+
+    /// Replaces the bytes of the page at `old`, unless it has gone. The bytes at `new` hold `entries`.
+    pub(crate) fn move_page(&mut self, queue: QueueId, key: PageKey, old: Extent, new: Extent, entries: &[Paged]) {
+        let page = self.queues.get_mut(&queue).and_then(|index| index.pages.get_mut(key));
+        let Some(page) = page.filter(|page| page.extent == old) else { return };
+        page.pins().for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
+        page.replace_bytes(new, entries);
+        page.pins().for_each(|used| self.live.add_sized(used.segment, used.bodies.into(), used.bytes));
+        // They may hold old places. The next block resolves them again.
+        self.pager.sources.clear();
+    }
+}
