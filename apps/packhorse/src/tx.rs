@@ -57,6 +57,9 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
         for node in page["unavailable_nodes"].as_array().into_iter().flatten() {
             errln!("packhorse: warning: node {node} does not answer, so its branches are not listed");
         }
+        if let Some(error) = page.get("other_nodes_error") {
+            errln!("packhorse: warning: only this node's branches are listed: {}", text(error));
+        }
     });
     if matches!(end, End::Done) && !online.json {
         table.print();

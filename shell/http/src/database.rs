@@ -1,10 +1,17 @@
 //! What the API needs to know when the store is a database that several processes share.
 
+use crate::Node;
+use crate::problem::Problem;
+use axum::http::StatusCode;
 use packhorse_broker::Alarm;
 use packhorse_model::Xid;
 use serde::Serialize;
 use std::pin::Pin;
+use std::time::Duration;
 use utoipa::ToSchema;
+
+/// How long optional work may take during an outage. Much of it needs no database, and reads may still succeed.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Each asked node's name with its answer, if it gave one; or why the database cannot be used.
 pub type NodeAnswers = Result<Vec<(String, Option<String>)>, String>;
@@ -37,5 +44,28 @@ impl DatabaseStatus {
     /// `url` must contain no password.
     pub fn new(url: String, replication: &'static str, warning: Option<&'static str>) -> DatabaseStatus {
         DatabaseStatus { url, replication, warning }
+    }
+}
+
+/// Returns the alarm that says that the database is unavailable, if it is active.
+pub(crate) fn outage(node: &Node) -> Option<Alarm> {
+    node.holder()?.alarms().into_iter().find(|alarm| alarm.code == "database-unavailable")
+}
+
+/// Runs `work`, but gives up if it is slow while the database is unavailable. The work must change nothing.
+pub(crate) async fn unless_unavailable<T>(
+    node: &Node,
+    work: impl Future<Output = Result<T, Problem>>,
+) -> Result<T, Problem> {
+    let mut work = Box::pin(work);
+    loop {
+        match tokio::time::timeout(OUTAGE_TIMEOUT, &mut work).await {
+            Ok(result) => return result,
+            Err(_) if outage(node).is_none() => {}
+            Err(_) => {
+                let detail = "this needs the database, which is unavailable; see `packhorse status`";
+                return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "database-unavailable", detail));
+            }
+        }
     }
 }

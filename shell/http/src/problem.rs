@@ -75,8 +75,11 @@ impl From<packhorse_access::Error> for Problem {
 
 impl From<NoAnswer> for Problem {
     fn from(no: NoAnswer) -> Problem {
-        let detail =
-            format!("the shard did not answer within {} ms; the command may still take effect", no.waited.as_millis());
+        let detail = format!(
+            "the shard did not answer within {} ms and may be waiting for the store; check the alarms in \
+             `packhorse status`; the command may still take effect",
+            no.waited.as_millis()
+        );
         Problem::new(StatusCode::GATEWAY_TIMEOUT, "no-answer", detail)
     }
 }

@@ -88,6 +88,7 @@ pub(crate) async fn list_transactions(
             transactions: transactions.into_iter().map(Transaction::from).collect(),
             more: next.is_some(),
             unavailable_nodes: None,
+            other_nodes_error: None,
             next: next.map(|xid| xid.to_string()),
         })),
         other => Err(refusal(other)),
@@ -111,6 +112,7 @@ async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
         next: None,
         more,
         unavailable_nodes: None,
+        other_nodes_error: None,
     })
 }
 

@@ -4,6 +4,7 @@ use super::{PathXid, routes, xid};
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit};
 use crate::arguments::BODY_BYTES;
+use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use crate::{Gateway, Node};
 use axum::Json;
@@ -89,7 +90,12 @@ pub(crate) async fn include_other_nodes(
             None => Ok(local),
         },
         (None, StatusCode::OK) => {
-            Ok(Json(merge(Answer::read(local).await.body, ask(None).await?, limit(&query)?)).into_response())
+            let mut page = Answer::read(local).await.body;
+            match unless_unavailable(&app.node, ask(None)).await {
+                Ok(others) => page = merge(page, others, limit(&query)?),
+                Err(problem) => page["other_nodes_error"] = json!(problem.detail),
+            }
+            Ok(Json(page).into_response())
         }
         _ => Ok(local),
     }

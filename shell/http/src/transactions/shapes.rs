@@ -182,6 +182,9 @@ pub(crate) struct TransactionPage {
     /// Other nodes of the database that have branches and did not answer; absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unavailable_nodes: Option<Vec<String>>,
+    /// Why other nodes of the database could not be asked. If present, only this node's branches are listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) other_nodes_error: Option<String>,
 }
 
 /// A branch and one page of its messages.

@@ -401,7 +401,7 @@ fn the_document_describes_what_is_served() {
             let mut described = properties(&document, schema);
             // Only a node that shares its database can have these fields.
             if path.contains("/transactions") {
-                described.retain(|field| field != "node" && field != "unavailable_nodes");
+                described.retain(|field| !["node", "unavailable_nodes", "other_nodes_error"].contains(&&**field));
             }
             if !described.is_empty() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();

@@ -5,6 +5,7 @@ use crate::console::form::encode;
 use crate::console::format::{Json, Number, Text, hex_dump, indent_json};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
+use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use askama::Template;
 use base64::Engine;
@@ -63,7 +64,7 @@ fn path(visit: &Visit) -> String {
 impl Message {
     /// Gets the message that the query names.
     pub(in crate::console) async fn of(visit: &Visit) -> Result<Message, Problem> {
-        visit.get(&path(visit)).await
+        unless_unavailable(&visit.console.app.node, visit.get(&path(visit))).await
     }
 
     /// Returns whether the body is an AMQP value other than a string or binary.

@@ -7,8 +7,10 @@ use crate::console::form::encode;
 use crate::console::format::{Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
+use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use askama::Template;
+use futures_util::future::join_all;
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, ShardReport, Survey, SurveyQuery, SurveyedQueue};
 
 /// Maximum queues that are explained, and maximum alarms that are shown.
@@ -27,11 +29,8 @@ struct Overview<'a> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let console = &visit.console;
     let survey = console.survey(SurveyQuery::new(QueueFilter::Stuck, QueueOrder::Age, FINDINGS), 0).await?;
-    let mut stuck = Vec::new();
-    for queue in &survey.queues {
-        let explanation = visit.find::<Explanation>(&format!("/queues/{}/explain", encode(&queue.name))).await?;
-        stuck.extend(explanation.map(|explanation| (queue, explanation)));
-    }
+    let explanations = join_all(survey.queues.iter().map(|queue| explain(visit, queue))).await;
+    let stuck = survey.queues.iter().zip(explanations).filter_map(|(queue, why)| Some((queue, why?))).collect();
     let overview = Overview {
         status: gathered(&console.app).await?,
         survey: &survey,
@@ -42,10 +41,17 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     Ok(Page::new("Overview", &overview))
 }
 
+/// Returns `None` if the queue was deleted after the survey.
+async fn explain(visit: &Visit, queue: &SurveyedQueue) -> Option<Explanation> {
+    let path = format!("/queues/{}/explain", encode(&queue.name));
+    let found = unless_unavailable(&visit.console.app.node, visit.find(&path)).await;
+    found.unwrap_or_else(|problem| Some(Explanation::unknown(&problem)))
+}
+
 /// Returns the page on which to follow up an alarm.
 fn page_of(alarm: &Alarm) -> Option<&'static str> {
     match alarm.code.split('-').next()? {
-        "bridge" | "peer" | "lane" | "messages" => Some("/console/network"),
+        "bridge" | "peer" | "node" | "lane" | "messages" => Some("/console/network"),
         "transactions" => Some("/console/transactions"),
         "dead" | "expiry" => Some("/console/dead-letters"),
         "link" => Some("/console/connections"),

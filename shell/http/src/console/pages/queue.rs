@@ -8,10 +8,11 @@ use crate::console::form::{encode, url};
 use crate::console::format::{Json, Number, Text};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
+use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
 use askama::Template;
 use axum::http::StatusCode;
-use packhorse_broker::{QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
+use packhorse_broker::{Alarm, QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -37,6 +38,14 @@ pub(super) struct Explanation {
     also: Vec<Explanation>,
 }
 
+impl Explanation {
+    /// Stands in for an explanation that failed, so that the rest of the page is still shown.
+    pub(super) fn unknown(problem: &Problem) -> Explanation {
+        let explanation = format!("the queue cannot be explained now: {}", problem.detail);
+        Explanation { cause: "unknown".into(), stuck: true, explanation, also: Vec::new() }
+    }
+}
+
 #[derive(Deserialize)]
 struct Definition {
     name: String,
@@ -49,6 +58,7 @@ struct Queue<'a> {
     visit: &'a Visit,
     queue: &'a SurveyedQueue,
     settings: Map<String, Value>,
+    outage: Option<Alarm>,
     why: Explanation,
     charts: [Chart; 2],
     links: List<Link>,
@@ -76,14 +86,19 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let deleted = || Problem::new(StatusCode::NOT_FOUND, "queue-not-found", format!("there is no queue {name:?}"));
     let queue = survey.queues.first().ok_or_else(deleted)?;
     let browse = query.forward(&format!("{path}/messages?limit={MESSAGES}"), &[FILTERS, &["after"]].concat());
+    let (node, explain) = (&console.app.node, format!("{path}/explain"));
+    let (why, messages) = tokio::join!(unless_unavailable(node, visit.get(&explain)), async {
+        if visit.is_refresh { None } else { Some(unless_unavailable(node, visit.list(&browse, "messages")).await) }
+    });
     let page = Queue {
         visit,
         queue,
         settings,
-        why: visit.get(&format!("{path}/explain")).await?,
+        outage: outage(node),
+        why: why.unwrap_or_else(|problem| Explanation::unknown(&problem)),
         charts: Chart::pair(&console.history.samples(Some(queue.id))),
         links: visit.list(&url("/links", &[("queue", &name)]), "links").await?,
-        messages: if visit.is_refresh { None } else { Some(visit.list(&browse, "messages").await) },
+        messages,
     };
     Ok(Page::new(&name, &page))
 }
