@@ -3,7 +3,7 @@
 use super::sentences::{Circumstances, Finding, dead_lettered};
 use super::shapes::Message;
 use super::single::{MessagePath, MessageRequest, Subject};
-use super::{Answer, QueueHandle, QueuePath, QueueRequest, dead_letters, open};
+use super::{Answer, QueueHandle, QueuePath, QueueRequest, dead_letters, open, pause};
 use crate::api::App;
 use crate::clients::Links;
 use crate::network;
@@ -91,7 +91,7 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
         return Err(Problem::unexpected_reply());
     };
     let circumstances = investigate(queue, &diagnosis).await?;
-    let mut findings: Vec<_> = diagnosis.causes.iter().map(|cause| circumstances.describe(cause)).collect();
+    let mut findings = circumstances.findings();
     findings.sort_by_key(|finding| !finding.stuck);
     let message = diagnosis.message.as_ref().map(|message| Message::listed(message, &circumstances.links));
     Ok(Explanation { queue: diagnosis.queue.name.clone(), main: findings.remove(0), also: findings, message })
@@ -102,7 +102,8 @@ async fn investigate<'d>(
     QueueHandle { app, user, .. }: &QueueHandle,
     diagnosis: &'d Diagnosis,
 ) -> Result<Circumstances<'d>, Problem> {
-    let (mut links, mut transactions, mut lanes, mut bridge) = (Vec::new(), Vec::new(), Vec::new(), None);
+    let (mut links, mut transactions, mut bridge) = (Vec::new(), Vec::new(), None);
+    let (mut is_paused, mut has_other_nodes) = (diagnosis.causes.contains(&Cause::Paused), false);
     for cause in &diagnosis.causes {
         match cause {
             Cause::Held(holder) | Cause::NoCredit { oldest: Some(holder), .. } => links.push(holder.link),
@@ -117,9 +118,10 @@ async fn investigate<'d>(
                     }
                 }
             }
-            Cause::Moving(_) => lanes = outgoing_lanes(app, &diagnosis.queue.name).await?,
+            Cause::Scheduled(_) => is_paused = !pause::among(app, vec![diagnosis.queue.id]).await?.is_empty(),
+            Cause::Empty => has_other_nodes = is_clustered(app).await?,
             Cause::NoConsumer => {
-                lanes = outgoing_lanes(app, &diagnosis.queue.name).await?;
+                has_other_nodes = is_clustered(app).await?;
                 let mut bridges = network::bridges(app).await?.into_iter();
                 bridge =
                     bridges.find(|bridge| bridge.state != LinkState::Up && forwards(bridge, &diagnosis.queue.name));
@@ -127,16 +129,20 @@ async fn investigate<'d>(
             _ => {}
         }
     }
-    Ok(Circumstances { diagnosis, links: Links::fetch(app, user, links).await?, transactions, lanes, bridge })
+    let (lanes, incoming) = lanes_of(app, &diagnosis.queue.name).await?.into_iter().partition(|lane| lane.outgoing);
+    let links = Links::fetch(app, user, links).await?;
+    Ok(Circumstances { diagnosis, links, transactions, lanes, incoming, bridge, is_paused, has_other_nodes })
 }
 
-async fn outgoing_lanes(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
+async fn is_clustered(app: &App) -> Result<bool, Problem> {
+    Ok(!network::cluster(app, NetworkCommand::ClusterStatus).await?.peers.is_empty())
+}
+
+async fn lanes_of(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
     let mut filter = LaneFilter::default();
     filter.queue = Some(queue.into());
     match app.gateway.ask(ShardId(0), Command::Network(NetworkCommand::LaneList(filter))).await? {
-        Reply::Network(NetworkReply::Lanes { lanes, .. }) => {
-            Ok(lanes.into_iter().filter(|lane| lane.outgoing).collect())
-        }
+        Reply::Network(NetworkReply::Lanes { lanes, .. }) => Ok(lanes),
         other => Err(crate::api::refusal(other)),
     }
 }

@@ -33,14 +33,72 @@ pub(super) struct Circumstances<'d> {
     pub(super) transactions: Vec<View>,
     /// The queue's outgoing lanes.
     pub(super) lanes: Vec<LaneReport>,
+    /// The queue's incoming lanes, whose backlog is what waits at their peers.
+    pub(super) incoming: Vec<LaneReport>,
     /// A bridge that would forward the queue if it were up.
     pub(super) bridge: Option<BridgeReport>,
+    pub(super) is_paused: bool,
+    /// Whether other nodes of a cluster may have messages or consumers of this queue.
+    pub(super) has_other_nodes: bool,
 }
 
 impl Circumstances<'_> {
-    pub(super) fn describe(&self, cause: &Cause) -> Finding {
+    /// Returns at least one finding.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let causes = &self.diagnosis.causes;
+        let at_peer = self.waiting_at_peer();
+        let local = causes.iter().filter(|cause| **cause != Cause::Empty || at_peer.is_none());
+        let mut findings: Vec<_> = local.map(|cause| self.describe(cause)).collect();
+        findings.extend(at_peer);
+        if self.is_paused && !causes.contains(&Cause::Paused) {
+            findings.push(self.describe(&Cause::Paused));
+        }
+        findings
+    }
+
+    /// Describes the largest backlog that another broker has for this queue.
+    fn waiting_at_peer(&self) -> Option<Finding> {
+        let lane = self.incoming.iter().max_by_key(|lane| lane.traffic.backlog)?;
+        if lane.traffic.backlog == 0 || self.diagnosis.message.is_some() || self.is_paused {
+            return None;
+        }
+        let why = format!("{} waiting at peer \"{}\"", self.subject(lane.traffic.backlog), lane.peer);
+        let counters = &self.diagnosis.queue.counters;
+        Some(match &lane.stall {
+            None => finding("moving", false, format!("{why} to move here"), "no action is needed"),
+            Some(stall) if stall.code != "no-demand" => {
+                let cause =
+                    if matches!(stall.code, "target-full" | "disk-full") { "target-full" } else { "bridge-down" };
+                let remedy = format!("fix that, and watch `packhorse lane show {}`", lane.id);
+                finding(cause, true, format!("{why} to move here, but {}", stall.text), &remedy)
+            }
+            Some(_) if counters.consumers == 0 => {
+                let why = format!("{why}, and queue \"{}\" has no consumer here", self.diagnosis.queue.name);
+                finding("no-consumer", false, why, "start a consumer here or there")
+            }
+            Some(_) => finding(
+                "no-credit",
+                !self.is_busy(),
+                format!("{why}, because no consumer here has credit for more"),
+                "the consumers must acknowledge messages and grant credit, or add a consumer",
+            ),
+        })
+    }
+
+    /// Returns whether consumers hold messages, and none for long.
+    fn is_busy(&self) -> bool {
+        self.diagnosis.causes.iter().any(|cause| matches!(cause, Cause::Held(holder) if holder.held_ms < STUCK_MS))
+    }
+
+    fn describe(&self, cause: &Cause) -> Finding {
         let (name, counters) = (&self.diagnosis.queue.name, &self.diagnosis.queue.counters);
         match cause {
+            Cause::Empty if self.has_other_nodes => finding(
+                "empty",
+                false,
+                format!("Queue \"{name}\" is empty on this node"),
+                "any messages on other nodes move here only while a consumer here has credit",
+            ),
             Cause::Empty => finding("empty", false, format!("Queue \"{name}\" is empty"), "nothing is waiting"),
             Cause::Delivering => finding(
                 "delivering",
@@ -49,7 +107,11 @@ impl Circumstances<'_> {
                 "no action is needed",
             ),
             Cause::Paused => {
-                let why = format!("{} waiting because queue \"{name}\" is paused", self.subject(counters.ready));
+                let why = if counters.ready == 0 && self.diagnosis.message.is_none() {
+                    format!("Queue \"{name}\" is paused and has no ready messages")
+                } else {
+                    format!("{} waiting because queue \"{name}\" is paused", self.subject(counters.ready))
+                };
                 finding("paused", true, why, &format!("resume it with `packhorse queue resume {}`", quote(name)))
             }
             Cause::NoConsumer => self.no_consumer(),
@@ -185,7 +247,22 @@ impl Circumstances<'_> {
         let retry =
             format!("inspect these dead letters and send them back with `packhorse queue retry {}`", quote(name));
         let remedy = if self.diagnosis.is_dead_letter { &retry } else { "start a consumer on this queue" };
-        finding("no-consumer", true, format!("{subject} ready, but queue \"{name}\" has no consumer"), remedy)
+        let why = format!("{subject} ready, but queue \"{name}\" has no consumer");
+        // A peer reports only its demand, so a consumer without credit looks like no consumer at all.
+        let lacks_demand = |lane: &&LaneReport| lane.stall.as_ref().is_some_and(|stall| stall.code == "no-demand");
+        let remedy_there = format!("start a consumer, or run `packhorse queue explain {}` there", quote(name));
+        match self.lanes.iter().find(lacks_demand) {
+            _ if self.diagnosis.is_dead_letter => finding("no-consumer", true, why, remedy),
+            Some(LaneReport { peer, .. }) => {
+                let why = format!("{why} here, and no consumer at peer \"{peer}\" has credit");
+                finding("no-credit", true, why, &remedy_there)
+            }
+            None if self.has_other_nodes => {
+                let why = format!("{why} here, and no consumer on another node is asking for messages");
+                finding("no-consumer", true, why, &remedy_there)
+            }
+            None => finding("no-consumer", true, why, remedy),
+        }
     }
 
     fn no_credit(&self, link: ClientId, oldest: Option<Holder>) -> Finding {
@@ -209,11 +286,9 @@ impl Circumstances<'_> {
     fn reserved(&self, cause: &'static str, role: &str, link: ClientId) -> Finding {
         let why =
             format!("{} is reserved for {role}, {}, which is not taking it", self.next_message(), self.consumer(link));
-        let is_busy =
-            self.diagnosis.causes.iter().any(|cause| matches!(cause, Cause::Held(holder) if holder.held_ms < STUCK_MS));
         finding(
             cause,
-            !is_busy,
+            !self.is_busy(),
             why,
             &format!("that consumer must grant credit, or `packhorse link close {link}` lets another take over"),
         )
@@ -275,17 +350,11 @@ impl Circumstances<'_> {
         let limit = queue.full.unwrap_or(Limit::Messages);
         let maximum = if limit == Limit::Messages { limits.max_messages } else { limits.max_bytes }.unwrap_or_default();
         let effect = if limits.on_full == OnFull::Reject { "rejects new messages" } else { "blocks its producers" };
-        let why = format!("Queue \"{}\" is full at {maximum} {} and {effect}", queue.name, limit.as_str());
-        finding(
-            "full",
-            true,
-            why,
-            &format!(
-                "consume messages, or run `packhorse queue update {} --max-{} N`",
-                quote(&queue.name),
-                limit.as_str()
-            ),
-        )
+        let unit = if maximum == 1 { limit.as_str().trim_end_matches('s') } else { limit.as_str() };
+        let why = format!("Queue \"{}\" is full at {maximum} {unit} and {effect}", queue.name);
+        let (name, flag) = (quote(&queue.name), format!("--max-{} N", limit.as_str()));
+        let arguments = if queue.name.starts_with('-') { format!("{flag} {name}") } else { format!("{name} {flag}") };
+        finding("full", true, why, &format!("consume messages, or run `packhorse queue update {arguments}`"))
     }
 }
 
@@ -304,12 +373,14 @@ pub(super) fn dead_lettered(queue: &str, sequence: Sequence, letter: &DeadLetter
     )
 }
 
-/// Quotes a name for a shell, because operators paste the suggested commands.
+/// Quotes a name for a shell, because operators paste the suggested commands. A name that looks like a flag gets
+/// `--` before it, so no flag may follow.
 fn quote(name: &str) -> String {
+    let separator = if name.starts_with('-') { "-- " } else { "" };
     if name.chars().all(|c| c.is_alphanumeric() || "._-/:".contains(c)) {
-        name.into()
+        format!("{separator}{name}")
     } else {
-        format!("'{}'", name.replace('\'', r"'\''"))
+        format!("{separator}'{}'", name.replace('\'', r"'\''"))
     }
 }
 

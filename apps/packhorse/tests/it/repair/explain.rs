@@ -184,7 +184,7 @@ async fn full_dead_letter_queue_and_dead_lettered() {
 fn full_queue() {
     let rig = with_messages(1);
     rig.run("queue update q --max-messages 1");
-    assert!(rig.run("queue explain q").contains("\nAlso: Queue \"q\" is full at 1 messages and blocks its producers"));
+    assert!(rig.run("queue explain q").contains("\nAlso: Queue \"q\" is full at 1 message and blocks its producers"));
 }
 
 #[test]
@@ -214,4 +214,38 @@ fn damaged() {
     rig.assert_refused("queue export q", "first sequence 1");
     rig.run("message delete q 1");
     rig.assert_cause("queue explain q", "empty", &[]);
+}
+
+#[test]
+fn a_pause_is_reported_without_ready_messages_and_its_hint_can_be_pasted() {
+    let rig = Rig::start();
+    rig.run("send --delay 1d -- -x later");
+    rig.run("queue pause -- -x");
+    assert!(rig.run("queue explain -- -x").starts_with("Queue \"-x\" is paused and has no ready messages"));
+    let explanation = rig.run("message explain -- -x 1");
+    assert!(explanation.contains("`packhorse queue resume -- -x`") && explanation.contains("is scheduled"));
+    rig.run("queue resume -- -x");
+}
+
+#[tokio::test]
+async fn consumer_without_credit_on_another_node() {
+    let node = |flags: &[&str]| {
+        let cluster = ["--cluster", "shop", "--set", "cluster.secret=0123456789abcdef0123456789abcdef"];
+        Rig::start_in(tempfile::tempdir().unwrap(), &[&cluster, flags].concat())
+    };
+    let east = node(&["--node", "east"]);
+    let west = node(&["--node", "west", "--join", &east.broker.amqp()]);
+    east.run("send q text --count 50");
+    west.run("queue create q");
+    east.assert_cause("queue explain q", "no-consumer", &["no consumer here", "another node"]);
+    west.assert_cause("queue explain q", "empty", &["empty on this node"]);
+
+    let client = west.worker().await;
+    let (_consumer, delivery) = client.take("q").await;
+    delivery.ack().unwrap();
+    client.flush().await;
+    east.assert_cause("queue explain q", "no-credit", &["no consumer at peer \"west\" has credit"]);
+    wait_until(|| {
+        west.run("queue explain q").contains("waiting at peer \"east\", because no consumer here has credit")
+    });
 }
