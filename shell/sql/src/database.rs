@@ -57,6 +57,14 @@ impl Database {
         url::strip_scheme(text).is_some()
     }
 
+    /// Returns whether `text` looks like a URL or a connection string, even a mistyped one. Such text may contain a
+    /// password, so it must not be printed or taken for a path.
+    pub fn resembles_url(text: &str) -> bool {
+        let is_scheme =
+            |word: &str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphanumeric() || "+:".contains(c));
+        text.trim().split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme)) || url::assigns_password(text)
+    }
+
     /// Parses a URL and completes it from the environment, without connecting.
     pub fn parse(url: &str) -> Result<Database, Error> {
         Database::parse_with(url, |name| std::env::var(name).ok())

@@ -14,6 +14,7 @@ fn the_url_takes_precedence_over_the_environment() {
         (" POSTGRESQL://u:p%40%20@h:1/d\n", "u@h:1/d", "p@ "),
         ("postgres://u:a@b/c?d#e:f%@h/d?sslmode=disable", "u@h:7/d", "a@b/c?d#e:f%"),
         ("postgres://u@a:1,[::1]:2,c/d", "u@a:1,[::1]:2,c:5432/d", "envpass"),
+        ("postgres://u:a=b@h/d%3D1?options=-c%20a=b", "u@h:7/d=1", "a=b"),
         ("postgres:///d?host=/run/pg&port=9", "envuser@%2Frun%2Fpg:9/d", "envpass"),
         ("jdbc:postgresql://h/d?user=me@example&password=a@b", "me@example@h:7/d", "a@b"),
     ] {
@@ -41,6 +42,11 @@ fn errors_state_the_rule_and_hide_the_password() {
         ("postgres://h?pasword=x@hunter2", "\"pasword\" is unknown"),
         ("postgres://h?password=a&hunter2", "%26"),
         ("postgres://h?sslmode=require?password=hunter2", "verify-full"),
+        ("postgres://u@h/d&password=hunter2", "misplaced"),
+        ("postgres://u@h/d;pwd=hunter2", "misplaced"),
+        ("postgres://h/d?user=u;password=hunter2", "misplaced"),
+        ("postgres://u@h:1/d&password=a@hunter2", "misplaced"),
+        ("postgres://h/d?sslrootcert=ca.pem;Password=hunter2", "misplaced"),
         ("postgres://h?port=1,2", "2 ports for 1 hosts"),
     ] {
         let error = parse(url).unwrap_err();

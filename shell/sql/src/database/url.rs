@@ -28,6 +28,13 @@ const OPTIONS: &[(&str, Option<&str>)] = &[
     ("tcp_user_timeout", None),
 ];
 
+/// Options that identify the database in every log line about it.
+const IDENTIFYING: [&str; 3] = ["user", "host", "dbname"];
+/// Other options whose values errors or the server may quote.
+const QUOTED: [&str; 6] = ["passfile", "sslrootcert", "sslcert", "sslkey", "application_name", "options"];
+const MISPLACED: &str = "an option is misplaced: begin the options with ?, separate them with &, and write = in a \
+                         name or password as %3D";
+
 /// Connection options by their libpq names. No value is empty.
 #[derive(Default)]
 pub(super) struct Options(BTreeMap<&'static str, String>);
@@ -38,10 +45,28 @@ pub(super) fn strip_scheme(url: &str) -> Option<&str> {
     matches!(&*scheme.to_ascii_lowercase(), "postgres" | "postgresql" | "jdbc:postgresql").then_some(rest)
 }
 
+pub(super) fn assigns_password(text: &str) -> bool {
+    text.to_ascii_lowercase().contains("password=")
+}
+
+/// Decodes the value of an option. Refuses one that has swallowed the next option, which may be the password.
+fn decode_option(key: &str, raw: &str) -> Result<String, String> {
+    let (value, is_identifying) = (decode(raw)?, IDENTIFYING.contains(&key));
+    if (is_identifying && raw.contains('=')) || ((is_identifying || QUOTED.contains(&key)) && assigns_password(&value))
+    {
+        return Err(MISPLACED.into());
+    }
+    Ok(value)
+}
+
 impl Options {
     pub(super) fn parse(url: &str, environment: impl Fn(&str) -> Option<String>) -> Result<Options, String> {
         let rest = strip_scheme(url).ok_or("it must look like postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
         let (login, rest) = split_login(rest);
+        // If a misplaced password contains @, its end would become the host.
+        if login.split(['&', ';']).skip(1).any(assigns_password) {
+            return Err(MISPLACED.into());
+        }
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, name) = rest.split_once('/').unwrap_or((rest, ""));
@@ -56,13 +81,13 @@ impl Options {
         for (key, value) in
             [("user", user), ("password", password), ("host", &hosts), ("port", &ports), ("dbname", name)]
         {
-            options.set(key, decode(value)?);
+            options.set(key, decode_option(key, value)?);
         }
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let pair = if pair == "ssl=true" { "sslmode=require" } else { pair };
             let (key, value) =
                 pair.split_once('=').ok_or("each option must be NAME=VALUE; write & in a value as %26")?;
-            options.set(known(key)?, decode(value)?);
+            options.set(known(key)?, decode_option(key, value)?);
         }
         Ok(options)
     }
