@@ -1,7 +1,12 @@
 //! A database that has lost confirmed blocks, through a failover to a lagging replica or a restore.
 
 use crate::{Connection, Database, Error, ErrorKind, block_on, schema};
+use std::time::{Duration, Instant, SystemTime};
 use tokio_postgres::types::Type;
+
+/// How long an unexpired lease is watched for a renewal. A holder renews at least three times in this period.
+const WATCH_TIME: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fences all holders, and skips the run numbers that the lost history may have used.
 const ACCEPT: &str = "
@@ -18,14 +23,39 @@ const ACCEPT: &str = "
     COMMIT";
 
 /// Lets nodes start again after a rewind. Returns what was recorded as lost, if a process noticed it.
+///
+/// # Errors
+/// [`ErrorKind::InUse`] if no rewind is recorded and a node has a live holder.
 pub fn accept_rewind(database: &Database) -> Result<Option<String>, Error> {
     block_on(async {
         let mut connection = Connection::new(database, "rewind");
         schema::prepare(&mut connection).await?;
+        refuse_live_holders(&mut connection).await?;
         let loss = connection.query_one("SELECT rewound FROM packhorse.meta", &[]).await?.get(0);
         connection.batch(ACCEPT).await?;
         Ok(loss)
     })
+}
+
+/// A restored backup can contain a lease that has not expired yet, so only a renewal proves that its holder is alive.
+async fn refuse_live_holders(connection: &mut Connection) -> Result<(), Error> {
+    let sql = "SELECT name, expires FROM packhorse.node, packhorse.meta
+               WHERE rewound IS NULL AND holder IS NOT NULL AND expires > clock_timestamp()";
+    let (started, mut first_seen) = (Instant::now(), None);
+    loop {
+        let rows = connection.query(sql, &[]).await?;
+        let leases: Vec<(String, SystemTime)> = rows.iter().map(|row| (row.get(0), row.get(1))).collect();
+        let first = first_seen.get_or_insert_with(|| leases.clone());
+        if let Some((node, _)) = leases.iter().find(|lease| !first.contains(lease)) {
+            return Err(ErrorKind::InUse.error(format!(
+                "node {node:?} is in use and no rewind is recorded; if the database was restored, stop all brokers first"
+            )));
+        }
+        if leases.is_empty() || started.elapsed() >= WATCH_TIME {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Records a loss, which stops all nodes. Returns the error to exit with, or a transient one if it is not yet recorded.
