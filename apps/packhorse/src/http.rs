@@ -8,6 +8,7 @@ use crate::{End, output};
 use packhorse_access::Policy;
 use packhorse_auth::{Accounts, UserStore};
 use packhorse_runtime::{UsersDatabase, UsersFile};
+use packhorse_sql::{Database, ErrorKind};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use serde_json::Value;
 use std::io::Read;
@@ -71,7 +72,7 @@ pub(crate) fn get_pages(
 pub(crate) fn request(online: &Online, method: Method, path: &str, body: &str, show: impl FnOnce(u16, &Value)) -> End {
     let response = match (&online.data, &online.store) {
         (Some(dir), _) => offline(users_file(dir, path), &method, path, body),
-        (_, Some(url)) => offline(UsersDatabase::open(url).map_err(|error| error.text), &method, path, body),
+        (_, Some(url)) => offline(users_database(url), &method, path, body),
         _ => exchange(online, &method, path, body, TIMEOUT),
     };
     let (status, bytes) = match response {
@@ -124,22 +125,35 @@ fn parse(status: u16, bytes: &[u8]) -> Result<Value, End> {
     Ok(answer)
 }
 
-fn users_file(dir: &Path, path: &str) -> Result<UsersFile, String> {
+fn users_database(url: &str) -> Result<UsersDatabase, End> {
+    UsersDatabase::connect(url).map_err(|error| match error.kind {
+        ErrorKind::Data => {
+            errln!("packhorse: {}", output::escape(&error.text));
+            End::Code(error.exit_code())
+        }
+        _ => End::Refused(error.text),
+    })
+}
+
+fn users_file(dir: &Path, path: &str) -> Result<UsersFile, End> {
+    if Database::resembles_url(&dir.to_string_lossy()) {
+        errln!("packhorse: --data must be a directory, not a URL; give a PostgreSQL URL with --store");
+        return Err(End::Code(crate::server::CONFIGURATION));
+    }
     // Only adding a user may create the directory. For anything else, a missing one is a mistyped path.
     if !path.ends_with("?exists=false") && !UsersFile::new(dir).dir().is_dir() {
-        return Err(format!("--data {}: there is no such directory", dir.display()));
+        return Err(End::Refused(format!("--data {}: there is no such directory", dir.display())));
     }
     Ok(UsersFile::new(dir))
 }
 
 fn offline(
-    users: Result<impl UserStore + 'static, String>,
+    users: Result<impl UserStore + 'static, End>,
     method: &Method,
     path: &str,
     body: &str,
 ) -> Result<(u16, Vec<u8>), End> {
-    let accounts = Accounts::open(users.map_err(End::Refused)?, Policy::default(), drop)
-        .map_err(|error| End::Refused(error.text))?;
+    let accounts = Accounts::open(users?, Policy::default(), drop).map_err(|error| End::Refused(error.text))?;
     packhorse_http::offline_request(accounts, method.as_str(), path, body)
         .map_err(|error| End::Refused(error.to_string()))
 }

@@ -9,7 +9,7 @@ use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
 use std::path::{Path, PathBuf};
 
 /// The exit code of a wrong configuration.
-const CONFIGURATION: u8 = 64;
+pub(crate) const CONFIGURATION: u8 = 64;
 
 /// Flags of the broker; each is a setting, see `packhorse config show`.
 #[derive(Args, Default)]

@@ -60,8 +60,11 @@ impl ServeConfig {
     pub fn new(effective: Effective) -> Result<ServeConfig, Mistake> {
         check_ranges(&effective)?;
         addresses::target(effective.text("queues.expiry")).map_err(|why| invalid(&effective, "queues.expiry", why))?;
-        crate::postgres::database(&effective)?;
         let broker = broker(&effective);
+        if crate::postgres::database(&effective)?.is_some() && broker.broker_name.trim().is_empty() {
+            let rule = "must not be empty, because it names the node in the database";
+            return Err(invalid(&effective, "broker.name", rule));
+        }
         if broker.broker_name.len() > MAX_NAME_BYTES {
             let (origin, length) = (effective.get("broker.name").1, broker.broker_name.len());
             return Err(Mistake(format!("{origin}: broker.name must be at most {MAX_NAME_BYTES} bytes, got {length}")));

@@ -8,6 +8,7 @@ use crate::settings::{self, SETTINGS, Setting};
 use crate::value::Value;
 use crate::{addresses, logging, paths};
 use packhorse_model::AddressRule;
+use packhorse_sql::Database;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -135,6 +136,7 @@ impl Effective {
             all.put(setting, value.clone(), Origin::Flag(flag.clone()))?;
         }
         all.expand_paths();
+        all.warn_of_unused_data_dir();
         Ok(all)
     }
 
@@ -179,6 +181,17 @@ impl Effective {
 
     fn warn(&mut self, warning: &str) {
         self.warnings.push(logging::one_line(warning).into_owned());
+    }
+
+    /// Only a flag is reported, because the packaged configuration files set `data.dir` for every store.
+    fn warn_of_unused_data_dir(&mut self) {
+        let has_url = matches!(self.get("store.url").0, Value::Secret(url) if !url.0.is_empty());
+        if let (_, origin @ Origin::Flag(_)) = self.get("data.dir")
+            && (has_url || !self.text("store.url_file").is_empty())
+        {
+            let advice = "`packhorse store migrate` moves a data directory there";
+            self.warn(&format!("{origin} is ignored, because the store is PostgreSQL; {advice}"));
+        }
     }
 
     /// Expands the home directory in path settings, unless that would abandon a store at the literal path.
@@ -266,6 +279,11 @@ impl Effective {
         // The origin of a flag would repeat the key.
         if matches!(&value, Value::Text(text) if text.contains("-----BEGIN")) && setting.kind == crate::Kind::Text {
             return Err(Mistake(format!("{} must not contain PEM data; give the path of a file", setting.name)));
+        }
+        // The origin of a flag would repeat a password too.
+        if setting.name == "data.dir" && matches!(&value, Value::Text(text) if Database::resembles_url(text)) {
+            let rule = "must be a directory, not a URL; give a PostgreSQL URL with --store or store.url";
+            return Err(Mistake(format!("data.dir (--data) {rule}")));
         }
         let value = setting.kind.convert(&value).ok_or_else(|| wrong(setting, &value.to_string(), &origin))?;
         self.values.insert(setting.name, (value, origin));

@@ -195,3 +195,24 @@ fn max_queues_refuses_only_new_queues() {
         assert_eq!(broker.done(&["receive", queue, "--count", "1"]), "x\n");
     }
 }
+
+#[test]
+fn a_misplaced_database_url_is_refused_without_its_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = "postgres://u:hunter2@127.0.0.1:1/d";
+    for (args, advice) in [
+        (&["serve", "--listen", ":0", "--http", ":0", "--data", url][..], "--store"),
+        (&["config", "show", "--data", "host=h password=hunter2"], "--store"),
+        (&["user", "add", "ann", "--no-password", "--data", url], "--store"),
+        (&["config", "show", "--store", "postgres://u@127.0.0.1:1/d&password=hunter2"], "misplaced"),
+        (&["config", "show", "--store", url, "--node", ""], "must not be empty"),
+    ] {
+        let output = command(dir.path(), args).output().unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(64) && printed.contains(advice), "{args:?}: {printed}");
+        assert!(!printed.contains("hunter2"), "{printed}");
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    let (code, warning) = refused(command(dir.path(), &["config", "show", "--store", url, "--data", "old"]));
+    assert!(code == Some(0) && warning.contains("--data old is ignored"), "{warning}");
+}
