@@ -117,7 +117,7 @@ impl Backend for PostgresBackend {
         services.node.enter(Phase::Recovering);
         tracing::info!("holding node {:?} in {}, as run {}", services.node.name, self.database, lease.run());
 
-        let holder = Holder::start(&lease, services, is_adopter)?;
+        let holder = Holder::start(&lease, services, Arc::clone(&self.launcher))?;
         let (store, handles, messages) =
             SqlStore::open(&lease, options(config, &lease), context.waker()).map_err(|error| holder.fail(error))?;
         holder.set_store_alarms(store.alarms());

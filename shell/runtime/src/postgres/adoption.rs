@@ -4,6 +4,7 @@
 use super::launch::{Launcher, Start};
 use crate::exit::ExitReason;
 use crate::signals;
+use packhorse_broker::Alarm;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
@@ -29,6 +30,19 @@ impl Adopters {
             }
             _ => true,
         });
+    }
+
+    /// Returns an alarm for each child, because its peers see an adopted node as healthy.
+    pub(super) fn alarms(&self) -> Vec<Alarm> {
+        let alarm = |(node, child): (&String, &Child)| Alarm {
+            code: "node-adopted",
+            text: format!(
+                "node {node:?} is down, and this broker has adopted it in process {}; its messages move to consumers, \
+                 but its queues are not listed here and cannot be managed; start the node again",
+                child.id()
+            ),
+        };
+        self.children().iter().map(alarm).collect()
     }
 
     pub(super) fn kill_all(&self) {

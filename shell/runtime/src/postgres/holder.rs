@@ -1,5 +1,6 @@
 //! The process while it holds a node: it serves only on a current lease, and exchanges requests with other nodes.
 
+use super::launch::{Launcher, Start};
 use super::{pause, spawn};
 use crate::backend::Services;
 use crate::exit::ExitReason;
@@ -20,15 +21,19 @@ pub(crate) struct Holder {
     lease: Lease,
     relay: Relay,
     store_alarms: OnceLock<Alarms>,
-    is_adopter: bool,
+    launcher: Arc<Launcher>,
 }
 
 impl Holder {
-    pub(super) fn start(lease: &Lease, services: &Services, is_adopter: bool) -> Result<Arc<Holder>, ExitReason> {
+    pub(super) fn start(
+        lease: &Lease,
+        services: &Services,
+        launcher: Arc<Launcher>,
+    ) -> Result<Arc<Holder>, ExitReason> {
         let (crashed, answering) = (lease.clone(), services.clone());
         serve::before_abort(move || crashed.record_crash());
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
-        let holder = Arc::new(Holder { lease: lease.clone(), relay, store_alarms: OnceLock::new(), is_adopter });
+        let holder = Arc::new(Holder { lease: lease.clone(), relay, store_alarms: OnceLock::new(), launcher });
         services.node.set_holder(holder.clone());
         let (lease, services) = (lease.clone(), services.clone());
         spawn("holder", move || watch(&lease, &services))?;
@@ -40,7 +45,7 @@ impl Holder {
     }
 
     pub(crate) fn is_adopter(&self) -> bool {
-        self.is_adopter
+        self.launcher.start == Start::Adopter
     }
 
     pub(super) fn set_store_alarms(&self, alarms: Alarms) {
@@ -73,7 +78,7 @@ impl LeaseHolder for Holder {
     fn alarms(&self) -> Vec<Alarm> {
         let lease = self.lease.alarms().into_iter().map(|text| Alarm { code: "database-unavailable", text });
         let store = self.store_alarms.get().into_iter().flat_map(Alarms::list);
-        lease.chain(store.map(|(code, text)| Alarm { code, text })).collect()
+        lease.chain(store.map(|(code, text)| Alarm { code, text })).chain(self.launcher.adopters.alarms()).collect()
     }
 
     fn forward(&self, xid: Option<Xid>, request: String) -> Pin<Box<dyn Future<Output = NodeAnswers> + Send + '_>> {

@@ -2,6 +2,7 @@
 
 mod faults;
 mod migrate;
+mod operator;
 mod outbox;
 
 use crate::common::{Broker, packhorse};

@@ -1,0 +1,75 @@
+//! What an operator sees and may do during an outage, an adoption or a restore.
+
+use super::{Site, until_alarm};
+use crate::common::{Broker, get, get_text, packhorse, refused};
+use std::process::Command;
+
+fn offline(site: &Site, words: &[&str]) -> Command {
+    let mut command = packhorse();
+    command.args(words).args(["--store", &site.server.url()]);
+    command
+}
+
+#[test]
+fn the_console_shows_the_alarm_and_local_branches_while_the_database_is_down() {
+    let Some(site) = Site::new() else { return };
+    let broker = site.start();
+    broker.done(&["send", "q", "text", "--count", "2"]);
+    broker.done(&["tx", "prepare", "7:01:01", "--receive", "q"]);
+    broker.kill();
+    site.end_lease();
+    let broker = site.start();
+    site.server.stop();
+    until_alarm(&broker, "database-unavailable", true);
+
+    let url = format!("http://{}", broker.http());
+    for (path, phrases) in [
+        ("/", ["<strong>database-unavailable", "Queued data"]),
+        ("/console/queue?name=q", ["<strong>database-unavailable", "This needs the database"]),
+        ("/console/transactions", ["7:01:01", "other nodes cannot be asked"]),
+    ] {
+        let page = get_text(&url, path);
+        assert!(phrases.iter().all(|phrase| page.contains(phrase)), "{path}: {page}");
+    }
+    let list = get(&url, "/api/v1/transactions");
+    assert!(list["transactions"][0]["xid"] == "7:01:01" && list["other_nodes_error"].is_string(), "{list}");
+    let (code, warning) = refused(broker.command(&["tx", "list"]));
+    assert!(code == Some(0) && warning.contains("only this node's branches"), "{warning}");
+}
+
+#[test]
+fn an_adopted_node_raises_an_alarm_until_it_returns() {
+    let Some(site) = Site::new() else { return };
+    site.start().kill();
+    site.end_lease();
+    let (mut serve, ready_file) = (offline(&site, &["serve", "--node", "b"]), site.dir.path().join("b.json"));
+    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--set", "store.adopt_after_ms=1000"]);
+    let survivor = Broker::spawn(serve.arg("--ready-file").arg(&ready_file), &ready_file);
+    until_alarm(&survivor, "node-adopted", true);
+    site.server.until("SELECT adopted FROM packhorse.node WHERE name = 'a'");
+    assert!(survivor.done(&["status"]).contains("node \"a\" is down"));
+    let url = format!("http://{}", survivor.http());
+    assert!(get_text(&url, "/metrics").contains("packhorse_alarm{code=\"node-adopted\"} 1"));
+    assert!(get_text(&url, "/").contains("its queues are not listed here"));
+    let _returned = site.start();
+    until_alarm(&survivor, "node-adopted", false);
+}
+
+#[test]
+fn a_rewind_is_accepted_over_a_stale_lease_but_not_over_a_live_one() {
+    let Some(site) = Site::new() else { return };
+    let broker = site.start();
+    let (code, error) = refused(offline(&site, &["store", "accept-rewind"]));
+    assert!(code == Some(66) && error.contains("node \"a\" is in use"), "{error}");
+    assert_eq!(site.count("node WHERE holder IS NOT NULL"), 1);
+
+    // This is what a fresh backup contains: a lease that has not expired, and that nobody renews.
+    broker.kill();
+    site.server.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name LIKE 'packhorse %'");
+    site.server.query("UPDATE packhorse.node SET expires = clock_timestamp() + '1 second'");
+    assert_eq!(refused(offline(&site, &["store", "accept-rewind"])).0, Some(0));
+    assert_eq!(site.count("node WHERE holder IS NOT NULL"), 0);
+
+    site.server.query("UPDATE packhorse.meta SET version = 99, min_version = 99");
+    assert_eq!(refused(offline(&site, &["user", "list"])).0, Some(65));
+}
