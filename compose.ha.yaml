@@ -19,6 +19,9 @@ x-broker: &broker
   healthcheck:
     test: ["CMD", "curl", "--fail", "--silent", "--noproxy", "*", "http://127.0.0.1:8672/readyz?standby=ok"]
   read_only: true
+  # An import from standard input is copied to a temporary file.
+  tmpfs:
+    - /tmp
   cap_drop:
     - ALL
   security_opt:

@@ -16,6 +16,9 @@ services:
     volumes:
       - data:/var/lib/packhorse
     read_only: true
+    # An import from standard input is copied to a temporary file.
+    tmpfs:
+      - /tmp
     cap_drop:
       - ALL
     security_opt:

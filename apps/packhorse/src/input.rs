@@ -2,7 +2,7 @@
 
 use crate::End;
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek};
 use std::path::Path;
 
 pub(crate) fn unreadable(path: &Path, error: &io::Error) -> End {
@@ -40,14 +40,24 @@ pub(crate) fn open_text(path: &Path) -> io::Result<File> {
         _ if path != "-" && path.is_file() => return File::open(path),
         _ => None,
     };
-    let mut copy = tempfile::tempfile()?;
     if let Some(unit) = utf16 {
         source.read_to_end(&mut start)?;
         let units: Vec<_> = start.as_chunks().0.iter().copied().map(unit).collect();
-        copy.write_all(String::from_utf16(&units).map_err(io::Error::other)?.as_bytes())?;
-    } else {
-        io::copy(&mut start.chain(source), &mut copy)?;
+        return temporary_copy(String::from_utf16(&units).map_err(io::Error::other)?.as_bytes());
     }
-    copy.rewind()?;
-    Ok(copy)
+    temporary_copy(start.chain(source))
+}
+
+fn temporary_copy(mut source: impl Read) -> io::Result<File> {
+    let copy = tempfile::tempfile().and_then(|mut copy| {
+        io::copy(&mut source, &mut copy)?;
+        copy.rewind()?;
+        Ok(copy)
+    });
+    copy.map_err(|error| {
+        io::Error::other(format!(
+            "cannot copy it to the temporary folder {}: {error}; set TMPDIR to a writable folder with enough space",
+            std::env::temp_dir().display()
+        ))
+    })
 }

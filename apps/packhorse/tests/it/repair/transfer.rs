@@ -85,3 +85,12 @@ fn unusual_bodies_survive_two_exports() {
         originals.each_ref().map(|message| &message["amqp"])
     );
 }
+
+#[test]
+fn an_import_from_standard_input_names_an_unusable_temporary_folder() {
+    let rig = Rig::start();
+    let (mut import, folder) = (rig.broker.command(&["queue", "import", "q"]), rig.dir.path().join("missing"));
+    import.env("TMPDIR", &folder);
+    let (code, error) = crate::common::refused(import);
+    assert!(code == Some(1) && error.contains(&format!("temporary folder {}", folder.display())), "{error}");
+}
