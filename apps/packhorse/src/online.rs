@@ -88,7 +88,7 @@ pub(crate) fn queue_delete(name: &str, force: bool, reason: Option<&str>, who: O
     let path = queue_path(name) + &forced(force, reason, who);
     request(online, Method::DELETE, &path, "", |_, answer| {
         let name = text(&answer["name"]);
-        outln!("queue {name} deleted with {} messages", answer["messages"]);
+        outln!("queue {name} deleted with {}", operation::count_of(&answer["messages"]));
     })
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn queue_purge(
     if online.json {
         outln!("{answer}");
     } else {
-        outln!("{} messages of queue {} removed", answer["messages"], text(&answer["name"]));
+        outln!("{} of queue {} removed", operation::count_of(&answer["messages"]), text(&answer["name"]));
     }
     Ok(End::Done)
 }

@@ -138,17 +138,28 @@ fn summary(operation: &Value) -> String {
     let action = match operation["kind"].as_str() {
         Some("move") => "moved from",
         Some("retry") => "retried from",
+        Some("definitions") if operation["messages"] == 1 => return "1 definition imported".into(),
         Some("definitions") => return format!("{} definitions imported", operation["messages"]),
         Some("purge") if operation["state"] == "running" => return format!("purging {}", text(&operation["queue"])),
         Some("import") => "imported into",
         _ => "deleted from",
     };
     let to = if operation["target"].is_null() { String::new() } else { format!(" to {}", text(&operation["target"])) };
-    format!("{} {action} {}{to}", count(operation["messages"].as_u64().unwrap_or(0)), text(&operation["queue"]))
+    format!("{} {action} {}{to}", count_of(&operation["messages"]), text(&operation["queue"]))
 }
 
 pub(crate) fn count(messages: u64) -> String {
     format!("{messages} message{}", if messages == 1 { "" } else { "s" })
+}
+
+/// Like [`count`], for a field of a response.
+pub(crate) fn count_of(messages: &Value) -> String {
+    count(messages.as_u64().unwrap_or(0))
+}
+
+/// Returns "1 message is" or "2 messages are".
+pub(crate) fn count_is(messages: u64) -> String {
+    format!("{} {}", count(messages), if messages == 1 { "is" } else { "are" })
 }
 
 /// Prints a line of progress to standard error once per second.

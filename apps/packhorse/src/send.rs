@@ -41,8 +41,8 @@ pub(crate) fn run(args: &Send) -> Result<(), End> {
         match result.map_err(|error| connection.status().last_error.unwrap_or(error)) {
             Ok(()) => amqp::close(connection).await,
             Err(error) if error.kind() == ErrorKind::Timeout => Err(End::Refused(format!(
-                "{} messages are not confirmed, and the broker has been silent for {} s",
-                args.count - progress.answered(),
+                "{} not confirmed, and the broker has been silent for {} s",
+                crate::operation::count_is(args.count - progress.answered()),
                 amqp::IDLE_TIMEOUT.as_secs()
             ))),
             Err(error) => Err(error.into()),

@@ -1,6 +1,7 @@
 //! `store`: offline commands for PostgreSQL as the store.
 
 use crate::End;
+use crate::operation::count;
 use crate::server::{self, Serve};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -117,18 +118,18 @@ fn migrate(args: &Migrate) -> Result<(), Error> {
     let Tally { messages, bytes, .. } = copied.unwrap_or_default();
     match copied {
         _ if args.json => outln!("{}", json!({ "copied": copied.is_some(), "messages": messages, "bytes": bytes })),
-        Some(_) => outln!("migrated {messages} messages ({bytes} bytes) to {to}; the source is sealed"),
+        Some(_) => outln!("migrated {} ({bytes} bytes) to {to}; the source is sealed", count(messages)),
         None => outln!("the migration to {to} is complete; the source was already sealed"),
     }
     Ok(())
 }
 
 fn describe(progress: Progress) -> String {
-    let count = |tally: Tally| format!("{} of {} messages, {} MiB", tally.messages, tally.total, tally.bytes >> 20);
+    let amount = |tally: Tally| format!("{} of {}, {} MiB", tally.messages, count(tally.total), tally.bytes >> 20);
     match progress {
         Progress::Reading => "reading the source".into(),
-        Progress::Copying(tally) => format!("copying: {}", count(tally)),
-        Progress::Verifying(tally) => format!("verifying: {}", count(tally)),
+        Progress::Copying(tally) => format!("copying: {}", amount(tally)),
+        Progress::Verifying(tally) => format!("verifying: {}", amount(tally)),
         Progress::Sealing => "sealing the source".into(),
         Progress::Activating => "activating the target".into(),
         Progress::Warning(text) => format!("warning: {text}"),

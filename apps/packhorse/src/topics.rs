@@ -4,6 +4,7 @@ use crate::End;
 use crate::cli::Online;
 use crate::http::{Method, encode, get, query, request, text};
 use crate::network::{Column, Paging, print_fields};
+use crate::operation::count_of;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -160,6 +161,6 @@ fn creation(status: u16) -> &'static str {
 
 fn delete(online: &Online, noun: &str, path: String, force: bool) -> End {
     request(online, Method::DELETE, &(path + &query(&[("force", force.then_some("true"))])), "", |_, answer| {
-        outln!("{noun} {} deleted with {} messages", text(&answer["name"]), answer["messages"]);
+        outln!("{noun} {} deleted with {}", text(&answer["name"]), count_of(&answer["messages"]));
     })
 }

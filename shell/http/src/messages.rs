@@ -15,7 +15,7 @@ mod transfer;
 
 pub(crate) use handle::QueueHandle;
 pub use json::{message_json, value_json};
-pub use transfer::{MAX_IMPORT_BYTES, parse_message_line};
+pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters};

@@ -8,6 +8,7 @@ use crate::output::escape_where;
 use crate::table::Table;
 use crate::tx::age;
 use clap::Args;
+use packhorse_http::MAX_EXPORT_BYTES;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -157,7 +158,9 @@ pub(super) fn print_message(message: &Value) {
     let body = message.get("body").unwrap_or(&message["preview"]);
     let body = body.as_str().map_or_else(|| body.to_string(), |body| body.replace("\r\n", "\n"));
     outln!("\n{}", escape_where(&body, |c| c.is_control() && !matches!(c, '\n' | '\t')));
-    if message["truncated"] == true {
+    if message["bytes"].as_u64().is_some_and(|bytes| bytes > MAX_EXPORT_BYTES) {
+        errln!("packhorse: the body is too large to show or export; `packhorse receive --raw` consumes and prints it");
+    } else if message["truncated"] == true {
         errln!("packhorse: the body is too large to show or cannot be read; try `packhorse queue export`");
     }
 }

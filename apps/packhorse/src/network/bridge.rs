@@ -4,6 +4,7 @@ use super::{Paging, pause, print_fields, with_progress};
 use crate::End;
 use crate::cli::Online;
 use crate::http::{Method, encode, get, request, text};
+use crate::operation::count_is;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -137,7 +138,7 @@ impl Target {
             outln!("bridge {} {}", text(&bridge["name"]), if status == 201 { "added" } else { done });
             if let Some(held @ 1..) = bridge["held"].as_u64() {
                 let advice = "add the bridge again until the peer answers, or run `packhorse cluster abandon-peer`";
-                errln!("packhorse: warning: {held} messages are held because the peer may have them; {advice}");
+                errln!("packhorse: warning: {} held because the peer may have a copy; {advice}", count_is(held));
             }
             if bridge["enabled"] == true {
                 self.warn_if_down(bridge.clone());

@@ -4,6 +4,7 @@ use super::{add_rows, cell, pause, table, with_progress};
 use crate::End;
 use crate::cli::Online;
 use crate::http::{Method, get, request, text};
+use crate::operation::{count_is, count_of};
 use clap::Subcommand;
 use packhorse_runtime::parse_duration;
 use serde_json::{Value, json};
@@ -51,7 +52,8 @@ pub(crate) fn run(verb: &Verb) -> End {
         Verb::AbandonPeer { peer, online } => {
             let body = json!({ "peer": peer }).to_string();
             request(online, Method::POST, "/api/v1/cluster/abandon-peer", &body, |_, answer| {
-                outln!("peer {} abandoned; {} messages are available again", text(&answer["peer"]), answer["messages"]);
+                let messages = count_is(answer["messages"].as_u64().unwrap_or(0));
+                outln!("peer {} abandoned; {messages} available again", text(&answer["peer"]));
             })
         }
     }
@@ -59,8 +61,8 @@ pub(crate) fn run(verb: &Verb) -> End {
 
 fn print_node(cluster: &Value) {
     let state = ["drained", "draining"].into_iter().find(|state| cluster[state] == true).unwrap_or("active");
-    let [node, name, address, messages] = ["node", "name", "advertise", "messages"].map(|field| cell(&cluster[field]));
-    outln!("node {node} of cluster {name} at {address} is {state} and holds {messages} messages");
+    let [node, name, address] = ["node", "name", "advertise"].map(|field| cell(&cluster[field]));
+    outln!("node {node} of cluster {name} at {address} is {state} and holds {}", count_of(&cluster["messages"]));
 }
 
 fn print_status(cluster: &Value) {
@@ -111,5 +113,5 @@ fn remaining(cluster: &Value) -> String {
         None if peers.is_empty() => "there is no other node".into(),
         None => "those that a consumer or transaction holds cannot move".into(),
     };
-    format!("{} messages left; {cause}", cluster["messages"])
+    format!("{} left; {cause}", count_of(&cluster["messages"]))
 }

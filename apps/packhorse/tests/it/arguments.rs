@@ -96,7 +96,7 @@ fn every_command_resolves_every_spelling_of_an_address() {
         broker.done(&["send", name, "x"]);
         assert_eq!(
             broker.done(&["queue", "delete", name, "--force"]),
-            format!("queue {name} deleted with 1 messages\n")
+            format!("queue {name} deleted with 1 message\n")
         );
     }
 }

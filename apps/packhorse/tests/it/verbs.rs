@@ -122,7 +122,7 @@ fn queues_are_created_listed_shown_and_deleted() {
     broker.done(&["send", "q1", "in the way"]);
     let output = broker.run(&["queue", "delete", "q1"]);
     assert_eq!(output.status.code(), Some(1), "it holds a message");
-    assert_eq!(broker.done(&["queue", "delete", "q1", "--force"]), "queue q1 deleted with 1 messages\n");
+    assert_eq!(broker.done(&["queue", "delete", "q1", "--force"]), "queue q1 deleted with 1 message\n");
     let output = broker.run(&["queue", "show", "q1", "--json"]);
     assert_eq!(output.status.code(), Some(1));
     let problem: Value = serde_json::from_slice(&output.stdout).unwrap();

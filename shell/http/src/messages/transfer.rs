@@ -20,6 +20,8 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use tokio::sync::OwnedSemaphorePermit;
 
+/// Maximum size of a message that an export contains.
+pub const MAX_EXPORT_BYTES: u64 = MAX_MESSAGE_BYTES;
 /// Maximum size of one import request. It fits the largest message that an export contains.
 pub const MAX_IMPORT_BYTES: usize = 96 << 20;
 /// One command inserts at most this many messages, and ends with the one that reaches this size.
@@ -104,8 +106,9 @@ impl Export {
             self.remaining = 0;
         }
         if let Some((first, count)) = self.omitted.filter(|_| self.remaining == 0) {
+            let (subject, pronoun) = if count == 1 { ("message was", "it is") } else { ("messages were", "they are") };
             lines += &error_line(&format!(
-                "{count} messages were left out, first sequence {first}: they are damaged, held by an in-doubt branch, \
+                "{count} {subject} left out, first sequence {first}: {pronoun} damaged, held by an in-doubt branch, \
                  or larger than {MAX_MESSAGE_BYTES} bytes"
             ));
         }
