@@ -1,17 +1,23 @@
 //! Moving, retrying and deleting many messages, one durable slice at a time.
 
 use super::filter::{Conditions, Filter};
+use super::handle::Changed;
 use super::{QueueHandle, QueuePath, QueueRequest, open};
 use crate::api::Parameters;
 use crate::arguments::{Arguments, Body};
 use crate::operations::{self, Operation, OperationKind, Progress, Started, Wait};
 use crate::problem::Problem;
 use axum::extract::Query;
+use axum::http::StatusCode;
+use futures_util::future::join_all;
 use packhorse_broker::{MessageReport, Removal, Scan};
 use packhorse_model::{QueueId, Sequence};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
+
+/// Maximum origins to which a retry returns messages at once. Their commands share flushes.
+const CONCURRENT_ORIGINS: usize = 256;
 
 const IN_USE: &str = "some messages were unacknowledged, in a transaction or otherwise not ready";
 const NO_ORIGIN: &str = "some messages are not dead letters, so they have no queue to return to; move them instead";
@@ -129,7 +135,14 @@ async fn start(kind: OperationKind, request: QueueRequest, Query(query): Paramet
     let mut probe = job.scan.clone();
     probe.limit = 0;
     let slice = queue.advance(&mut probe).await?;
-    queue.remove(slice.queue.id, Vec::new(), job.removal.clone().unwrap_or(Removal::Delete)).await?;
+    let checked = queue.remove(slice.queue.id, Vec::new(), job.removal.clone().unwrap_or(Removal::Delete)).await;
+    match (checked, &job.removal) {
+        // A retry never creates a queue, because a deleted origin must stay deleted. An empty move does.
+        (Err(problem), Some(Removal::Retry { to, .. })) if problem.status == StatusCode::NOT_FOUND => {
+            queue.remove(slice.queue.id, Vec::new(), Removal::Move(to.clone())).await?
+        }
+        (checked, _) => checked?,
+    };
     job.scan.below = probe.below;
 
     let progress = Progress::begin(&queue, kind, target, slice.queue.counters.depth)?;
@@ -176,6 +189,7 @@ impl Job {
     }
 
     async fn run(mut self, queue: QueueHandle, id: QueueId, progress: Progress) -> Result<(), Problem> {
+        let mut scanned = 0;
         while self.remaining > 0 && self.scan.from < self.scan.below && progress.may_continue() {
             let mut slice = queue.advance(&mut self.scan).await?;
             slice.messages.retain(|message| self.filter.matches(message));
@@ -186,29 +200,25 @@ impl Job {
                 match self.removal.clone() {
                     Some(removal) => {
                         let sequences = batch.iter().map(|message| message.sequence).collect();
-                        self.remove(&queue, id, sequences, removal, &progress).await?;
+                        self.record(batch.len(), queue.remove(id, sequences, removal).await, &progress)?;
                     }
                     None => self.return_to_origins(&queue, id, batch, &progress).await?,
                 }
             }
-            progress.update(|operation| operation.scanned += slice.scanned);
+            scanned += slice.scanned;
+            progress.update(|operation| operation.scanned = scanned);
         }
         self.refusals.pop_first().map_or(Ok(()), |(_, problem)| Err(problem))
     }
 
-    async fn remove(
-        &mut self,
-        queue: &QueueHandle,
-        id: QueueId,
-        sequences: Vec<Sequence>,
-        removal: Removal,
-        progress: &Progress,
-    ) -> Result<(), Problem> {
-        let offered = sequences.len() as u64;
-        let (removed, stopped) =
-            queue.remove(id, sequences, removal).await.unwrap_or_else(|problem| (0, Some(problem)));
+    /// Counts the result of a command that was offered this many messages.
+    fn record(&mut self, offered: usize, result: Result<Changed, Problem>, progress: &Progress) -> Result<(), Problem> {
+        let (offered, (removed, stopped)) = (offered as u64, result.unwrap_or_else(|problem| (0, Some(problem))));
         self.remaining -= removed;
-        progress.update(|operation| operation.messages += removed);
+        progress.update(|operation| {
+            operation.messages += removed;
+            operation.scanned += offered;
+        });
         progress.skip(offered - removed, stopped.as_ref().map_or(IN_USE, |problem| &problem.detail));
         stopped.map_or(Ok(()), Err)
     }
@@ -229,13 +239,35 @@ impl Job {
                 Some(origin) => by_origin.entry(origin.into()).or_default().push(message.sequence),
             }
         }
-        for (origin, sequences) in by_origin {
-            match self.remove(queue, id, sequences, Removal::Retry { to: origin.clone(), edited: None }, progress).await
-            {
-                Err(problem) if problem.status.is_client_error() => drop(self.refusals.insert(origin, problem)),
-                result => result?,
+        // An origin gets one command per batch, and batches do not overlap, so its messages keep their order.
+        for group in Vec::from_iter(by_origin).chunks(CONCURRENT_ORIGINS) {
+            let mut commands = Vec::new();
+            for (origin, sequences) in group {
+                let removal = Removal::Retry { to: origin.clone(), edited: None };
+                commands.push(queue.remove(id, sequences.clone(), removal));
             }
+            let mut failure = None;
+            for ((origin, sequences), result) in group.iter().zip(join_all(commands).await) {
+                let result = result.map_err(|problem| advise_on_missing_origin(problem, origin));
+                match self.record(sequences.len(), result, progress) {
+                    Err(problem) if problem.status.is_client_error() => {
+                        self.refusals.insert(origin.clone(), problem);
+                    }
+                    result => failure = failure.or(result.err()),
+                }
+            }
+            failure.map_or(Ok(()), Err)?;
         }
         Ok(())
     }
+}
+
+/// Adds the remedy to the error of a retry, if the error is that `origin` does not exist.
+pub(super) fn advise_on_missing_origin(mut problem: Problem, origin: &str) -> Problem {
+    let missing = format!("no queue \"{origin}\"");
+    if problem.status == StatusCode::NOT_FOUND && problem.detail.contains(&missing) {
+        problem.detail =
+            format!("there is {missing} to return to; create it, or name another with `packhorse queue retry --to`");
+    }
+    problem
 }

@@ -1,5 +1,6 @@
 //! Showing, deleting and retrying one message.
 
+use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
 use super::shapes::{Enqueued, Message, MessageFields};
 use super::{Answer, PREFIX_BYTES, QueueHandle, compose, invalid_message, json};
@@ -146,6 +147,7 @@ pub(super) async fn retry_message(caller: Caller, request: MessageRequest, body:
         .transpose()
         .map_err(invalid_message)?;
     caller.record_change(audit);
-    let messages = subject.remove(&found, Removal::Retry { to: to.clone(), edited }).await?;
+    let retried = subject.remove(&found, Removal::Retry { to: to.clone(), edited }).await;
+    let messages = retried.map_err(|problem| advise_on_missing_origin(problem, &to))?;
     Ok(Json(Enqueued { name: to, messages }))
 }

@@ -64,6 +64,11 @@ fn a_bulk_retry_goes_by_reason_or_selector_and_survives_a_missing_origin() {
     assert_eq!(rig.json("queue retry DLQ --selector \"kind = '5'\"")["messages"], 1);
     rig.assert_refused("queue retry DLQ", "no queue \"gone\"");
     assert_eq!(["a", "b", "DLQ"].map(|queue| rig.bodies(queue)), ["2 4", "5 3", "1 plain"]);
+    for retry in ["queue retry DLQ", "message retry DLQ 1"] {
+        rig.assert_refused(retry, "`packhorse queue retry --to`");
+    }
+    rig.run("queue retry DLQ --origin gone --to new");
+    assert_eq!(rig.bodies("new"), "1");
 }
 
 #[tokio::test]
@@ -122,4 +127,34 @@ fn an_expired_message_returns_only_to_its_own_subscription() {
     rig.run(&format!("queue retry Expiry --origin {mine}"));
     let rig = rig.crash();
     assert_eq!([&*mine, &other, "Expiry"].map(|queue| rig.bodies(queue)), ["text", "", "text"]);
+}
+
+#[test]
+fn a_retry_to_many_origins_shares_flushes_and_keeps_the_order_of_each() {
+    const ORIGINS: u64 = 300;
+    let rig = Rig::start();
+    rig.write("queues", String::from_iter((0..ORIGINS).map(|n| format!("[[queue]]\nname = \"q{n}\"\n"))));
+    rig.run("definitions import queues");
+    rig.import("DLQ", (0..4 * ORIGINS).map(|n| letter(&n.to_string(), "rejected", &format!("q{}", n % ORIGINS))));
+    let flushes = || rig.json("status")["store"]["flushes"].as_u64().unwrap();
+    let before = flushes();
+    let operation = rig.json("queue retry DLQ");
+    assert_eq!(json!([operation["scanned"], operation["messages"], operation["skipped"]]), json!([1200, 1200, 0]));
+    // One origin after another would take a flush for each of 476 commands.
+    let used = flushes() - before;
+    println!("{used} flushes");
+    assert!(used < 476, "{used} flushes");
+    let rig = rig.crash();
+    assert_eq!(["q0", "q299", "DLQ"].map(|queue| rig.bodies(queue)), ["0 300 600 900", "299 599 899 1199", ""]);
+}
+
+#[tokio::test]
+async fn a_message_is_shown_with_every_property_and_usable_advice() {
+    let rig = Rig::start();
+    rig.worker().await.send("q", Message::new("text").with_property("ratio", f64::NAN)).await;
+    let page = crate::common::get_text(&format!("http://{}", rig.broker.http()), "/console/message?name=q&sequence=1");
+    assert!(page.contains("<dt>ratio</dt>"), "{page}");
+    rig.run("send q --size 65MiB");
+    let advice = String::from_utf8(rig.output("message show q 2").stderr).unwrap();
+    assert!(advice.contains("receive --raw") && !advice.contains("queue export"), "{advice}");
 }
