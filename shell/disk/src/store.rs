@@ -14,11 +14,13 @@ use packhorse_journal::{
     Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards, recover_after,
 };
 use packhorse_model::{BrokerId, Now, ShardId, TxnId};
+use packhorse_os::BusyPoll;
 use packhorse_store::{
     Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Predecessor, Recovered, Remember, Store,
     StoreStatus, Ticket, UncleanExit,
 };
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -91,6 +93,8 @@ struct State {
     parked: usize,
     /// Of these, without a time to wake up by themselves.
     asleep: usize,
+    /// Taken by the flusher that is polling, so that a submit need not wake one.
+    busy_poll: Option<BusyPoll>,
     /// Who waits for the store to come to rest.
     resting: usize,
     compaction_observer: Option<CompactionObserver>,
@@ -99,6 +103,8 @@ struct State {
 struct Shared {
     state: Mutex<State>,
     flush: Condvar,
+    /// Ends a flusher's polling. It is written under the lock.
+    flush_wanted: AtomicBool,
     side: Condvar,
     read: Condvar,
     rest: Condvar,
@@ -165,7 +171,7 @@ impl Shared {
     }
 
     fn flusher(&self) {
-        let mut wakes = Vec::new();
+        let (mut wakes, mut has_flushed) = (Vec::new(), false);
         loop {
             let mut state = self.lock();
             if state.stop {
@@ -185,11 +191,22 @@ impl Shared {
                 drop(state);
                 let result = self.files.run(op);
                 self.report(Lane::Flush, id, result, &mut wakes);
+                has_flushed = true;
                 continue;
             }
             self.nudge(&state);
-            // It sleeps at once: looking for work any longer would keep the shard, which often waits for this core, from
-            // making that work.
+            if std::mem::take(&mut has_flushed)
+                && state.parked > 0
+                && let Some(mut busy_poll) = state.busy_poll.take_if(|poll| poll.begin(Instant::now()))
+            {
+                self.flush_wanted.store(false, Ordering::Relaxed);
+                drop(state);
+                if busy_poll.poll(|| self.flush_wanted.load(Ordering::Relaxed)) {
+                    busy_poll.end(Instant::now());
+                }
+                self.lock().busy_poll.get_or_insert(busy_poll);
+                continue;
+            }
             let timeout = match state.log.next_deadline(Lane::Flush) {
                 Some(at_us) => Some(at_us.saturating_sub(now.mono_us).clamp(1, WATCH_US)),
                 None if !state.log.idle() => Some(WATCH_US),
@@ -341,10 +358,12 @@ impl DiskStore {
                 stop: false,
                 parked: 0,
                 asleep: 0,
+                busy_poll: Some(BusyPoll::default()),
                 resting: 0,
                 compaction_observer: None,
             }),
             flush: Condvar::new(),
+            flush_wanted: AtomicBool::new(false),
             side: Condvar::new(),
             read: Condvar::new(),
             rest: Condvar::new(),
@@ -383,6 +402,11 @@ impl DiskStore {
         })?;
         self.threads.push(thread);
         Ok(())
+    }
+
+    /// Makes a flusher poll for up to `limit` before it sleeps, while batches follow each other that closely.
+    pub fn set_busy_poll(&self, limit: Duration) {
+        self.shared.lock().busy_poll = Some(BusyPoll::new(limit));
     }
 
     /// Makes everything durable that was submitted, takes a checkpoint, and stops.
@@ -465,7 +489,13 @@ impl Store for ShardStore {
         let idle = state.log.idle();
         let ticket = state.log.submit(self.shard, batch, now);
         // One that may wait still sets a time, if nobody has one yet.
-        let notify = state.parked > 0 && (idle || state.log.flush_due(now));
+        let is_due = state.log.flush_due(now);
+        let notify = state.parked > 0 && (idle || is_due) && state.busy_poll.is_some();
+        match &mut state.busy_poll {
+            Some(busy_poll) if is_due => busy_poll.end(Instant::now()),
+            None if is_due => self.shared.flush_wanted.store(true, Ordering::Relaxed),
+            _ => {}
+        }
         drop(state);
         if notify {
             self.shared.flush.notify_one();

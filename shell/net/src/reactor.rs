@@ -17,6 +17,7 @@ use mio::event::Event;
 use mio::{Events, Poll, Token};
 use packhorse_broker::{Effect, Endpoint, Input, Lost};
 use packhorse_model::{ConnectionId, Now, ShardId};
+use packhorse_os::BusyPoll;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -59,6 +60,7 @@ pub(crate) const CONNECTION_TOKENS: usize = usize::MAX - 1024;
 pub struct Reactor<M, H> {
     shard: ShardId,
     poll: Poll,
+    busy_poll: BusyPoll,
     mailboxes: Arc<[Arc<Mailbox>]>,
     machine: M,
     host: Arc<H>,
@@ -92,6 +94,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         Reactor {
             shard: door.shard,
             poll: door.poll,
+            busy_poll: BusyPoll::default(),
             mailboxes: door.mailboxes,
             machine,
             host,
@@ -113,12 +116,17 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
+    /// Makes the loop poll for up to `limit` before it sleeps, while events follow each other that closely.
+    #[must_use]
+    pub fn with_busy_poll(self, limit: Duration) -> Reactor<M, H> {
+        Reactor { busy_poll: BusyPoll::new(limit), ..self }
+    }
+
     /// Runs until [`Post::Exit`]. An error is the poll's: the process cannot go on.
     pub fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS);
         loop {
-            let timeout = self.timeout(self.host.now());
-            match self.poll.poll(&mut events, timeout) {
+            match self.wait(&mut events) {
                 Ok(()) => {}
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
                 Err(e) => return Err(e),
@@ -132,6 +140,24 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 return Ok(());
             }
         }
+    }
+
+    fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        let timeout = self.timeout(self.host.now());
+        if timeout == Some(Duration::ZERO) {
+            return self.poll.poll(events, timeout);
+        }
+        let (began, mut result) = (Instant::now(), Ok(()));
+        let is_over = self.busy_poll.begin(began)
+            && self.busy_poll.poll(|| {
+                result = self.poll.poll(events, Some(Duration::ZERO));
+                result.is_err() || !events.is_empty() || timeout.is_some_and(|timeout| began.elapsed() >= timeout)
+            });
+        if !is_over {
+            result = self.poll.poll(events, timeout.map(|timeout| timeout.saturating_sub(began.elapsed())));
+        }
+        self.busy_poll.end(Instant::now());
+        result
     }
 
     /// How long the poll may wait.

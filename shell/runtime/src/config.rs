@@ -127,6 +127,12 @@ impl ServeConfig {
         paths::check_creatable(file, &self.data).map_err(|error| invalid(&self.effective, "ready.file", error))
     }
 
+    /// On a single core, a thread that polls would only delay the one that it waits for.
+    pub(crate) fn busy_poll(&self) -> Duration {
+        let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+        Duration::from_micros(if has_cores { self.effective.number("broker.busy_poll_us") } else { 0 })
+    }
+
     pub(crate) fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.effective.number("broker.shutdown_timeout_ms"))
     }

@@ -39,6 +39,7 @@ impl Backend for JournalBackend {
             DiskStore::open_with(&options(config), safeguards(config), context.waker(), exit)
                 .map_err(|error| exit_reason(&error, &dir))?;
         context.services.node.set_directory(Arc::new(Directory { store: store.maintenance() }));
+        store.set_busy_poll(config.busy_poll());
         self.store = Some(store);
         self.marker = ExitMarker::create(&config.data)
             .inspect_err(|error| {

@@ -118,7 +118,7 @@ pub(crate) fn spawn<B: Backend>(
     let mut threads = Vec::new();
     for ((door, handle), index) in doors.into_iter().zip(handles).zip(0..) {
         let (broker, process) = (Arc::clone(&broker), Arc::clone(process));
-        let options = options.clone();
+        let (options, busy_poll) = (options.clone(), config.busy_poll());
         let run = move || {
             let store = B::store(handle);
             #[cfg(feature = "failpoints")]
@@ -130,7 +130,8 @@ pub(crate) fn spawn<B: Backend>(
             process.send(Event::ShardRecovered);
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
-            if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits).run() {
+            if let Err(error) = Reactor::new(door, shard, Arc::clone(&process), limits).with_busy_poll(busy_poll).run()
+            {
                 process.send(Event::Exit(ExitReason::system("poll sockets", &error)));
             }
         };
