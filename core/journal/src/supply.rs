@@ -17,8 +17,6 @@ use std::collections::VecDeque;
 const FILL_STEP: u64 = 1 << 20;
 /// … each that many µs: 50 MB/s, so that pre-writing never competes with flushes for the disk.
 const FILL_PACE_US: u64 = 20_000;
-/// After so many steps a sync, so that the last one is short.
-const FILL_SYNC_STEPS: u64 = 4;
 /// A file system that is full is asked again after this.
 const RETRY_US: u64 = 1_000_000;
 /// Spare files kept beyond the reserve: what a steady flow uses between two checkpoints.
@@ -344,9 +342,13 @@ impl Supply {
                 let offset = *written;
                 let length = FILL_STEP.min(self.segment_bytes - offset);
                 *written += length;
-                let last = *written == self.segment_bytes;
-                let sync = last || (*written / FILL_STEP).is_multiple_of(FILL_SYNC_STEPS);
-                Some(DiskOp::Write { name: FileName::PoolTemp(*number), offset, pieces: zero_pieces(length), sync })
+                // Each step is synced, because a flush of the log waits behind whatever one sync writes.
+                Some(DiskOp::Write {
+                    name: FileName::PoolTemp(*number),
+                    offset,
+                    pieces: zero_pieces(length),
+                    sync: true,
+                })
             }
             Fill::Naming { job, .. } | Fill::Giving { job } => job.start(),
             _ => None,
