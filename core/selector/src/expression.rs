@@ -53,22 +53,22 @@ impl Expression {
                 };
                 combine(*negated, [value.compare(to_low, &low), value.compare(to_high, &high)])
             }
-            Expression::In(operand, set) => operand.test_text(message, |text| set.contains(text)),
-            Expression::Like(operand, pattern) => operand.test_text(message, |text| pattern.matches(text)),
+            // The Jakarta Messaging TCK requires that a number matches neither `IN` nor `NOT IN`.
+            Expression::In(operand, set) => match operand.evaluate(message) {
+                Value::Text(text) => Some(set.contains(&*text)),
+                _ => None,
+            },
+            Expression::Like(operand, pattern) => match operand.evaluate(message) {
+                Value::Null => None,
+                Value::Text(text) => Some(pattern.matches(&text)),
+                _ => Some(false),
+            },
             Expression::IsNull(operand) => Some(operand.evaluate(message) == Value::Null),
             Expression::Not(operand) => operand.truth(message).map(|truth| !truth),
             Expression::And(terms) => combine(false, terms.iter().map(|term| term.truth(message))),
             Expression::Or(terms) => combine(true, terms.iter().map(|term| term.truth(message))),
         };
         truth.map_or(Value::Null, Value::Bool)
-    }
-
-    fn test_text(&self, message: &dyn Fields, test: impl FnOnce(&str) -> bool) -> Option<bool> {
-        match self.evaluate(message) {
-            Value::Null => None,
-            Value::Text(text) => Some(test(&text)),
-            _ => Some(false),
-        }
     }
 
     pub(crate) fn equality(&self) -> Option<(Field<'_>, Key<'_>)> {

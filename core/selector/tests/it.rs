@@ -59,6 +59,7 @@ fn operators_have_their_precedence_and_promote_numbers() {
 #[test]
 fn null_is_unknown_unless_another_term_decides() {
     assert_truth(None, "x; x = x; x <> 1; x + 1 > 0; x IN ('a'); x NOT LIKE '%'; x AND yes; x OR FALSE; seven / 0 = 0");
+    assert_truth(None, "seven IN ('7'); seven NOT IN ('8'); yes NOT IN ('true')");
     assert_truth(Some(true), "x OR yes; yes OR x; bytes IS NOT NULL; seven NOT BETWEEN x AND 6");
     assert_truth(Some(false), "x AND FALSE; FALSE AND x; seven BETWEEN x AND 6");
 }

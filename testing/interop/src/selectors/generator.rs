@@ -12,7 +12,7 @@ const COMPARISONS: &[&str] = &["=", "<>", "<", "<=", ">", ">="];
 /// A rule of the specification that Artemis does not follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// A comparison of unlike types is false. Artemis makes `<>` true, and `IN` unknown.
+    /// A comparison of unlike types is false. Artemis makes `<>` true.
     UnlikeTypes,
     /// Arithmetic uses Java's numeric promotion. Artemis divides integers as doubles.
     IntegerDivision,
@@ -139,7 +139,8 @@ impl Generator<'_> {
             "b <> 1",
         ]);
         // False, or unknown without the property.
-        if self.explicit.contains(&Rule::UnlikeTypes) { format!("({text:.1} IS NULL AND absent)") } else { text.into() }
+        let is_rewritten = self.explicit.contains(&Rule::UnlikeTypes) && !text.contains(" IN ");
+        if is_rewritten { format!("({text:.1} IS NULL AND absent)") } else { text.into() }
     }
 
     fn operand(&mut self, depth: u8) -> String {
