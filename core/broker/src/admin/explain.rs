@@ -19,8 +19,10 @@ impl Executor<'_> {
         let queue = self.find(name)?;
         let subject = sequence.or_else(|| self.queues.lend(self.cx, queue, |queue, _, _| queue.first_ready())?);
         let (from, below) = subject.map_or((0, 0), |sequence| (sequence, sequence.saturating_add(1)));
-        let scan =
-            Scan { from, below, states: State::ALL.into(), content_bytes: FIELDS_BYTES.into(), ..Scan::default() };
+        // The store may be the very thing that has failed, so it is read only if the answer depends on that.
+        let is_known = sequence.is_none() && cause_for_all(self.local_queue(name)?).is_some();
+        let content_bytes = if is_known { 0 } else { FIELDS_BYTES.into() };
+        let scan = Scan { from, below, states: State::ALL.into(), content_bytes, ..Scan::default() };
         self.scan(id, name, &scan, if sequence.is_some() { Purpose::ExplainMessage } else { Purpose::ExplainQueue })
     }
 
@@ -42,7 +44,7 @@ impl Executor<'_> {
             self.target_full(queue, Reason::Expired),
             queue.prepared().next().map(Cause::InDoubt),
             queue.lane_of(None).map(|lane| Cause::Moving(outgoing_lane_id(lane))),
-            slice.messages.first().and_then(|message| self.cause_of(queue, message)),
+            slice.messages.first().and_then(|message| cause_for_all(queue).or_else(|| self.cause_of(queue, message))),
             queue.any_damaged().map(Cause::Damaged),
             queue.longest_held().and_then(|entry| self.holder(&entry)).map(Cause::Held),
             queue.transactions().find(|txn| queue.is_open(*txn)).map(Cause::InTransaction),
@@ -123,6 +125,12 @@ impl Executor<'_> {
             waiting,
         })
     }
+}
+
+/// Returns what holds back every ready message of a queue, whatever its content.
+fn cause_for_all(queue: &Queue) -> Option<Cause> {
+    let has_no_taker = queue.consumer_ids().next().is_none() && !queue.has_groups();
+    queue.is_paused().then_some(Cause::Paused).or(has_no_taker.then_some(Cause::NoConsumer))
 }
 
 fn undecided(queue: &Queue, txn: TxnId) -> Cause {

@@ -2,7 +2,7 @@
 
 use super::declare::AwaitingQueue;
 use super::scan::Purpose;
-use super::{Executor, Step, conflict, not_found, queue_missing};
+use super::{Executor, Step, conflict, queue_missing};
 use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, RefusalKind, Removal, Reply};
 use crate::error::Error;
 use crate::links::LARGE_FROM_BYTES;
@@ -33,9 +33,7 @@ impl Executor<'_> {
     ) -> Step {
         if let Some(missing) = self.missing_target(&name, &command) {
             let missing = self.topology.queue_name(missing)?;
-            if !self.topology.address_policy(&self.cx.config, missing.as_str()).auto_create {
-                return Err(not_found(missing.as_str()));
-            }
+            self.check_implicit_creation(missing.as_str())?;
             self.admin.awaiting_queue.insert(id, AwaitingQueue::Retry(Command::Messages { queue: name, command }));
             self.topology.require_for(self.cx, user, missing, Waiter::Command(id));
             return Ok(None);

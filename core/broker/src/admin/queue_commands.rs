@@ -16,6 +16,16 @@ impl Executor<'_> {
         self.queues.get(self.find(name)?).ok_or_else(|| not_found(name))
     }
 
+    /// Checks that a command may create its missing target. A queue would take over the plain name of a topic.
+    pub(super) fn check_implicit_creation(&self, name: &str) -> Result<(), Refusal> {
+        if self.topology.directory().topic(name).is_some() {
+            let detail =
+                format!("\"{name}\" is a topic, and this command needs a queue; name another or create it first");
+            return Err(queue_missing(detail));
+        }
+        if self.topology.address_policy(&self.cx.config, name).auto_create { Ok(()) } else { Err(not_found(name)) }
+    }
+
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
         let queue = self.local_queue(&name)?;
         let command = Command::QueueDelete { name, force, by: by.filter(|_| force) };
@@ -102,11 +112,11 @@ impl Executor<'_> {
                 self.admin.emptying.insert(id, source);
                 self.queues.begin_move(self.cx, id, source, target, limit, strip_ttl);
             }
-            Err(_) if self.topology.address_policy(&self.cx.config, name.as_str()).auto_create => {
+            Err(_) => {
+                self.check_implicit_creation(name.as_str())?;
                 self.admin.awaiting_queue.insert(id, AwaitingQueue::Retry(Command::QueueMove { from, to, limit }));
                 self.topology.require_for(self.cx, user, name, Waiter::Command(id));
             }
-            Err(missing) => return Err(missing),
         }
         Ok(None)
     }

@@ -99,7 +99,7 @@ impl StoreOutbox {
         };
         let destination = Destination {
             address: Some(&address),
-            bare_is_topic: false,
+            bare_is_topic: broker.is_only_topic(&address),
             client_id: "packhorse.outbox".into(),
             link_name: address.clone(),
             peer: "database".into(),

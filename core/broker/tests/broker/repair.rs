@@ -128,3 +128,16 @@ fn a_paused_queue_serves_producers_and_browsers_but_no_consumer() {
         assert_eq!(world[c].numbers(r), [1, 2]);
     });
 }
+
+#[test]
+fn no_command_creates_a_queue_that_would_hide_a_topic() {
+    each(|world| {
+        world.fill("topic://t", [1]);
+        world.fill("q", [2]);
+        let moving = Command::QueueMove { from: "q".into(), to: "t".into(), limit: 1 };
+        for command in [moving, on("t", MessageCommand::Insert(vec![message(3, true)]))] {
+            assert_eq!(world.refused(command), "queue-not-found");
+        }
+        assert_eq!((world.exists("t"), world.take("q")), (false, vec![(2, 0)]));
+    });
+}

@@ -42,6 +42,9 @@ fn pg_15_each_committed_row_is_enqueued_once_despite_reversed_commits_rollbacks_
             assert_eq!(receive(&broker, queue, 1200), numbers(1..=1200));
         }
     }
+    // The plain name of a topic must not become a queue.
+    send(&site, "t", 1);
+    until("the subscription", || broker.queue(subscription)["depth"] == 1201);
 }
 
 #[test]
