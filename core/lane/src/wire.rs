@@ -12,7 +12,7 @@ pub use lane::{Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response,
 pub use message::Transfer;
 pub use patterns::Patterns;
 pub use session::{Advert, Control, Hello, Member, QueueState, Terms};
-pub use topics::{Audience, Interest, TopicFrame};
+pub use topics::{Audience, Interest, NamedSubscription, TopicFrame};
 
 use alloc::vec::Vec;
 use codec::wire_enum;

@@ -184,6 +184,10 @@ impl Executor<'_> {
             );
             return Err(conflict("subscription-in-use", detail));
         }
+        if !force && self.queues.is_active_elsewhere(queue) {
+            let detail = format!("subscription \"{name}\" has a consumer on another node; close that first");
+            return Err(conflict("subscription-in-use", detail));
+        }
         self.queues.end_subscription(self.cx, self.topology, queue);
         self.reply_when_stored(id, TopicReply::Deleted(name, messages))
     }

@@ -6,7 +6,7 @@
 use super::Env;
 use super::interests::{GRACE_MS, Interests, Way, audience_of, own_tag};
 use crate::context::Context;
-use crate::mail::Session;
+use crate::mail::{Binding, Session};
 use crate::queues::QueueSet;
 use crate::topology::Topology;
 use packhorse_lane::wire::{Audience, Terms, Wire};
@@ -134,8 +134,7 @@ impl Forwarders {
         local.extend(queues.bindings_of(topic).map(|binding| audience_of(cx, binding)));
         let mut ways = interests.ways(cx, topic);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
-        let keys: BTreeSet<_> =
-            queues.bindings_of(topic).filter_map(|binding| Some(binding.key.as_ref()?.digest())).collect();
+        let keys: BTreeSet<_> = queues.bindings_of(topic).filter_map(Binding::digest).collect();
         let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
         local.extend(also_here.map(|(audience, _)| *audience));
         ways.retain(|audience, _| !local.contains(audience));

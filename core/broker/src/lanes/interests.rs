@@ -19,7 +19,7 @@ pub(crate) const INTEREST_KIND: u8 = 34;
 pub(super) const GRACE_MS: u64 = 60_000;
 
 /// A longer list of interests is replaced by a less exact one.
-const MAX_LIST_BYTES: usize = 1 << 20;
+pub(super) const MAX_LIST_BYTES: usize = 1 << 20;
 
 wire_struct! {
     /// A bridge or cluster connection, across all its sessions.
@@ -227,12 +227,10 @@ pub(super) fn own_tag(cx: &Context) -> u64 {
 
 /// Returns the audience that a local subscription belongs to.
 pub(super) fn audience_of(cx: &Context, binding: &Binding) -> Audience {
-    match (&cx.network.cluster, &binding.key) {
-        (None, _) => Audience::Broker(own_tag(cx)),
-        (Some(_), None) => Audience::Node(own_tag(cx)),
-        (Some(cluster), Some(key)) => {
-            Audience::Subscription { cluster: stable_hash(cluster.name.as_bytes()), key: key.digest() }
-        }
+    let Some(cluster) = &cx.network.cluster else { return Audience::Broker(own_tag(cx)) };
+    match binding.digest() {
+        None => Audience::Node(own_tag(cx)),
+        Some(key) => Audience::Subscription { cluster: stable_hash(cluster.name.as_bytes()), key },
     }
 }
 

@@ -1,17 +1,20 @@
 //! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers. Registry only.
 
 use super::forwarders::FORWARDER_KIND;
-use super::interests::Interests;
+use super::interests::{Interests, MAX_LIST_BYTES};
 use super::{Env, Lanes};
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{Binding, REGISTRY, Session, SessionRef, SubscriptionKey};
+use crate::mail::{Binding, REGISTRY, Session, SessionRef};
 use crate::queues::{QueueSet, subscribes_to};
 use crate::topology::{Topology, Waiter};
 use packhorse_access::Right;
-use packhorse_lane::wire::{Advert, Audience, Frame, Interest, LaneRefusal, QueueState, TopicFrame, Wire};
+use packhorse_lane::wire::{
+    Advert, Audience, Frame, Interest, LaneRefusal, NamedSubscription, QueueState, TopicFrame, Wire,
+};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 use packhorse_store::Meta;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -26,6 +29,7 @@ pub(super) struct TopicExchange {
     pub(super) interests: Interests,
     /// The latest list for each session.
     sent: BTreeMap<SessionRef, Vec<Interest>>,
+    sent_names: BTreeMap<SessionRef, Vec<NamedSubscription>>,
     /// Sessions of bridges that were removed.
     withdrawn: BTreeSet<SessionRef>,
     /// Hashes of subscriptions that are being removed because another node said so, which needs no echo.
@@ -50,7 +54,7 @@ impl Env<'_> {
             QueueKind::Queue => Some(session.clone()),
             _ if !session.carries_topics => None,
             QueueKind::Forwarder => Some(self.shared.forwarders.get(self.id)?.view_of(session)),
-            _ => (session.is_cluster() && self.queues.binding(self.id)?.key.is_some()).then(|| session.clone()),
+            _ => (session.is_cluster() && self.queues.may_pair(self.id, session.peer())).then(|| session.clone()),
         }
     }
 }
@@ -102,7 +106,10 @@ impl Lanes {
             let is_up = |session| self.shared.outlets.session(session).is_some();
             topics.interests.expire(now_ms, is_up);
             topics.sent.retain(|session, _| is_up(*session));
+            topics.sent_names.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session| is_up(*session));
+            let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
+            queues.retain_nodes(cx, topology, &nodes.map(|session| session.peer()).collect());
             self.route_topics(cx, topology, queues, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
@@ -115,6 +122,7 @@ impl Lanes {
 
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let (topics, mut work) = (&mut self.topics, 0);
+        let names = LazyCell::new(|| queues.named_subscriptions(MAX_LIST_BYTES));
         for session in
             self.shared.outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>()
         {
@@ -123,6 +131,11 @@ impl Lanes {
             // Any other way to the same audience is better than one into a draining node.
             wanted.iter_mut().for_each(|interest| interest.interrupted |= self.shared.draining);
             work += wanted.len().max(queues.bindings().count());
+            // The names go first, because they say which of the interests are no-local.
+            if session.is_cluster() && topics.sent_names.get(&session.id) != Some(&*names) {
+                self.shared.outlets.send(Some(session.id), &Frame::Topic(TopicFrame::Named(names.clone())));
+                topics.sent_names.insert(session.id, names.clone());
+            }
             if topics.sent.get(&session.id) != Some(&wanted) {
                 let hands_over = self.shared.draining && session.is_cluster();
                 for (_, binding) in queues.bindings().filter(|(_, binding)| hands_over && binding.is_durable()) {
@@ -179,12 +192,16 @@ impl Lanes {
                 self.on_forwarder_advert(cx, topology, queues, from, audience, advert)
             }
             TopicFrame::Unsubscribed { key } if from.is_cluster() => {
-                let named = queues
-                    .bindings()
-                    .find(|(_, binding)| binding.key.as_ref().map(SubscriptionKey::digest) == Some(key));
+                let named = queues.bindings().find(|(_, binding)| binding.digest() == Some(key));
                 if let Some(id) = named.map(|(id, _)| id).filter(|id| !queues.has_subscribers(*id)) {
                     self.topics.removing.insert(key);
                     queues.end_subscription(cx, topology, id);
+                }
+            }
+            TopicFrame::Named(names) if from.is_cluster() => {
+                for id in queues.set_names_of(cx, topology, from.peer(), names) {
+                    self.stations.entry(id).or_default().invalidate_pairings();
+                    self.shared.agenda.push(id);
                 }
             }
             TopicFrame::Handover(definition) if from.is_cluster() => take_over(cx, topology, queues, from, &definition),

@@ -71,6 +71,11 @@ impl Binding {
         self.selector.as_deref().map(Selector::text)
     }
 
+    /// Identifies a named subscription in a cluster. One name with different filters makes different subscriptions.
+    pub(crate) fn digest(&self) -> Option<u64> {
+        self.key.is_some().then(|| stable_hash(&Binding { shared: false, ..self.clone() }.encode()))
+    }
+
     pub(crate) fn takes_same_messages(&self, other: &Binding) -> bool {
         (&self.topic, &self.selector, self.no_local) == (&other.topic, &other.selector, other.no_local)
     }

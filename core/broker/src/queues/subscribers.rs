@@ -115,6 +115,9 @@ impl QueueSet {
         );
         self.slots[slot].queue.set_consumer_options(consumer, options);
         let subscribed = OpenStep::Subscribed { queue: id, consumer }.of(from);
+        if id.kind() == QueueKind::Subscription && self.subscribers.links_of(slot).nth(1).is_none() {
+            self.announce_activity(cx, id);
+        }
         if id.kind() == QueueKind::Subscription && !id.is_transient() {
             // The subscription may be new.
             cx.when_durable(Due::mail(from.shard, subscribed));
@@ -137,8 +140,11 @@ impl QueueSet {
         };
         self.apply(cx, subscriber.slot, input);
         let id = self.slots[subscriber.slot].queue.id();
-        if id.kind() == QueueKind::Subscription && id.is_transient() {
-            cx.outbox.post(TopicsMail::EndUnused(id, None).into());
+        if id.kind() == QueueKind::Subscription && !self.has_subscribers(id) {
+            self.announce_activity(cx, id);
+            if id.is_transient() {
+                cx.outbox.post(TopicsMail::EndUnused(id, None).into());
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! worked out when sources and subscriptions come and go, so that a publish looks nothing up.
 
 mod backlog;
+mod cluster;
 mod fan_out;
 mod publishers;
 mod subscriptions;
@@ -15,6 +16,7 @@ use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, TopicsMail};
 use crate::topology::virtual_topic_of;
+use cluster::Elsewhere;
 use packhorse_lane::wire::Audience;
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence};
 use packhorse_selector::Selector;
@@ -37,6 +39,7 @@ pub(super) struct Topics {
     feeds: BTreeMap<usize, BTreeSet<usize>>,
     /// Forwarders to a subscription of this cluster, with its key. A local queue of that subscription replaces them.
     stand_ins: BTreeMap<usize, u64>,
+    elsewhere: Elsewhere,
     /// Sources that have messages to pass on.
     backlogged: BTreeSet<usize>,
     /// Sources whose capacity depends on their targets.
@@ -80,7 +83,7 @@ fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
     match audience {
         Audience::Broker(_) => true,
         Audience::Node(_) => binding.key.is_none(),
-        Audience::Subscription { key, .. } => binding.key.as_ref().is_some_and(|own| own.digest() == key),
+        Audience::Subscription { key, .. } => binding.digest() == Some(key),
     }
 }
 
@@ -158,8 +161,7 @@ impl QueueSet {
     /// Makes a subscription a target of all matching sources. With `gets_backlog`, also of what they hold now.
     fn bind(&mut self, cx: &mut Context, slot: usize, binding: Arc<Binding>, gets_backlog: bool) {
         let pattern = binding.topic.clone();
-        let served =
-            binding.key.as_ref().map(|key| self.disconnect_stand_ins(key.digest(), &pattern)).unwrap_or_default();
+        let served = binding.digest().map(|key| self.disconnect_stand_ins(key, &pattern)).unwrap_or_default();
         self.topics.bindings.insert(slot, binding);
         if pattern.has_wildcards() {
             self.topics.wildcards.insert(slot);
@@ -190,8 +192,8 @@ impl QueueSet {
         self.topics.virtual_queues.remove(&slot);
         self.topics.exact.remove(&(binding.topic.as_name().clone(), slot));
         announce(cx, binding.topic.clone());
-        if let Some(key) = binding.key.clone().filter(|key| key.durable) {
-            cx.outbox.post(Body::Lanes(LanesMail::Unsubscribed(key.digest())));
+        if let Some(digest) = binding.digest().filter(|_| binding.is_durable()) {
+            cx.outbox.post(Body::Lanes(LanesMail::Unsubscribed(digest)));
         }
     }
 
@@ -253,7 +255,8 @@ impl QueueSet {
         let Some(slot) = self.slot(id) else { return };
         self.disconnect(slot);
         if let Some(source) = topic.and_then(|topic| self.slot(topic)) {
-            self.connect(source, slot, Target { id, selectors, no_local: None, since: 0 });
+            let no_local = cluster_key.and_then(|key| self.topics.elsewhere.no_local(key));
+            self.connect(source, slot, Target { id, selectors, no_local, since: 0 });
             self.topics.stand_ins.extend(cluster_key.map(|key| (slot, key)));
         }
     }

@@ -16,10 +16,28 @@ wire_enum! {
         1 => Interests(interests: Vec<Interest>),
         /// For the forwarder of the named topic and this audience.
         2 => Advert { audience: Audience, advert: Advert },
-        /// Between nodes of a cluster: the durable subscription whose key has this hash was removed.
+        /// Between nodes of a cluster: the durable subscription whose definition has this hash was removed.
         3 => Unsubscribed { key: u64 },
         /// From a draining node: the definition of a durable subscription that must outlast it.
         4 => Handover(definition: Bytes),
+        /// Between nodes of a cluster: the sender's durable and shared subscriptions. It replaces the previous list.
+        5 => Named(subscriptions: Vec<NamedSubscription>),
+    }
+}
+
+wire_struct! {
+    /// A durable or shared subscription on a node of a cluster.
+    pub struct NamedSubscription {
+        /// The hash of its name and client id.
+        pub key: u64,
+        /// The hash of those, its topic and its filters.
+        pub definition: u64,
+        /// The name of its topic, or a pattern.
+        pub topic: QueueName,
+        /// The hash of the client id whose messages it leaves out.
+        pub no_local: Option<u64>,
+        /// Whether it has a consumer on that node.
+        pub active: bool,
     }
 }
 
@@ -31,7 +49,7 @@ wire_enum! {
         1 => Broker(broker: u64),
         /// The subscriptions of a cluster node that are neither durable nor shared.
         2 => Node(broker: u64),
-        /// A durable or shared subscription, on any node that has it, by the hashes of the cluster's name and its key.
+        /// A durable or shared subscription, on any node that has it, by the hashes of the cluster's name and its definition.
         3 => Subscription { cluster: u64, key: u64 },
     }
 }

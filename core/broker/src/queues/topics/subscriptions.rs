@@ -21,7 +21,9 @@ impl QueueSet {
                 Err(error) => cx.outbox.answer(join.from, Answer::Ended(error)),
             },
             TopicsMail::EndUnused(id, link) => {
-                if !self.has_subscribers(id) {
+                // A subscription that is not shared may still have its own client's lost connection on another node.
+                let is_shared = self.binding(id).is_some_and(|binding| binding.shared);
+                if !(self.has_subscribers(id) || is_shared && self.is_active_elsewhere(id)) {
                     self.end_subscription(cx, topology, id);
                 }
                 if let Some(to) = link {
@@ -71,7 +73,7 @@ impl QueueSet {
         let missing = || Error::new(ErrorKind::NotFound, format!("there is no durable {key}"));
         let (id, binding) = self.find_subscription(topology, key).ok_or_else(missing)?;
         cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
-        if self.has_subscribers(id) {
+        if self.has_subscribers(id) || self.is_active_elsewhere(id) {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
         }
         Ok(id)
@@ -88,6 +90,7 @@ impl QueueSet {
         if *is_lookup && existing.as_ref().is_none_or(|(_, current)| **current != *wanted) {
             return Err(Error::new(ErrorKind::NotFound, format!("there is no durable {key}")));
         }
+        self.check_other_nodes(cx, join)?;
         let Some((id, current)) = existing else { return self.create_subscription(cx, topology, user, wanted) };
         // Knowing the name must not be enough to destroy a subscription to another topic.
         if current.topic != wanted.topic || !cx.may_use_temporary(user, current.topic.as_name()) {

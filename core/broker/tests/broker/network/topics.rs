@@ -180,3 +180,70 @@ fn the_queue_of_a_virtual_topic_gets_one_copy_from_every_node() {
         assert_eq!(got, [(0, 0), (1, 0), (2, 0)]);
     });
 }
+
+#[test]
+fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
+    let (old, new) = (Sub { selector: URGENT, ..DURABLE }, Sub { selector: Some("JMSPriority < 5"), ..DURABLE });
+    for is_reachable in [true, false] {
+        meshes(3, |mesh| {
+            cluster(mesh);
+            old.take(&mut mesh[B], "a");
+            publish(&mut mesh[B], [Msg::new(0).priority(9)]);
+            if !is_reachable {
+                mesh.isolated.push(B);
+                mesh.cut(B);
+            }
+            mesh.pass(10);
+            let (c, link) = new.listen(&mut mesh[A], "a");
+            mesh.pass(1_000);
+            assert_eq!(mesh[A][c].numbers(link), NOTHING);
+            mesh[A][c].close();
+            mesh.isolated.clear();
+            mesh.pass(60_000);
+            publish(&mut mesh[B], [Msg::new(1).priority(9), Msg::new(2)]);
+            mesh.pass(1_000);
+            let (c, link) = new.listen(&mut mesh[A], "a");
+            mesh.pass(1_000);
+            assert_eq!((mesh[A][c].numbers(link), topic(&mut mesh[B]).subscriptions), (vec![2], 0));
+        });
+    }
+}
+
+#[test]
+fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
+    for sub in [GLOBAL, Sub { durable: false, ..GLOBAL }] {
+        meshes(3, |mesh| {
+            cluster(mesh);
+            let (near, far) = (mesh[A].client("near"), mesh[B].client("far"));
+            let (local, remote) = (sub.attach(&mut mesh[A], near, 0), sub.attach(&mut mesh[B], far, 0));
+            send(mesh, A, 0..3);
+            mesh[A][near].detach(local, true);
+            mesh.pass(10);
+            let other = Sub { selector: URGENT, ..sub }.attach(&mut mesh[A], near, 0);
+            assert_eq!(mesh[A][near].links[other].ended.as_deref(), Some("amqp:resource-locked"));
+            if sub.durable {
+                assert_eq!(unsubscribe(&mut mesh[A], near, sub.name), "amqp:resource-locked");
+            }
+            mesh[B][far].credit(remote, 10);
+            mesh.pass(1_000);
+            assert_eq!(mesh[B][far].numbers(remote), [0, 1, 2]);
+            mesh[B][far].accept_all(remote);
+            mesh[B][far].detach(remote, true);
+            mesh.pass(1_000);
+            assert_eq!([A, B].map(|node| topic(&mut mesh[node]).subscriptions), [0, 0]);
+        });
+    }
+}
+
+#[test]
+fn no_local_leaves_out_what_the_client_publishes_on_another_node() {
+    meshes(3, |mesh| {
+        cluster(mesh);
+        let sub = Sub { no_local: true, ..DURABLE };
+        sub.take(&mut mesh[B], "publisher");
+        mesh.pass(10);
+        publish(&mut mesh[A], [Msg::new(0)]);
+        send(mesh, A, 1..2);
+        assert_eq!(sub.take(&mut mesh[B], "publisher"), [1]);
+    });
+}

@@ -1,0 +1,145 @@
+//! The durable and shared subscriptions on the other nodes of a cluster, and what they mean for those on this node.
+
+use super::announce;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Binding, ClientKey, Join};
+use crate::queues::QueueSet;
+use crate::topology::Topology;
+use packhorse_access::Right;
+use packhorse_lane::wire::{NamedSubscription, Wire};
+use packhorse_model::{BrokerId, QueueId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The latest list of each node.
+#[derive(Debug, Default)]
+pub(super) struct Elsewhere(BTreeMap<BrokerId, Names>);
+
+#[derive(Debug, Default)]
+struct Names {
+    by_key: BTreeMap<u64, NamedSubscription>,
+    /// By definition. It outlasts the session, because messages are still kept for the node.
+    no_local: BTreeMap<u64, ClientKey>,
+}
+
+impl Elsewhere {
+    pub(super) fn no_local(&self, definition: u64) -> Option<ClientKey> {
+        self.0.values().find_map(|names| names.no_local.get(&definition).copied())
+    }
+
+    fn with_key_of(&self, binding: &Binding) -> impl Iterator<Item = &NamedSubscription> {
+        let key = binding.key.as_ref().filter(|_| !self.0.is_empty()).map(|key| key.digest());
+        self.0.values().filter_map(move |names| names.by_key.get(&key?))
+    }
+
+    fn is_active(&self, binding: &Binding) -> bool {
+        self.with_key_of(binding).any(|other| other.active && Some(other.definition) == binding.digest())
+    }
+}
+
+impl QueueSet {
+    /// Lists this node's subscriptions. Beyond `max_bytes`, those without a consumer are left out first.
+    pub(crate) fn named_subscriptions(&self, max_bytes: usize) -> Vec<NamedSubscription> {
+        let describe = |(id, binding): (QueueId, &Binding)| {
+            Some(NamedSubscription {
+                key: binding.key.as_ref()?.digest(),
+                definition: binding.digest()?,
+                topic: binding.topic.as_name().clone(),
+                no_local: binding.no_local.map(|client| client.0),
+                active: self.has_subscribers(id),
+            })
+        };
+        let (mut names, mut bytes): (Vec<_>, _) = (self.bindings().filter_map(describe).collect(), 0);
+        names.sort_by_key(|name| !name.active);
+        names.retain(|name| {
+            bytes += name.encode().len();
+            bytes <= max_bytes
+        });
+        names
+    }
+
+    /// Takes a node's new list. Returns the local subscriptions whose pairing with that node may have changed.
+    pub(crate) fn set_names_of(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        node: BrokerId,
+        list: Vec<NamedSubscription>,
+    ) -> Vec<QueueId> {
+        let old = self.topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
+        let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
+        let new: BTreeMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
+        let (mut replaced, mut changed) = (Vec::new(), Vec::new());
+        for (id, binding) in self.bindings() {
+            let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
+                continue;
+            };
+            let [before, now] = [&old, &new].map(|names| names.get(&key).filter(|name| name.definition != definition));
+            // Only a consumer that has just attached is known to be newer than the definition on this node.
+            if now.is_some_and(|name| name.active) && now != before && !self.has_subscribers(id) {
+                replaced.push(id);
+            } else if before.is_some() != now.is_some() {
+                changed.push(id);
+            }
+        }
+        self.topics.elsewhere.0.insert(node, Names { by_key: new, no_local });
+        replaced.into_iter().for_each(|id| self.end_subscription(cx, topology, id));
+        self.end_abandoned(cx, topology);
+        changed
+    }
+
+    /// Forgets the consumers of the nodes that are not connected any more.
+    pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &BTreeSet<BrokerId>) {
+        let mut has_changed = false;
+        self.topics.elsewhere.0.retain(|node, names| {
+            has_changed |= !connected.contains(node) && !std::mem::take(&mut names.by_key).is_empty();
+            !(names.by_key.is_empty() && names.no_local.is_empty())
+        });
+        if has_changed {
+            self.end_abandoned(cx, topology);
+        }
+    }
+
+    /// Ends the non-durable subscriptions that only held messages for consumers on other nodes, once those have left.
+    fn end_abandoned(&mut self, cx: &mut Context, topology: &mut Topology) {
+        let shared = self.bindings().filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
+        let unused = shared.map(|(id, _)| id).filter(|id| !self.has_subscribers(*id) && !self.is_active_elsewhere(*id));
+        for id in unused.collect::<Vec<_>>() {
+            self.end_subscription(cx, topology, id);
+        }
+    }
+
+    /// Tells the other nodes that a subscription has gained its first consumer or lost its last.
+    pub(in crate::queues) fn announce_activity(&self, cx: &mut Context, id: QueueId) {
+        if let Some(binding) = self.binding(id).filter(|it| it.key.is_some() && cx.network.cluster.is_some()) {
+            announce(cx, binding.topic.clone());
+        }
+    }
+
+    pub(crate) fn is_active_elsewhere(&self, id: QueueId) -> bool {
+        self.binding(id).is_some_and(|binding| self.topics.elsewhere.is_active(binding))
+    }
+
+    /// Returns whether a subscription may exchange messages with the one of its name on a node.
+    pub(crate) fn may_pair(&self, id: QueueId, node: BrokerId) -> bool {
+        let Some(binding @ Binding { key: Some(key), .. }) = self.binding(id) else { return false };
+        let other = self.topics.elsewhere.0.get(&node).and_then(|names| names.by_key.get(&key.digest()));
+        other.is_none_or(|other| Some(other.definition) == binding.digest())
+    }
+
+    /// Applies the rules for joining, replacing and removing a subscription to its parts on other nodes.
+    pub(super) fn check_other_nodes(&self, cx: &Context, join: &Join) -> Result<(), Error> {
+        let Some(key) = &join.binding.key else { return Ok(()) };
+        for other in self.topics.elsewhere.with_key_of(&join.binding) {
+            let differs = Some(other.definition) != join.binding.digest();
+            if differs {
+                cx.access.authorize(&join.user, Right::Receive, other.topic.as_str())?;
+            }
+            if other.active && (join.is_lookup || differs && join.binding.shared) {
+                let text = format!("{key} has an active consumer on another node, which must close first");
+                return Err(Error::new(ErrorKind::Locked, text));
+            }
+        }
+        Ok(())
+    }
+}
