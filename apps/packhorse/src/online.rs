@@ -37,7 +37,7 @@ pub(crate) fn status(online: &Online) -> End {
             table.row([name.to_string(), text(&status["totals"][name])]);
         }
         table.row(["memory_bytes".into(), text(&status["memory_bytes"])]);
-        for part in ["transactions", "store", "disk", "scrub", "database"] {
+        for part in ["transactions", "store", "disk", "compaction", "scrub", "database"] {
             for (name, value) in status[part].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
                 table.row([format!("{part}.{name}"), text(value)]);
             }

@@ -160,6 +160,7 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         memory_bytes: report.memory_bytes,
         store: report.store.into(),
         disk: node.directory().and_then(|directory| directory.disk()),
+        compaction: node.directory().and_then(|directory| directory.compaction()),
         database: node.database(),
         transactions: report.transactions.into(),
         alarms: report.alarms.into_iter().map(Into::into).collect(),
@@ -184,6 +185,7 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
         shards: app.gateway.shards(),
         certificate_expiry: app.node.certificate_expiry(),
         disk: app.node.directory().and_then(|directory| directory.disk()),
+        compaction: app.node.directory().and_then(|directory| directory.compaction()),
     };
     if app.node.phase() == Phase::Standby {
         return Ok((headers, metrics::render_standby(about)).into_response());

@@ -7,6 +7,25 @@ use utoipa::ToSchema;
 pub trait DataDirectory: Send + Sync {
     /// Returns the free space, if the file system reports it.
     fn disk(&self) -> Option<DiskStatus>;
+
+    /// Returns what compaction has done since the start, if the store compacts.
+    fn compaction(&self) -> Option<CompactionStatus> {
+        None
+    }
+}
+
+/// Journal compaction since the start.
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct CompactionStatus {
+    /// Number of segments that compaction has emptied.
+    pub segments: u64,
+    /// Total size of these segments.
+    pub emptied_bytes: u64,
+    /// Bytes written to copy what was live in them.
+    pub written_bytes: u64,
+    /// Message bodies and index pages that were left in place because they were damaged or unreadable.
+    pub read_errors: u64,
 }
 
 /// Space on the volume of the data directory.

@@ -38,7 +38,7 @@ mod upload;
 mod users;
 
 pub use database::{DatabaseStatus, LeaseHolder, NodeAnswers};
-pub use directory::{DataDirectory, DiskStatus};
+pub use directory::{CompactionStatus, DataDirectory, DiskStatus};
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};

@@ -6,7 +6,7 @@ mod network;
 mod queues;
 mod topics;
 
-use crate::DiskStatus;
+use crate::{CompactionStatus, DiskStatus};
 pub(crate) use network::Network;
 use packhorse_broker::{QueueInDoubt, ShardReport, Survey};
 use prometheus_client::collector::Collector;
@@ -29,6 +29,7 @@ pub(crate) struct About {
     /// In seconds since the Unix epoch.
     pub(crate) certificate_expiry: Option<u64>,
     pub(crate) disk: Option<DiskStatus>,
+    pub(crate) compaction: Option<CompactionStatus>,
 }
 
 pub(crate) fn render(
@@ -74,6 +75,7 @@ pub fn describe_metrics() -> String {
         shards: 0,
         certificate_expiry: Some(0),
         disk: Some(DiskStatus::default()),
+        compaction: Some(CompactionStatus::default()),
     };
     render(about, ShardReport::default(), Some(Network::default()), Some(Topics::default()), Some(Survey::default()))
 }
@@ -211,6 +213,12 @@ fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
         metric(out, "disk_free_bytes", "Disk space for new data, not counting the reserve", disk.free_bytes)?;
         metric(out, "disk_watermark_bytes", "Free disk space below which producers are paused", disk.watermark_bytes)?;
         metric(out, "disk_reserve_bytes", "Preallocated space for consuming on a full disk", disk.reserve_bytes)?;
+    }
+    if let Some(CompactionStatus { segments, emptied_bytes, written_bytes, read_errors }) = about.compaction {
+        metric(out, "compaction_segments_total", "Journal segments emptied by compaction", segments)?;
+        metric(out, "compaction_emptied_bytes_total", "Bytes of the segments emptied by compaction", emptied_bytes)?;
+        metric(out, "compaction_written_bytes_total", "Bytes written by compaction", written_bytes)?;
+        metric(out, "compaction_read_errors_total", "Bodies and pages that compaction could not read", read_errors)?;
     }
     Ok(())
 }

@@ -162,6 +162,8 @@ pub(crate) struct Status {
     pub(crate) store: Store,
     /// Null if the store is a database.
     pub(crate) disk: Option<crate::DiskStatus>,
+    /// Null if the store is a database.
+    pub(crate) compaction: Option<crate::CompactionStatus>,
     pub(crate) transactions: Figures,
     /// Null if the store is the journal.
     pub(crate) database: Option<crate::DatabaseStatus>,

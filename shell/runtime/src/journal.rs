@@ -7,7 +7,7 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::exit_marker::{ExitMarker, LastExit};
 use directory::Directory;
-use packhorse_disk::{DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore};
+use packhorse_disk::{Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore};
 use packhorse_model::BrokerId;
 use packhorse_store::{Failure, UncleanExit};
 use std::sync::Arc;
@@ -40,6 +40,7 @@ impl Backend for JournalBackend {
                 .map_err(|error| exit_reason(&error, &dir))?;
         context.services.node.set_directory(Arc::new(Directory { store: store.maintenance() }));
         store.set_busy_poll(config.busy_poll());
+        store.observe_compaction(log_compaction);
         self.store = Some(store);
         self.marker = ExitMarker::create(&config.data)
             .inspect_err(|error| {
@@ -91,6 +92,24 @@ fn exit_reason(error: &OpenError, dir: &str) -> ExitReason {
         65 => ExitReason::Data(text),
         66 => ExitReason::InUse(text),
         _ => ExitReason::Storage(text),
+    }
+}
+
+fn log_compaction(before: Compaction, after: Compaction) {
+    if after.segments > before.segments {
+        tracing::info!(
+            "compaction emptied {} journal segments of {} bytes by writing {} bytes",
+            after.segments - before.segments,
+            after.emptied_bytes - before.emptied_bytes,
+            after.written_bytes - before.written_bytes
+        );
+    }
+    if after.read_errors > before.read_errors {
+        tracing::error!(
+            "compaction left {} damaged or unreadable message bodies or index pages in place; check the disk, and run \
+             `packhorse journal verify` to list the affected messages",
+            after.read_errors - before.read_errors
+        );
     }
 }
 
