@@ -5,6 +5,8 @@ use crate::system::{Running, System};
 use crate::usage::{self, Snapshot};
 use packhorse_client::{AckMode, ConnectOptions, Consumer, Message, Session};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// A message or reply that takes longer than this counts as lost.
@@ -64,6 +66,11 @@ impl Broker {
         Ok(usage::rss_mib(&Snapshot::take()?.family(self.running.pid)))
     }
 
+    /// Returns the space allocated to the broker's directory.
+    pub(super) fn disk_mib(&self) -> Result<f64> {
+        Ok(allocated_bytes(self.dir.path())? as f64 / f64::from(1 << 20))
+    }
+
     pub(super) async fn idle_rss_kib(&self) -> Result<f64> {
         tokio::time::sleep(SETTLE_TIME).await;
         Ok(self.rss_mib()? * 1024.0)
@@ -73,6 +80,17 @@ impl Broker {
     pub(super) fn peak_rss_mib(&self) -> Result<f64> {
         Ok(usage::memory_mib(&Snapshot::take()?.family(self.running.pid), "VmHWM:"))
     }
+}
+
+fn allocated_bytes(dir: &Path) -> Result<u64> {
+    let mut bytes = 0;
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        // The broker may have renamed or deleted the file since it was listed.
+        let Ok(metadata) = path.metadata() else { continue };
+        bytes += if metadata.is_dir() { allocated_bytes(&path)? } else { metadata.blocks() * 512 };
+    }
+    Ok(bytes)
 }
 
 /// The body repeats the number, so that a changed byte shows.

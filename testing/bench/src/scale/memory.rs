@@ -1,12 +1,14 @@
-//! Packhorse's memory and restart time with default settings, against fixed targets.
+//! Packhorse's memory, restart time and disk space with default settings, against fixed targets.
 
 use super::broker::{Broker, expect};
 use super::crowd::{Pair, concurrently, connect};
+use super::disk::{DRAINED_LIMIT_MIB, SCATTERED_LIMIT_MIB, confirms_beside_compaction, scattered_and_drained};
 use super::{Options, Part, Result, Results};
 use crate::load::Load;
 use crate::report::rounded;
 use crate::stats::print_target;
 use crate::system::System;
+use std::time::Duration;
 
 const QUEUE: &str = "backlog";
 const MAX_BACKLOG_MIB: f64 = 512.0;
@@ -75,7 +77,32 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
     check("RSS after steady load, MiB", steady_load(start()?, options).await?, 64.0);
     check("Idle connection with two links, KiB", idle_connection(start()?, options.connections).await?, 16.0);
     check("Empty queue, KiB", empty_queue(start()?, options.queues).await?, 1.0);
+    check("Disk of a new broker, MiB", new_broker_disk(start()?).await?, DRAINED_LIMIT_MIB);
+    for (count, scattered_measure, drained_measure) in [
+        (1, "Disk with 40 messages waiting, MiB", "Disk after consuming the 40, MiB"),
+        (
+            5_000,
+            "Disk with 200,000 paged messages waiting, less twice their size, MiB",
+            "Disk after consuming the 200,000, MiB",
+        ),
+    ] {
+        let (scattered, drained) = scattered_and_drained(start()?, options.traffic, count).await?;
+        check(scattered_measure, scattered, SCATTERED_LIMIT_MIB);
+        check(drained_measure, drained, DRAINED_LIMIT_MIB);
+    }
+    let duration = Duration::from_secs(options.seconds.unwrap_or(15).into());
+    let (without, with, written) = confirms_beside_compaction(start()?, options.traffic, duration).await?;
+    check("Ratio of confirm p99 with and without compaction", with / without, 1.3);
+    results.add(Part::Memory, "Confirm p99 without compaction, µs", without);
+    results.add(Part::Memory, "Confirm p99 with compaction, µs", with);
+    results.add(Part::Memory, "Written by compaction meanwhile, MiB", written);
     Ok(())
+}
+
+async fn new_broker_disk(broker: Broker) -> Result<f64> {
+    // The reserve is allocated in the background.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    broker.disk_mib()
 }
 
 async fn steady_load(broker: Broker, options: &Options) -> Result<f64> {

@@ -3,6 +3,7 @@
 mod backlog;
 mod broker;
 mod crowd;
+mod disk;
 mod memory;
 mod results;
 
@@ -16,7 +17,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 enum Part {
-    /// Packhorse alone: memory and restart time at two depths, under steady load and at rest
+    /// Packhorse alone: memory, restart time, disk space and the cost of compaction
     Memory,
     /// Fill a queue, then drain it with four consumers while publishing continues
     B7,
@@ -47,7 +48,7 @@ pub(crate) struct Options {
     /// Rounds: each part once with each broker
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Seconds of load at a fixed rate [default: 60 for memory, 15 for B9 and B10]
+    /// Seconds of load at a fixed rate [default: 60 for memory, 15 for its confirms, B9 and B10]
     #[arg(long, value_parser = value_parser!(u32).range(1..=3600))]
     seconds: Option<u32>,
     /// Depth of the queue [default: 10 million for memory, 5 million for B7 and B8, 30 million for backlog]
@@ -56,6 +57,9 @@ pub(crate) struct Options {
     /// Bytes per body at depth [default: 256 for memory, 1024 for B7 and B8, 64 for backlog]
     #[arg(long, value_parser = value_parser!(u32).range(4..=1 << 20))]
     size: Option<u32>,
+    /// MiB of consumed traffic in the disk cases of memory
+    #[arg(long, default_value_t = 2560, value_parser = value_parser!(u32).range(320..=1 << 20))]
+    traffic: u32,
     /// Queues for B9 and memory
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..=100_000))]
     queues: u32,
