@@ -154,6 +154,8 @@ pub(crate) struct Host {
     pub(crate) life: Option<Life>,
     /// Starts so far.
     pub(crate) starts: u32,
+    /// Segments that compaction emptied in earlier lives.
+    compacted: u64,
     wall_offset_ms: i64,
     /// When the process is started again.
     pub(crate) starts_at: Option<u64>,
@@ -177,6 +179,7 @@ impl Host {
             disk: Some(SimDisk::new(seed)),
             life: None,
             starts: 0,
+            compacted: 0,
             wall_offset_ms: 0,
             starts_at: Some(0),
             ill: Vec::new(),
@@ -184,6 +187,11 @@ impl Host {
             flipped: Vec::new(),
             seam: Rc::default(),
         }
+    }
+
+    /// Segments that compaction has emptied, over all lives.
+    pub(crate) fn compacted(&self) -> u64 {
+        self.compacted + self.life.as_ref().map_or(0, |life| life.sim.compaction().segments)
     }
 
     fn wall_ms(&self, now_us: u64) -> i64 {
@@ -257,6 +265,7 @@ impl Host {
 
     /// The process is over; what it had on the disk stays for `keep` to judge.
     pub(crate) fn end(&mut self, keep: impl FnOnce(&SimDisk) -> SimDisk) {
+        self.compacted = self.compacted();
         if let Some(life) = self.life.take() {
             // The handles first: the disk is then this one's alone.
             drop(life.node);
@@ -266,6 +275,7 @@ impl Host {
 
     /// Stops the process in order: all its shards have stopped.
     pub(crate) fn stop(&mut self) {
+        self.compacted = self.compacted();
         if let Some(life) = self.life.take() {
             drop(life.node);
             self.disk = Some(life.sim.stop());

@@ -55,17 +55,32 @@ pub struct Totals {
     pub steps: u64,
     /// Virtual time, µs.
     pub virtual_us: u64,
+    /// Journal segments that compaction emptied.
+    pub compacted: u64,
 }
 
 impl Totals {
     /// How many numbers these are.
-    pub(crate) const COUNT: usize = 11;
+    pub(crate) const COUNT: usize = 12;
 
     /// Each of them, in order.
     fn each(&mut self) -> [&mut u64; Totals::COUNT] {
         let Totals { events, sent, confirmed, received, acknowledged, dead_letters, .. } = self;
-        let Totals { starts, connections, turns, steps, virtual_us, .. } = self;
-        [events, sent, confirmed, received, acknowledged, dead_letters, starts, connections, turns, steps, virtual_us]
+        let Totals { starts, connections, turns, steps, virtual_us, compacted, .. } = self;
+        [
+            events,
+            sent,
+            confirmed,
+            received,
+            acknowledged,
+            dead_letters,
+            starts,
+            connections,
+            turns,
+            steps,
+            virtual_us,
+            compacted,
+        ]
     }
 
     /// As they stand, in order.

@@ -302,6 +302,7 @@ impl World {
             turns: self.turns,
             steps: self.steps,
             virtual_us: self.now_us,
+            compacted: self.hosts.iter().map(Host::compacted).sum(),
         };
         let Judgment { report, files } = self.books.judge(self.hosts.len(), &mut self.digest);
         match report {

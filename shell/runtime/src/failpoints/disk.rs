@@ -34,10 +34,15 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
         if header {
             *stage = Stage::Switched;
         }
-        return [header.then_some("checkpoint.after_switch"), None, None];
+        return [
+            header.then_some("checkpoint.after_switch"),
+            op.is_cold_write().then_some("compaction.after_write"),
+            None,
+        ];
     }
-    let checkpoint = match op {
+    let step = match op {
         _ if header => Some("checkpoint.before_switch"),
+        _ if op.is_cold_write() => Some("compaction.before_write"),
         DiskOp::Create { name: FileName::Checkpoint(_), .. }
         | DiskOp::Rename { to: FileName::Checkpoint(_), .. }
         | DiskOp::Write { name: FileName::Checkpoint(_), .. }
@@ -63,7 +68,7 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
         DiskOp::Read { .. } => (Some("disk.read"), None),
         DiskOp::Uncache { .. } | DiskOp::Truncate { .. } | DiskOp::Measure => (None, None),
     };
-    [checkpoint, what, also]
+    [step, what, also]
 }
 
 #[cfg(test)]

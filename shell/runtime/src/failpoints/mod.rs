@@ -59,6 +59,8 @@ const POINTS: &[(&str, &str)] = &[
     ("checkpoint.before_switch", "the header that makes a checkpoint valid is about to be written"),
     ("checkpoint.after_switch", "that header is safe"),
     ("checkpoint.before_delete_old", "the first segment after that is about to be given up"),
+    ("compaction.before_write", "copies are about to be written to a cold segment"),
+    ("compaction.after_write", "these copies are durable, and the index does not refer to them yet"),
     ("disk.create", "a file is about to be made"),
     ("disk.write", "bytes are about to be written"),
     ("disk.sync", "a file or folder is about to be made safe, alone or with a write"),

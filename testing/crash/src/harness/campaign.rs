@@ -75,6 +75,8 @@ pub struct Verdict {
     pub killed_starting: u64,
     /// Brokers stopped in order, the last of each run aside.
     pub stopped: u64,
+    /// Segments that compaction emptied, at least.
+    pub compacted: u64,
     /// Checkpoints written.
     pub checkpoints: u64,
     /// Kills while one was being written.
@@ -127,6 +129,7 @@ impl Verdict {
         }
         self.killed_starting += outcome.killed_starting;
         self.stopped += outcome.stopped;
+        self.compacted += outcome.compacted;
         self.checkpoints += outcome.checkpoints;
         self.checkpoints_under_way += outcome.checkpoints_under_way;
         self.stalls += outcome.stalls;
@@ -183,7 +186,7 @@ impl fmt::Display for Verdict {
         let violations: u64 = self.violated.iter().map(|(_, count)| count).sum();
         write!(
             f,
-            "{} {}s counted ({} made), {} confirmed, {} acknowledged, {} redelivered, {} dead letters, {} pauses, {} checkpoints: ",
+            "{} {}s counted ({} made), {} confirmed, {} acknowledged, {} redelivered, {} dead letters, {} pauses, {} segments compacted, {} checkpoints: ",
             self.counted,
             self.word,
             self.made,
@@ -192,6 +195,7 @@ impl fmt::Display for Verdict {
             self.redelivered,
             self.dead_letters,
             self.pauses,
+            self.compacted,
             self.checkpoints
         )?;
         match self.broken.len() {

@@ -68,7 +68,7 @@ impl Plan {
         let queues = 8 + random.below(9);
         let shards = [vec![1], vec![2], vec![1, 2, 3]][random.below(3)].clone();
         let mut settings = Vec::new();
-        // Small files in most runs, so that kills meet checkpoints and segments that are used again.
+        // Small files in most runs, so that kills meet checkpoints, compaction and segments that are used again.
         if random.below(4) > 0 {
             let mib = 1 + random.below(4);
             settings.push(format!("data.segment_bytes={}", mib << 20));

@@ -18,6 +18,7 @@ impl Verdict {
             ("flagged redelivered".to_owned(), self.redelivered),
             ("dead letters".to_owned(), self.dead_letters),
             ("starts killed".to_owned(), self.killed_starting),
+            ("segments compacted, at least".to_owned(), self.compacted),
             ("checkpoints".to_owned(), self.checkpoints),
             (format!("of these being written at a {word}"), self.checkpoints_under_way),
             (format!("large files at {word}s"), self.large_files),

@@ -60,6 +60,8 @@ pub struct Outcome {
     pub killed_starting: u64,
     /// Brokers stopped in order.
     pub stopped: u64,
+    /// Segments that compaction emptied, as far as the broker logged them before it was killed.
+    pub compacted: u64,
     /// Checkpoints that were written.
     pub checkpoints: u64,
     /// Kills while one was being written.
@@ -155,6 +157,8 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     outcome.stalls = canary.end()?;
     let log = fs::read(setup.log()).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
+    let emptied = |line: &str| line.split_once("compaction emptied ")?.1.split(' ').next()?.parse::<u64>().ok();
+    outcome.compacted = log.lines().filter_map(emptied).sum();
     let bad = |line: &&str| line.contains(" ERROR ") || line.contains("assertion failed");
     if let Some(line) = log.lines().filter(bad).find(|line| !death.explains(line)) {
         outcome.broken.push(format!("the broker's log says: {line}"));

@@ -192,21 +192,37 @@ fn kill_starting(bench: &Bench, after: Duration) {
     child.wait().expect("it was killed");
 }
 
+/// Leaves small messages waiting among traffic that is consumed, until compaction has emptied their segments and checkpoints
+/// have freed the first one, which holds the bodies of a branch prepared before.
+fn force_compaction(bench: &Bench) {
+    let mut load = bench.client("load");
+    let mut round = || {
+        for number in 0..8 {
+            assert_eq!(load.send_as(None, "waiting", number, true, 100).unwrap(), Answer::Accepted);
+            assert_eq!(load.send_as(None, "other", number, true, 400_000).unwrap(), Answer::Accepted);
+        }
+        assert_eq!(load.take("other").unwrap().len(), 8);
+    };
+    round();
+    bench.broker().until("the first segment is compacted and freed", |broker| {
+        round();
+        let is_freed = !bench.dir().join("data/journal/00000001.seg").exists();
+        bench.has_database() || (is_freed && broker.status()["compaction"]["segments"].as_u64() >= Some(3))
+    });
+}
+
 #[test]
 fn fs_31_killed_again_and_again_while_recovering() {
     let (_dir, mut bench) = bench(&SMALL);
     drop(prepared(&mut bench));
-    // Checkpoints, and segments that are used again, over the head of the branch.
-    let mut load = bench.client("load");
-    for round in 0..2 {
-        for number in 0..8 {
-            assert_eq!(load.send_as(None, "other", number, true, 400_000).unwrap(), Answer::Accepted);
-        }
-        assert_eq!(load.take("other").unwrap().len(), 8, "round {round}");
-    }
-    drop(load);
+    force_compaction(&bench);
     bench.stop();
     for after_ms in [3, 6, 10, 15, 25] {
+        if after_ms == 10 {
+            bench.start();
+            force_compaction(&bench);
+            bench.stop();
+        }
         kill_starting(&bench, Duration::from_millis(after_ms) * if bench.has_database() { 8 } else { 1 });
     }
     bench.start();

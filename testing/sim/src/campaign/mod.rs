@@ -143,6 +143,7 @@ fn report(state: &State, gaps: &[String]) -> String {
         ("messages", totals.sent),
         ("events", totals.events),
         ("starts", totals.starts),
+        ("segments compacted", totals.compacted),
         ("connections", totals.connections),
         ("faults in flight", state.hits.iter().sum()),
         ("CPU ms a seed", state.cpu_us / 1000 / state.seeds().max(1)),

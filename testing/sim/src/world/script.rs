@@ -417,6 +417,11 @@ impl Script {
         life.node.shard(ShardId(0)).store().status().durable_block
     }
 
+    /// Segments that the broker's compaction has emptied, over all its lives.
+    pub fn compacted(&self) -> u64 {
+        self.world.hosts[self.host].compacted()
+    }
+
     // ---- faults ----
 
     /// The process ends when such a batch is so far, for the `passes`-th time (from 1) from now on, over all its lives.

@@ -195,35 +195,49 @@ fn of_a_checkpoint(op: &DiskOp) -> bool {
     }
 }
 
-/// Ten messages come and go each millisecond for a while, until the power goes at the `n`-th operation of checkpoints. False: there
+#[derive(Clone, Copy)]
+struct Load {
+    rounds: u64,
+    most_bytes: u64,
+    /// Every so many messages, one is not acknowledged.
+    kept_each: u64,
+    /// The disk operations that are counted.
+    fits: fn(&DiskOp) -> bool,
+    /// Counting begins once compaction has emptied a segment.
+    after_compaction: bool,
+}
+
+/// Ten messages come and go each millisecond for a while, until the power goes at the `n`-th counted operation. False: there
 /// were not so many.
-fn loaded(seed: u64, n: u64, when: When, death: Death) -> bool {
-    let mut script = Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q], Some(15_000));
+fn loaded(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
+    let mut script = Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "waiting"], Some(15_000));
     let who = script.client();
-    let sender = script.producer(who, Q);
+    let (sender, waiting) = (script.producer(who, Q), script.producer(who, "waiting"));
     let other = script.client();
     let receiver = script.consumer(other, Q, 2_000);
     script.send(sender, 20);
     script.rest();
-    let mut seen = 0;
-    for round in 0..40 {
-        if round == 3 {
-            script.arm_disk(of_a_checkpoint, n, when, death);
-        } else if round > 3 && !script.is_armed() {
+    let (mut seen, mut was_armed) = (0, false);
+    for round in 0..load.rounds {
+        if !was_armed && round >= 3 && (!load.after_compaction || script.compacted() > 0) {
+            script.arm_disk(load.fits, n, when, death);
+            was_armed = true;
+        } else if was_armed && !script.is_armed() {
             break;
         }
         for _ in 0..20 {
-            let size = script.draw(40, 1_500) as usize;
+            let size = script.draw(40, load.most_bytes) as usize;
             script.send_shaped(sender, Shape { size, ..Shape::default() });
         }
+        script.send(waiting, 1);
         script.wait(2_000);
         let came = script.got(receiver)[seen..].to_vec();
         // A part of them stays.
         seen += came.len();
-        let done: Vec<_> = came.into_iter().filter(|got| got.number % 5 != 0).collect();
+        let done: Vec<_> = came.into_iter().filter(|got| got.number % load.kept_each != 0).collect();
         decide(&mut script, receiver, &done, Verdict::Accept);
     }
-    let died = !script.is_armed();
+    let died = was_armed && !script.is_armed();
     if died {
         script.until("the broker runs again", |s| s.is_running());
         script.until("clients notice", |s| !s.is_there(who) && !s.is_there(other));
@@ -232,9 +246,12 @@ fn loaded(seed: u64, n: u64, when: When, death: Death) -> bool {
         assert!(confirmed.len() >= 20, "there was no load");
         let there = numbers(&script.drain(Q));
         assert!(there.is_sorted() && there.iter().all(|number| !answered.contains(number)));
-        let asked: Vec<u64> = script.got(receiver).iter().map(|got| got.number).filter(|n| n % 5 != 0).collect();
+        let asked: Vec<u64> =
+            script.got(receiver).iter().map(|got| got.number).filter(|n| n % load.kept_each != 0).collect();
         let missing = confirmed.iter().find(|number| !there.contains(number) && !asked.contains(number));
         assert_eq!(missing, None, "seed {seed}, operation {n}, {when:?}");
+        let waited = numbers(&script.drain("waiting"));
+        assert!(waited.is_sorted() && script.confirmed(waiting).iter().all(|number| waited.contains(number)));
     } else {
         script.disarm();
     }
@@ -249,13 +266,33 @@ fn fs_62_the_end_at_each_operation_of_a_checkpoint_under_load() {
         // At every operation, until there are no more within the load.
         for n in 1.. {
             let seed = 6_200 + 100 * number as u64 + n;
-            if !loaded(seed, n, when, Death::ALL[(n as usize + number) % Death::ALL.len()]) {
+            let load =
+                Load { rounds: 40, most_bytes: 1_500, kept_each: 5, fits: of_a_checkpoint, after_compaction: false };
+            if !loaded(seed, load, n, when, Death::ALL[(n as usize + number) % Death::ALL.len()]) {
                 break;
             }
             most = most.max(n);
         }
     }
     assert!(most >= 12, "more than one checkpoint: {most}");
+}
+
+#[test]
+fn fs_62_the_end_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
+    for (number, when) in [When::Before, When::During, When::After].into_iter().enumerate() {
+        let copying = Load {
+            rounds: 100,
+            most_bytes: 8_000,
+            kept_each: u64::MAX,
+            fits: DiskOp::is_cold_write,
+            after_compaction: false,
+        };
+        let checkpointing = Load { fits: of_a_checkpoint, after_compaction: true, ..copying };
+        for (load, n) in (1..=3).map(|n| (copying, n)).chain((1..=6).map(|n| (checkpointing, n))) {
+            let (seed, death) = (6_600 + 100 * number as u64 + n, Death::ALL[(n as usize + number) % Death::ALL.len()]);
+            assert!(loaded(seed, load, n, when, death), "seed {seed}: operation {n} was not reached");
+        }
+    }
 }
 
 #[test]

@@ -321,26 +321,39 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
     }
 }
 
+/// Leaves a message waiting in segment after segment, until compaction has emptied several and checkpoints have freed them.
+/// It takes the emptiest first, and so also the one with a branch's bodies.
+fn force_compaction(script: &mut Script) {
+    let (load, before) = (script.client(), script.compacted());
+    let (sender, waiting) = (script.producer(load, "other"), script.producer(load, "waiting"));
+    for _ in 0..5 {
+        script.send(waiting, 1);
+        for _ in 0..10 {
+            script.send_shaped(sender, packhorse_sim::Shape { size: 60_000, ..Default::default() });
+        }
+        assert_eq!(script.drain("other").len(), 10);
+        script.wait(40_000);
+    }
+    assert!(script.compacted() >= before + 3, "{} segments after {before}", script.compacted());
+}
+
 #[test]
 fn fs_31_killed_again_and_again_while_recovering() {
     for (number, death) in Death::ALL.into_iter().enumerate() {
         let mut hits = 0;
         for seed in 3_100 + 10 * number as u64..3_103 + 10 * number as u64 {
-            let mut world = Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "other"], Some(15_000));
+            let mut world =
+                Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "other", "waiting"], Some(15_000));
             let script = &mut world;
             let doubt = prepared(script);
-            // Checkpoints, and segments that are used again, over the head of the branch.
-            let load = script.client();
-            let sender = script.producer(load, "other");
-            for _ in 0..3 {
-                for _ in 0..10 {
-                    script.send_shaped(sender, packhorse_sim::Shape { size: 60_000, ..Default::default() });
-                }
-                assert_eq!(script.drain("other").len(), 10);
-                script.wait(20_000);
-            }
+            force_compaction(script);
             script.kill(death);
-            for _ in 0..5 {
+            for round in 0..5 {
+                if round == 2 {
+                    restarted(script);
+                    force_compaction(script);
+                    script.kill(death);
+                }
                 let (starts, n) = (script.starts(), script.draw(1, 12));
                 script.kill_start(n, [When::Before, When::During, When::After][(n % 3) as usize], death);
                 script.until("a start is tried", |s| s.starts() > starts);

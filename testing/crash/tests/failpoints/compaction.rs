@@ -1,0 +1,38 @@
+//! Kills while compaction moves waiting messages out of the segments of heavy traffic.
+
+use super::*;
+
+const WAITING: &str = "waiting";
+
+#[test]
+fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut sender, mut consumer) = (producer(usize::MAX), Consumer::new(QUEUE, 200));
+    let mut trickle = Producer { pace: Some(Duration::from_millis(2)), ..Producer::new(2, WAITING, 1, 100) };
+    for point in [
+        "compaction.before_write",
+        "compaction.after_write",
+        "checkpoint.begin",
+        "checkpoint.mid",
+        "checkpoint.before_switch",
+        "checkpoint.after_switch",
+        "checkpoint.before_delete_old",
+    ] {
+        let broker = start(dir.path(), "", &SMALL);
+        let (sending, trickling) = (produce(&broker, sender), produce(&broker, trickle));
+        let eating = consume(&broker, consumer);
+        broker.until("compaction empties a segment", |b| b.status()["compaction"]["segments"].as_u64() > Some(0));
+        // The first passes let the answer to this request leave before the process ends.
+        ask(&broker, "PUT", &format!("/{point}"), "crash@3");
+        killed(broker);
+        (sender, trickle, consumer) = (sending.end().0, trickling.end().0, eating.end().0);
+        consumer.life += 1;
+    }
+    assert!(finish(dir.path(), sender, consumer).confirmed() > 1000);
+    let broker = start(dir.path(), "", &SMALL);
+    let worker = consume(&broker, Consumer::new(WAITING, 200));
+    broker.until("the waiting messages are consumed", |broker| broker.queue(WAITING)["depth"] == 0);
+    let books = Books { sent: [(2, trickle.sent)].into(), received: worker.stop().0.received, orderly: Vec::new() };
+    assert_eq!(books.judge(), Vec::<String>::new());
+    assert!(books.confirmed() > 0);
+}
