@@ -207,7 +207,7 @@ fn damaged() {
     rig.run("send q --size 2MiB");
     let path = std::fs::read_dir(rig.dir.path().join("data/large")).unwrap().next().unwrap().unwrap().path();
     std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"damage", 5000).unwrap();
-    rig.assert_both(1, "damaged", &["message delete q 1"]);
+    rig.assert_cause("message explain q 1", "damaged", &["message delete q 1"]);
     rig.output("receive q");
     rig.wait_for("q", "damaged", 1);
     rig.assert_both(1, "damaged", &["checksum"]);
