@@ -1,6 +1,7 @@
 //! Joining, using and leaving a cluster.
 
 use super::NONE;
+use packhorse_crash::Consumer;
 use packhorse_crash::nodes::{Node, SECRET, judge, judge_unordered};
 use tempfile::TempDir;
 
@@ -67,6 +68,27 @@ fn leaving_the_cluster_by_reload_ends_a_drain() {
     std::fs::write(&file, "").unwrap();
     a.cli("config reload");
     a.await_output("cluster status --json", r#""draining":false"#);
+}
+
+#[test]
+fn fs_19_a_million_messages_move_in_order_from_a_node_with_memory_for_50_000() {
+    const COUNT: usize = 1_000_000;
+    // The bodies alone are 190 MiB.
+    const MAX_RESIDENT_KIB: u64 = 160 << 10;
+    let dir = tempfile::tempdir().unwrap();
+    let small = ["--set", "limits.memory_bytes=16MiB"];
+    let a = Node::new(dir.path(), "a").member(None).with(&small).started();
+    let b = Node::new(dir.path(), "b").member(Some(&a)).with(&small).started();
+    let sent = a.fill("q", COUNT);
+    let consumer = b.consume(Consumer::new("q", 5_000));
+    for share in 1..=10 {
+        b.until("another tenth of the messages", || consumer.count() >= (COUNT / 10 * share) as u64);
+    }
+    assert_eq!(judge([&sent], consumer.stop().received), NONE);
+    for node in [&a, &b] {
+        let peak = node.broker().peak_resident_kib();
+        assert!(peak < MAX_RESIDENT_KIB, "{peak} KiB");
+    }
 }
 
 #[test]
