@@ -26,6 +26,7 @@ const PARTS: &[Part] = &[
     ("monitoring", "test monitoring", false),
     ("client-peers", "test client-peers", false),
     ("crash-points", "test crash-points -- --seeds 5", false),
+    ("corrupt", "corrupt", false),
     ("planted", "sim --planted", true),
     ("planted", "crash --planted", false),
     ("dist", "dist --verify", false),

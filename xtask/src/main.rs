@@ -8,6 +8,7 @@ mod campaign;
 mod check;
 mod codegen;
 mod command;
+mod corrupt;
 mod crash;
 mod crash_points;
 mod dist;
@@ -40,6 +41,7 @@ cargo xtask TASK
   durability [--check]   regenerate (or verify) the tables of docs/durability-report.md
   crash-points [ARGS…]   crash the journal at each disk operation and verify recovery
                          (--quick, --seeds N, --seed N, --workload NAME, --op N)
+  corrupt [ARGS…]        damage the files of stores and check that nothing is lost silently
   crash ARGS…            kill the real broker, cut its power or fail its flushes under load
   sim ARGS…              simulate brokers, clients and faults deterministically
   mutants [SUBJECT…]     change one line at a time and check that a test fails
@@ -77,6 +79,7 @@ fn run_task(task: &str, rest: &[String]) -> Result<(), String> {
         "codegen" => codegen::run(rest),
         "tidy" => tidy::run(rest),
         "crash-points" => crash_points::run(rest),
+        "corrupt" => corrupt::run(rest),
         "crash" => crash::run(rest),
         "durability" => durability::run(rest),
         "sim" => sim::run(rest),
@@ -96,6 +99,7 @@ fn usage(task: &str) -> &'static str {
         "test" => test::USAGE,
         "dist" => dist::USAGE,
         "campaign" => campaign::USAGE,
+        "corrupt" => corrupt::USAGE,
         "crash" => crash::USAGE,
         "sim" => sim::USAGE,
         "mutants" => mutants::USAGE,

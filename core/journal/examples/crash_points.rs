@@ -3,7 +3,9 @@
 //! `cargo run -p packhorse-journal --features sim --example crash_points --
 //! [--quick] [--seeds N] [--workload NAME] [--seed N] [--op N]`
 
-use packhorse_journal::sim::{Points, Tally, crash_everywhere, crash_upgrades, workloads};
+use packhorse_journal::sim::{
+    Points, Tally, back_up_under_load, crash_everywhere, crash_salvages, crash_upgrades, workloads,
+};
 use std::process::ExitCode;
 
 /// Runs all crashes of one row of the table under a seed.
@@ -33,6 +35,8 @@ fn main() -> ExitCode {
         chosen.push((workload.name, Box::new(move |seed| crash_everywhere(&workload, seed, points))));
     }
     chosen.push(("format-upgrade", Box::new(crash_upgrades)));
+    chosen.push(("salvage", Box::new(crash_salvages)));
+    chosen.push(("backup", Box::new(back_up_under_load)));
     chosen.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
     assert!(!chosen.is_empty(), "there is no workload {only:?}");
     let titles = ["disk ops", "checkpoints", "recycled", "compacted", "recoveries", "failed"];

@@ -3,6 +3,10 @@
 use packhorse_model::QueueName;
 use std::fmt;
 
+/// Ends the errors about damage.
+const ADVICE: &str = ". Run `packhorse journal verify DIR` to see what is affected. Then restore a backup, or save the rest with \
+                      `packhorse journal salvage DIR --to NEW_DIR`";
+
 /// Why opening a data directory failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JournalError {
@@ -73,6 +77,8 @@ pub enum JournalError {
         /// Whether it is the source.
         sealed: bool,
     },
+    /// The directory is a backup or a salvage that was interrupted (exit code 65).
+    Unfinished,
 }
 
 impl JournalError {
@@ -82,6 +88,7 @@ impl JournalError {
             JournalError::InUse { .. } | JournalError::InUseBy { .. } => 66,
             JournalError::OtherFormat { .. }
             | JournalError::Migrated { .. }
+            | JournalError::Unfinished
             | JournalError::Damaged { .. }
             | JournalError::CheckpointLost { .. }
             | JournalError::LargeFilesDamaged { .. } => 65,
@@ -109,15 +116,19 @@ impl fmt::Display for JournalError {
                 f,
                 "the data directory {dir} is incomplete; run `packhorse store migrate` again to finish the migration"
             ),
+            JournalError::Unfinished => {
+                f.write_str("the directory holds an unfinished backup or salvage; delete it and run that command again")
+            }
             JournalError::LargeFilesDamaged { count, problems } => write!(
                 f,
-                "{count} of the confirmed large messages cannot be read: {}. Restore the files from a backup, or start with \
-                 --set data.allow_damaged_messages=true to serve all other messages",
+                "{count} of the confirmed large messages cannot be read: {}. `packhorse journal verify DIR` names their \
+                 queues. Restore the files from a backup, or start with --set data.allow_damaged_messages=true to serve all \
+                 other messages",
                 problems.join(", ")
             ),
             JournalError::OtherFormat { file, found, known } => write!(
                 f,
-                "{file} holds {found}, this program reads {known}; use the version of Packhorse that wrote it, or another directory with --data"
+                "{file} holds {found}, this program reads {known}; use the version of Packhorse that wrote it, or another directory with --data. If the file is damaged, run `packhorse journal verify DIR`"
             ),
             JournalError::Damaged { segment, offset, what, queues } => {
                 write!(
@@ -135,15 +146,11 @@ impl fmt::Display for JournalError {
                         }
                     }
                 }
-                f.write_str(
-                    ". Keep a copy of the directory; restore the file from a backup, or start with another directory",
-                )
+                write!(f, "{ADVICE}")
             }
             JournalError::CheckpointLost { covers } => write!(
                 f,
-                "no checkpoint is whole (ckpt.A, ckpt.B), and the log before block {covers} is gone because one stood for it. \
-                 Keep a copy of the directory for a salvage of what the segments still hold; restore ckpt.A and ckpt.B from a \
-                 backup, or start with another directory"
+                "no checkpoint is whole (ckpt.A, ckpt.B), and the log before block {covers} is gone because one stood for it{ADVICE}"
             ),
             JournalError::Fault { op, path, error } => {
                 write!(

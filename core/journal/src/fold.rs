@@ -5,6 +5,9 @@
 
 mod lanes;
 mod pages;
+mod reconcile;
+mod survey;
+pub(crate) mod tolerant;
 mod transactions;
 
 use crate::bytes_io::Malformed;

@@ -12,6 +12,7 @@ mod export;
 mod lanes;
 mod lookup;
 mod pages;
+mod scrub;
 mod transactions;
 
 use crate::lanes::Lanes;

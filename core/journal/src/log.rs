@@ -11,6 +11,8 @@ mod compaction;
 mod loads;
 mod pages;
 mod reclaim;
+mod scrub;
+mod snapshot;
 mod space;
 
 use crate::block::{self, BlockHeader, HEADER};
@@ -217,6 +219,8 @@ pub struct Log {
     parked: VecDeque<(u64, u16, Request)>,
     pages: PageReads,
     paged: bool,
+    /// The files that a backup still has to read.
+    pins: Option<snapshot::Pins>,
 
     running: BTreeMap<IoId, Running>,
     next_io: u64,
@@ -280,6 +284,7 @@ impl Log {
             parked: VecDeque::new(),
             pages: PageReads::default(),
             paged,
+            pins: None,
             running: BTreeMap::new(),
             next_io: 0,
             failed: None,
@@ -617,7 +622,7 @@ impl Log {
         if let Some((id, op)) = self.large.next_io(&self.store, now.mono_us) {
             return Some((Work::Large(id, Done::of(&op)), op));
         }
-        if let Some(id) = self.removals.pop_front() {
+        if let Some(id) = self.next_removal() {
             return Some((Work::Remove, DiskOp::Unlink { name: FileName::Large(id.0) }));
         }
         if let Some((part, op)) = self.supply.next_io(now.mono_us) {

@@ -35,6 +35,10 @@ use packhorse_model::{LargeId, Now};
 use packhorse_store::{Predecessor, RESERVE, Remember, UncleanExit};
 use std::collections::{BTreeMap, VecDeque};
 
+pub(crate) use mend::{POLYNOMIAL, flipped_bit};
+pub(crate) use space::TRIM_MARGIN;
+pub(crate) use verify::{Replayed, replay_as_start};
+
 /// A start's own segment is pre-written to this size when no spare one is there: fast from the first flush on, and soon done.
 const FIRST_BYTES: u64 = 16 << 20;
 /// Bytes read at once where small blocks follow one another, or nothing is known of what follows.
@@ -142,42 +146,9 @@ pub fn recover_after(
     for dir in [Dir::Root, Dir::Journal] {
         disk.run(DiskOp::SyncDir { dir })?;
     }
-    let mut kept = Checkpoint::find(&mut disk, store, options.remember)?;
-    let newest = kept.newest.take();
-    let summary = newest.as_ref().map(Newest::summary);
-    let mut found = Files::find(&mut disk, store, summary.as_ref())?;
-    kept.judge(&found, summary.as_ref())?;
-    let (mut fold, held, covered) = match newest {
-        Some(Newest { fold, held, header, .. }) => (fold, held, Some(header)),
-        None => (Fold::new(options.remember), Vec::new(), None),
-    };
-    let is_held = |segment: &&Found| summary.as_ref().is_some_and(|summary| summary.held.contains(&segment.header.id));
-    let is_small = found.segments.iter().filter(is_held).map(|segment| segment.size).sum::<u64>() <= CHECKED_BYTES;
-    for segment in &held {
-        let has_covered_blocks = covered.is_some_and(|header| segment.id <= header.moment.place.segment);
-        find_listed(&mut disk, &found.segments, segment, has_covered_blocks, is_small, &mut fold)?;
-    }
-    // What lies before the checkpoint's place is needed for its bodies alone.
-    let tail_at = covered.map_or(0, |h| found.segments.partition_point(|s| s.header.id < h.moment.place.segment));
-    if let Some(Moment { place, .. }) = covered.map(|header| header.moment)
-        && found.segments.get(tail_at).is_none_or(|s| s.header.id != place.segment)
-    {
-        let what = "it is missing or blank, and the checkpoint says that the log goes on there".into();
-        return Err(damaged(FileName::Segment(place.segment), 0, what, &fold));
-    }
-    let log_head = verify::read_head(&mut disk, store)?;
-    let mut scan = Scan::new(&mut disk, &found.segments[tail_at..], fold, covered.as_ref(), log_head);
-    scan.run()?;
-    let Scan { mut fold, number, chain, time, stopped, torn, mended, blocks, ends, .. } = scan;
-    if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
-        && ends[0].offset > u64::from(place.offset)
-        && held.iter().all(|held| held.id != place.segment)
-    {
-        // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
-        let salt = found.segments[tail_at].header.salt;
-        let segment = Held { id: place.segment, salt, end: block + 1, listed: 0, whole: 0 };
-        find_listed(&mut disk, &found.segments, &segment, true, is_small, &mut Fold::default())?;
-    }
+    let Replay { kept, summary, mut found, held, covered, tail_at, log_head, mut fold, end } =
+        replay(&mut disk, store, options.remember, CHECKED_BYTES)?;
+    let LogEnd { number, chain, time, stopped, torn, mended, blocks, ends } = end;
 
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
     let run = found.run.max(covered.map_or(0, |h| h.moment.run)).max(inherited_runs) + 1;
@@ -196,9 +167,7 @@ pub fn recover_after(
     fold.apply_with(&meta, Place::default(), read)
         .and_then(|()| if safeguards.paged { Ok(()) } else { fold.list_pages(read) })
         .map_err(|refused| refusal(refused, found.next_id, 0, number, &fold))?;
-    if safeguards.verify_large_files {
-        verify::check_large_files(&mut disk, &fold, store)?;
-    }
+    verify::check_large_files(&mut disk, &fold, store, safeguards.verify_large_files)?;
 
     // Everything is verified. Only from here on may a file be reused or deleted.
     disk.restore_names()?;
@@ -323,6 +292,80 @@ pub fn recover_after(
     Ok(Recovery { log, report })
 }
 
+/// What the checkpoint and the log hold.
+struct Replay {
+    kept: Checkpoint,
+    summary: Option<Summary>,
+    found: Files,
+    held: Vec<Held>,
+    covered: Option<Header>,
+    /// The position in `found.segments` of the first segment that was replayed.
+    tail_at: usize,
+    log_head: Option<LogHead>,
+    fold: Fold,
+    end: LogEnd,
+}
+
+/// The result of a [`Scan`], whose fields these are.
+struct LogEnd {
+    number: u64,
+    chain: u32,
+    time: Option<(u64, i64)>,
+    stopped: bool,
+    torn: Option<(String, u64)>,
+    mended: Vec<(u32, u64)>,
+    blocks: u64,
+    ends: Vec<SegmentEnd>,
+}
+
+/// Loads the newest checkpoint and replays the log after it. Covered blocks are checked if their segments total at most
+/// `checked_bytes`.
+fn replay(
+    disk: &mut Disk<'_>,
+    store: [u8; 16],
+    remember: Remember,
+    checked_bytes: u64,
+) -> Result<Replay, JournalError> {
+    let mut kept = Checkpoint::find(disk, store, remember)?;
+    let newest = kept.newest.take();
+    let summary = newest.as_ref().map(Newest::summary);
+    let found = Files::find(disk, store, summary.as_ref())?;
+    kept.judge(&found, summary.as_ref())?;
+    let (mut fold, held, covered) = match newest {
+        Some(Newest { fold, held, header, .. }) => (fold, held, Some(header)),
+        None => (Fold::new(remember), Vec::new(), None),
+    };
+    let is_held = |segment: &&Found| summary.as_ref().is_some_and(|summary| summary.held.contains(&segment.header.id));
+    let is_small = found.segments.iter().filter(is_held).map(|segment| segment.size).sum::<u64>() <= checked_bytes;
+    for segment in &held {
+        let has_covered_blocks = covered.is_some_and(|header| segment.id <= header.moment.place.segment);
+        find_listed(disk, &found.segments, segment, has_covered_blocks, is_small, &mut fold)?;
+    }
+    // What lies before the checkpoint's place is needed for its bodies alone.
+    let tail_at = covered.map_or(0, |h| found.segments.partition_point(|s| s.header.id < h.moment.place.segment));
+    if let Some(Moment { place, .. }) = covered.map(|header| header.moment)
+        && found.segments.get(tail_at).is_none_or(|s| s.header.id != place.segment)
+    {
+        let what = "it is missing or blank, and the checkpoint says that the log goes on there".into();
+        return Err(damaged(FileName::Segment(place.segment), 0, what, &fold));
+    }
+    let log_head = verify::read_head(disk, store)?;
+    let mut scan = Scan::new(disk, &found.segments[tail_at..], fold, covered.as_ref(), log_head);
+    scan.run()?;
+    let Scan { fold, number, chain, time, stopped, torn, mended, blocks, ends, .. } = scan;
+    if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
+        && ends[0].offset > u64::from(place.offset)
+        && held.iter().all(|held| held.id != place.segment)
+    {
+        // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
+        let salt = found.segments[tail_at].header.salt;
+        let segment = Held { id: place.segment, salt, end: block + 1, listed: 0, whole: 0 };
+        find_listed(disk, &found.segments, &segment, true, is_small, &mut Fold::default())?;
+    }
+    let end = LogEnd { number, chain, time, stopped, torn, mended, blocks, ends };
+    Ok(Replay { kept, summary, found, held, covered, tail_at, log_head, fold, end })
+}
+
 /// The disk with errors that name what was tried.
 struct Disk<'a> {
     inner: &'a mut dyn BlockingDisk,
@@ -395,6 +438,9 @@ fn find_store(
     let root = disk.list(Dir::Root)?;
     if root.iter().any(|(name, _)| *name == FileName::Store) {
         let bytes = disk.read(FileName::Store, 0, UNIT as u32)?;
+        if crate::repair::is_unfinished(&bytes) {
+            return Err(JournalError::Unfinished);
+        }
         return decode_store(&bytes).map_err(|found| JournalError::OtherFormat {
             file: FileName::Store.to_string(),
             found,

@@ -20,7 +20,7 @@ fn damage(page: &Page, queue: &QueueName) -> Refused {
     Refused::Page { place: page.extent.place, queue: queue.clone(), what: page.describe_damage(queue) }
 }
 
-fn read_entries(page: &Page, queue: &QueueName, read: ReadPage<'_>) -> Result<Vec<Paged>, Refused> {
+pub(super) fn read_entries(page: &Page, queue: &QueueName, read: ReadPage<'_>) -> Result<Vec<Paged>, Refused> {
     read(page.extent).and_then(|bytes| page.read(&bytes).ok()).ok_or_else(|| damage(page, queue))
 }
 

@@ -4,6 +4,7 @@
 use super::Log;
 use crate::block::UNIT;
 use crate::checkpointer::{Kept, Summary};
+use crate::io::FileName;
 
 /// Segments are reviewed once per microsecond for this many bytes of a segment: every second at the default size.
 const REVIEW_BYTES_PER_US: u64 = 64;
@@ -118,12 +119,14 @@ impl Log {
         let needed = |id: u32| {
             !self.is_empty_segment(id) || self.is_checkpointed(id) || self.jobs.values().any(|job| job.reads_from(id))
         };
-        let free: Vec<u32> = self.segments.keys().copied().filter(|id| !needed(*id)).collect();
+        let (mut free, covered): (Vec<u32>, _) =
+            (self.segments.keys().copied().filter(|id| !needed(*id)).collect(), older.block);
+        free.retain(|id| !self.must_keep(FileName::Segment(*id)));
         for id in &free {
             let kept = self.segments.remove(id).expect("it was just found");
             self.status.segments -= 1;
             self.status.segment_bytes -= kept.size;
-            self.supply.covers(older.block);
+            self.supply.covers(covered);
             self.supply.give_back(*id, kept.size);
         }
         if !free.is_empty() {

@@ -13,10 +13,10 @@ use crate::io::{DiskOp, FileName};
 use bytes::Bytes;
 
 /// CRC32C's polynomial, reflected.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
+pub(crate) const POLYNOMIAL: u32 = 0x82f6_3b78;
 
 /// The bit, counted from the first byte's lowest, that makes the checksum right when it is flipped.
-pub(super) fn flipped_bit(seed: u32, bytes: &[u8], expected: u32) -> Option<usize> {
+pub(crate) fn flipped_bit(seed: u32, bytes: &[u8], expected: u32) -> Option<usize> {
     let wrong = crc(seed, bytes) ^ expected;
     // What a wrong bit does to the sum depends on how many bits follow it alone.
     let mut effect = POLYNOMIAL;

@@ -11,7 +11,7 @@ use crate::space::SpaceMonitor;
 use crate::supply::Supply;
 
 /// A trimmed segment keeps this many bytes behind its last block, which tells it from one that was truncated by accident.
-const TRIM_MARGIN: u64 = 72;
+pub(crate) const TRIM_MARGIN: u64 = 72;
 /// A volume must hold the reserve, the watermark and some messages.
 const MIN_VOLUME_SEGMENTS: u64 = 16;
 /// Maximum size of the ballast and of each preallocated checkpoint.

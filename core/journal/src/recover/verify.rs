@@ -1,16 +1,38 @@
 //! Checks that tell lost or overwritten files from what an honest crash leaves. None of them changes the disk.
 
-use super::{Disk, Found, READ_BYTES, Scan, damaged};
+use super::{Disk, Found, READ_BYTES, Replay, Scan, damaged, find_store, replay};
 use crate::block::{self, UNIT};
+use crate::bytes_io::Draw;
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
-use crate::io::{Dir, FileName};
+use crate::io::{BlockingDisk, Dir, FileName};
 use crate::large;
+use crate::repair::content::LargeHeader;
+use packhorse_store::Remember;
 use std::collections::BTreeMap;
 
 /// Maximum number of files that one error lists.
 const MAX_LISTED: usize = 20;
+
+/// The state at the end of the log.
+pub(crate) struct Replayed {
+    pub(crate) fold: Fold,
+    /// Broker time and wall time of the last block, in ms.
+    pub(crate) time: Option<(u64, i64)>,
+    /// The file and offset of an incomplete last write.
+    pub(crate) torn: Option<(String, u64)>,
+    /// The segment and offset of each block in which one bit was wrong.
+    pub(crate) mended: Vec<(u32, u64)>,
+}
+
+/// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk` must absorb the writes.
+pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, JournalError> {
+    let mut disk = Disk { inner: disk, misnamed: BTreeMap::new() };
+    let store = find_store(&mut disk, &mut Draw::new(0), None)?;
+    let Replay { fold, end, .. } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
+    Ok(Replayed { fold, time: end.time, torn: end.torn, mended: end.mended })
+}
 
 /// Reads `HEAD`, if it is intact and belongs to this store.
 pub(super) fn read_head(disk: &mut Disk<'_>, store: [u8; 16]) -> Result<Option<LogHead>, JournalError> {
@@ -33,16 +55,29 @@ pub(super) fn holds_blocks(disk: &mut Disk<'_>, name: FileName, size: u64) -> Re
 }
 
 /// Checks presence, length and header of each large message's file. The content is checked when it is read.
-pub(super) fn check_large_files(disk: &mut Disk<'_>, fold: &Fold, store: [u8; 16]) -> Result<(), JournalError> {
+///
+/// Unless `is_strict`, only a file of another store is an error: its content could pass that check.
+pub(super) fn check_large_files(
+    disk: &mut Disk<'_>,
+    fold: &Fold,
+    store: [u8; 16],
+    is_strict: bool,
+) -> Result<(), JournalError> {
     let sizes: BTreeMap<FileName, u64> = disk.list(Dir::Large)?.into_iter().collect();
     let mut problems = Vec::new();
     for (id, length) in fold.large() {
         let (name, expected) = (FileName::Large(id.0), large::file_bytes(length));
-        match sizes.get(&name) {
+        let header = sizes.get(&name).map(|_| disk.read(name, 0, large::HEADER as u32)).transpose();
+        let header = if is_strict { header? } else { header.unwrap_or_default() };
+        match sizes.get(&name).zip(header.map(|bytes| LargeHeader::of(&bytes, id, &store))) {
+            Some((_, LargeHeader::Foreign)) => {
+                problems.push(format!("{name} belongs to another store and must be removed"))
+            }
+            _ if !is_strict => {}
             None => problems.push(format!("{name} is missing")),
-            Some(size) if *size < expected => problems.push(format!("{name} has {size} of {expected} bytes")),
-            Some(_) if large::is_header_of(id, &store, &disk.read(name, 0, large::HEADER as u32)?) => {}
-            Some(_) => problems.push(format!("{name} has a damaged header")),
+            Some((size, _)) if *size < expected => problems.push(format!("{name} has {size} of {expected} bytes")),
+            Some((_, LargeHeader::Intact)) => {}
+            Some((_, LargeHeader::Damaged)) => problems.push(format!("{name} has a damaged header")),
         }
     }
     let count = problems.len();

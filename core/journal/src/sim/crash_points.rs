@@ -3,6 +3,9 @@
 //! durable; its bodies must read back; work must go on, and survive another crash; and a crash during recovery itself must
 //! change nothing.
 
+pub(super) mod backups;
+pub(super) mod stores;
+
 use crate::bytes_io::Draw;
 use crate::error::JournalError;
 use crate::io::{DiskOp, FileName, IoId};

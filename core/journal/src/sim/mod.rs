@@ -1,5 +1,6 @@
 //! A simulated disk and the journal over it, under one seed and virtual time. Feature `sim`: for tests and seeded worlds.
 
+mod corrupt;
 mod crash_points;
 mod disk;
 mod model;
@@ -8,6 +9,8 @@ mod upgrade;
 mod workloads;
 mod world;
 
+pub use corrupt::{DAMAGE_KINDS, Outcomes, corrupt, crash_salvages};
+pub use crash_points::backups::back_up_under_load;
 pub use crash_points::{Player, Points, Tally, crash_everywhere, crash_everywhere_on};
 pub use disk::{CrashMode, SimDisk, SimFault, When};
 pub use trouble::{Effect, Struck, Trouble, Verb};

@@ -21,7 +21,7 @@ macro_rules! fixture {
     };
 }
 
-const FIXTURES: [&[(&str, &[u8])]; 6] =
+pub(super) const FIXTURES: [&[(&str, &[u8])]; 6] =
     [fixture!(1, "00000002.seg", "00000004.seg"), fixture!(2), fixture!(3), fixture!(4), fixture!(5), fixture!(6)];
 
 /// Crashes the upgrade from every older format at each of its disk operations.
@@ -49,7 +49,7 @@ pub fn crash_upgrades(seed: u64) -> Tally {
     tally
 }
 
-fn plant(files: &[(&str, &[u8])], seed: u64) -> SimDisk {
+pub(super) fn plant(files: &[(&str, &[u8])], seed: u64) -> SimDisk {
     let mut disk = SimDisk::new(seed);
     for (base, bytes) in files {
         let name = Dir::ALL.into_iter().find_map(|dir| FileName::parse(dir, base)).expect("a file of a store");

@@ -167,6 +167,11 @@ impl Sim {
         self.world.borrow().disk.clone()
     }
 
+    /// Lets a test use the log as the threads beside the shards do.
+    pub fn with_log<T>(&self, action: impl FnOnce(&mut Log) -> T) -> T {
+        action(&mut self.world.borrow_mut().log)
+    }
+
     /// Lets a test change the disk: faults, space, slowness.
     pub fn with_disk(&self, change: impl FnOnce(&mut SimDisk)) {
         change(&mut self.world.borrow_mut().disk);

@@ -1,6 +1,6 @@
 //! Crashes at every disk operation of all workloads, as `cargo xtask crash-points` prints them.
 
-use packhorse_journal::sim::{Points, crash_everywhere, crash_upgrades, workloads};
+use packhorse_journal::sim::{Points, back_up_under_load, crash_everywhere, crash_salvages, crash_upgrades, workloads};
 
 #[test]
 fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
@@ -26,6 +26,20 @@ fn a_crash_at_any_disk_operation_of_an_upgrade_loses_nothing() {
     let tally = crash_upgrades(1);
     assert_eq!(tally.failures.first(), None);
     assert!(tally.passed > 500, "{tally:?}");
+}
+
+#[test]
+fn an_interrupted_salvage_never_opens_as_a_store() {
+    let tally = crash_salvages(1);
+    assert_eq!(tally.failures.first(), None);
+    assert!(tally.passed > 300, "{tally:?}");
+}
+
+#[test]
+fn backups_under_load_restore_a_durable_prefix_and_the_scrub_raises_no_false_alarm() {
+    let tally = back_up_under_load(1);
+    assert_eq!(tally.failures.first(), None);
+    assert!(tally.passed > 100 && tally.compacted > 0, "{tally:?}");
 }
 
 #[test]

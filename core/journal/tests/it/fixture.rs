@@ -465,6 +465,25 @@ fn pages_of_version_7_are_written_and_read() {
 }
 
 #[test]
+fn every_version_verifies_and_is_salvaged_unchanged() {
+    let versions = [
+        (FILES_1, CHECKPOINTS_1),
+        (FILES_2, CHECKPOINTS_2),
+        (FILES_3, CHECKPOINTS_3),
+        (FILES_4, CHECKPOINTS_4),
+        (FILES_5, CHECKPOINTS_5),
+        (FILES_6, CHECKPOINTS_6),
+        (FILES, CHECKPOINTS),
+    ];
+    let stores = versions.iter().flat_map(|(files, checkpoints)| [files.to_vec(), [&files[..], checkpoints].concat()]);
+    for files in stores.chain([PAGED.to_vec()]) {
+        let (findings, saved) = crate::repair::salvage(planted(&files));
+        assert!(!findings.is_damaged() && findings.messages > 0, "{findings:?}");
+        assert_eq!(crate::repair::entries(saved), crate::repair::entries(planted(&files)));
+    }
+}
+
+#[test]
 fn version_7_is_read() {
     check(open(planted(&FILES)), 4, (5, None), LIMITS, 7);
     check(open(planted(&[&FILES[..], &CHECKPOINTS].concat())), 4, (5, None), LIMITS, 7);

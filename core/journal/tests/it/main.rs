@@ -11,5 +11,6 @@ mod fixture;
 mod full_disk;
 mod pages;
 mod recovery;
+mod repair;
 mod small;
 mod transactions;

@@ -1,0 +1,207 @@
+//! Applies records whose predecessors may be missing from the log.
+
+use super::{Fold, ReadPage};
+use crate::bytes_io::Malformed;
+use crate::index::Place;
+use crate::record::transactions::{Part, Transactional};
+use crate::record::{Record, Records};
+use crate::transactions::Refused;
+use packhorse_model::{QueueId, QueueName, QueueSettings, Sequence, TxnId};
+use packhorse_store::Numbers;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a replay with gaps keeps beside its fold.
+#[derive(Default)]
+pub(crate) struct Tolerance {
+    /// The number of gaps so far.
+    gaps: usize,
+    /// What the gaps have done to queues and transactions.
+    pub(crate) problems: Vec<String>,
+    deleted: BTreeSet<QueueId>,
+    /// Queues whose definition was in a gap.
+    pub(super) undefined: BTreeSet<QueueId>,
+    /// For each queue, the sequence after its latest message and the number of gaps before that message.
+    latest: BTreeMap<QueueId, (Sequence, usize)>,
+    /// The last sequence of each queue in the checkpoint.
+    checkpointed: Vec<(QueueId, Sequence)>,
+    skipped: Vec<(QueueId, Sequence, Option<Sequence>)>,
+}
+
+impl Tolerance {
+    /// `fold` holds the checkpoint, or nothing.
+    pub(crate) fn new(fold: &Fold) -> Tolerance {
+        let checkpointed = fold.queues.iter().filter_map(|(id, queue)| {
+            let paged = queue.pages.iter().map(|page| page.members.last());
+            Some((*id, paged.chain(queue.entries.from(0).map(|entry| entry.sequence)).max()?))
+        });
+        let latest = fold.queues.iter().map(|(id, queue)| (*id, (queue.facts.next, 0))).collect();
+        Tolerance { latest, checkpointed: checkpointed.collect(), ..Tolerance::default() }
+    }
+
+    /// Records a gap. Unless it follows all blocks that the checkpoint reflects, the checkpoint can hold later messages.
+    pub(crate) fn on_gap(&mut self, follows_checkpoint: bool) {
+        for (id, last) in std::mem::take(&mut self.checkpointed).into_iter().filter(|_| follows_checkpoint) {
+            self.latest.entry(id).and_modify(|(next, _)| *next = last.saturating_add(1).max(*next));
+        }
+        self.gaps += 1;
+    }
+
+    /// The inclusive ranges of sequences that queues skip across gaps. A range has no end if no message follows it.
+    pub(crate) fn skipped_sequences(&self, fold: &Fold) -> Vec<(QueueId, Sequence, Option<Sequence>)> {
+        let mut skipped = self.skipped.clone();
+        for id in fold.queue_ids() {
+            let (next, gaps) = self.latest.get(&id).copied().unwrap_or_default();
+            skipped.extend((gaps < self.gaps).then_some((id, next, None)));
+        }
+        skipped.sort_unstable();
+        skipped
+    }
+
+    fn on_added(&mut self, queue: QueueId, Numbers { first, count }: Numbers) {
+        let (next, gaps) = self.latest.entry(queue).or_default();
+        if std::mem::replace(gaps, self.gaps) < self.gaps && *next < first {
+            self.skipped.push((queue, *next, Some(first - 1)));
+        }
+        *next = first.saturating_add(count.into()).max(*next);
+    }
+}
+
+/// The name of a queue whose own name is lost or taken.
+pub(super) fn substitute_name(id: QueueId) -> QueueName {
+    QueueName::new(&format!("salvaged.{}", id.serial())).expect("the name is valid")
+}
+
+/// The sequences that a record gives to the messages of a transaction.
+fn committed_sequences(record: &Record<'_>) -> Vec<(QueueId, Numbers)> {
+    let Record::Transaction(record) = record else { return Vec::new() };
+    match &**record {
+        Transactional::Commit(commit) => commit.parts.iter().filter_map(|p| Some((p.queue, p.numbers?))).collect(),
+        Transactional::Decide(decide) => decide.numbers.clone(),
+        Transactional::Heuristic(heuristic) => heuristic.numbers.clone(),
+        _ => Vec::new(),
+    }
+}
+
+impl Fold {
+    /// Like [`Fold::apply_with`], but defines missing queues, accepts incomplete transactions and skips records that
+    /// contradict the state.
+    pub(crate) fn apply_tolerantly(
+        &mut self,
+        meta: &[u8],
+        content: Place,
+        read: ReadPage<'_>,
+        tolerance: &mut Tolerance,
+    ) -> Result<(), Refused> {
+        let mut records = Records::new(meta);
+        let (mut batch, mut next) = (content, content.offset);
+        while let Some(mut record) = records.next()? {
+            let one = |first| Some(Numbers { first, count: 1 });
+            let committed = if tolerance.gaps > 0 { committed_sequences(&record) } else { Vec::new() };
+            match &mut record {
+                Record::Batch { content } => {
+                    (batch.offset, next) = (next, next.checked_add(*content).ok_or(Malformed)?)
+                }
+                Record::Enqueue { queue, sequence, .. } => self.admit(*queue, one(*sequence), tolerance)?,
+                Record::Relocate { to, .. } => self.admit(to.queue, one(to.sequence), tolerance)?,
+                Record::Reinsert { entry, .. } => self.admit(entry.queue, None, tolerance)?,
+                Record::QueueCreate { id, .. } => {
+                    tolerance.undefined.remove(id);
+                    tolerance.latest.insert(*id, (0, tolerance.gaps));
+                }
+                Record::QueueDelete { id } => drop(tolerance.deleted.insert(*id)),
+                Record::Transaction(record) => self.admit_transaction(record, tolerance)?,
+                _ => {}
+            }
+            match self.take(record, batch, read) {
+                Err(Refused::Missing(what)) => tolerance.problems.push(format!("a record cannot be applied: {what}")),
+                result => result?,
+            }
+            for (id, Numbers { first, count }) in committed {
+                let is_missing = |sequence| self.queues.get(&id).is_some_and(|queue| !queue.contains(sequence));
+                let mut missing = (first..first.saturating_add(count.into())).filter(|sequence| is_missing(*sequence));
+                if let Some(first) = missing.next() {
+                    tolerance.skipped.push((id, first, Some(missing.next_back().unwrap_or(first))));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies a block of a cold segment. An entry that is known keeps all but its location.
+    pub(crate) fn apply_copies(
+        &mut self,
+        meta: &[u8],
+        content: Place,
+        tolerance: &mut Tolerance,
+    ) -> Result<(), Refused> {
+        let mut records = Records::new(meta);
+        while let Some(record) = records.next()? {
+            let Record::Enqueue { queue, sequence, content: body, volatile: false, .. } = record else { continue };
+            self.define_if_missing(queue, tolerance)?;
+            match self.queues.get_mut(&queue).and_then(|queue| queue.entries.get_mut(sequence)) {
+                Some(entry) => entry.stored = body.at(content)?,
+                None => self.take(record, content, &mut |_| None)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn define_if_missing(&mut self, id: QueueId, tolerance: &mut Tolerance) -> Result<(), Refused> {
+        if !id.is_transient() && !self.has_queue(id) && !tolerance.deleted.contains(&id) {
+            tolerance.undefined.insert(id);
+            let (name, settings) = (substitute_name(id), QueueSettings::default());
+            self.take(Record::QueueCreate { id, name, settings, reserved: 0 }, Place::default(), &mut |_| None)?;
+        }
+        Ok(())
+    }
+
+    /// Prepares for a record that adds messages to a queue.
+    fn admit(&mut self, id: QueueId, numbers: Option<Numbers>, tolerance: &mut Tolerance) -> Result<(), Refused> {
+        if tolerance.gaps > 0 {
+            self.define_if_missing(id, tolerance)?;
+        }
+        numbers.into_iter().filter(|numbers| numbers.count > 0).for_each(|numbers| tolerance.on_added(id, numbers));
+        Ok(())
+    }
+
+    fn admit_transaction(&mut self, record: &mut Transactional, tolerance: &mut Tolerance) -> Result<(), Refused> {
+        let (txn, parts, what) = match record {
+            Transactional::TxOps(ops) => {
+                // The record that discarded the earlier operations may be lost.
+                if ops.record == 0 && tolerance.gaps > 0 {
+                    self.transactions.drop_open(&(ops.txn, ops.queue));
+                }
+                return self.admit(ops.queue, None, tolerance);
+            }
+            Transactional::Decide(decide) => {
+                decide.numbers.iter().for_each(|(queue, numbers)| tolerance.on_added(*queue, *numbers));
+                return Ok(());
+            }
+            Transactional::Commit(commit) => {
+                (commit.txn, &mut commit.parts, format!("committed transaction {}", commit.txn))
+            }
+            Transactional::Prepare(prepare) => (prepare.txn, &mut prepare.parts, format!("branch {}", prepare.xid)),
+            _ => return Ok(()),
+        };
+        for part in parts {
+            self.admit(part.queue, part.numbers, tolerance)?;
+            if self.has_queue(part.queue) && self.accept_what_is_left(txn, part) {
+                let queue = self.queue_name(part.queue).as_str();
+                tolerance.problems.push(format!("{what} has lost some of its work in queue {queue:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a part name the operations that were found ahead of it. Returns whether it named others.
+    fn accept_what_is_left(&mut self, txn: TxnId, part: &mut Part) -> bool {
+        if part.ahead.records == 0 {
+            // Whatever went ahead was discarded in a gap.
+            self.transactions.drop_open(&(txn, part.queue));
+        }
+        let found = self.transactions.open.get(&(txn, part.queue)).map_or((0, 0), |open| (open.records, open.ops));
+        let differs = found != (part.ahead.records, part.ahead.ops);
+        (part.ahead.records, part.ahead.ops) = found;
+        differs
+    }
+}

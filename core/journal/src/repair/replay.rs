@@ -1,0 +1,207 @@
+//! Replays a damaged log: applies every readable block in order, and records the gaps between them.
+
+use super::blocks::{Block, Blocks};
+use super::layout::{Layout, SegmentFile};
+use super::source::Source;
+use super::{Findings, Gap, Messages, Sequences};
+use crate::block::UNIT;
+use crate::checkpoint::{Header, Held};
+use crate::compaction::COLD_RUN;
+use crate::error::JournalError;
+use crate::fold::Fold;
+use crate::fold::tolerant::Tolerance;
+use crate::index::Place;
+use crate::io::FileName;
+use crate::record::{End, start_meta};
+use crate::recover::Replayed;
+use crate::segment::KNOWN;
+use crate::transactions::Refused;
+use packhorse_store::{RESERVE, Remember};
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+pub(super) fn replay(
+    source: &mut Source<'_>,
+    layout: &Layout,
+    findings: &mut Findings,
+) -> Result<Replayed, JournalError> {
+    let before = findings.clone();
+    let replayed = replay_once(source, layout, findings, false)?;
+    if layout.checkpoint.is_some() || findings.gaps.is_empty() {
+        return Ok(replayed);
+    }
+    // Only a checkpoint says which copies in cold segments count, and some are of acknowledged messages. But the log is
+    // incomplete, so others may be all that is left of theirs.
+    drop(replayed);
+    *findings = before;
+    replay_once(source, layout, findings, true)
+}
+
+fn replay_once(
+    source: &mut Source<'_>,
+    layout: &Layout,
+    findings: &mut Findings,
+    use_copies: bool,
+) -> Result<Replayed, JournalError> {
+    let (checkpoint, mut fold) = match layout.load_checkpoint(source) {
+        Some((header, mut fold, held)) => {
+            find_listed(source, layout, &held, &mut fold)?;
+            rebuild_pages(source, layout, &header, &mut fold, findings)?;
+            (Some(header), fold)
+        }
+        None => (None, Fold::new(Remember::unexpiring())),
+    };
+    let moment = checkpoint.map(|header| header.moment);
+    let start = moment.map_or(Place::default(), |moment| moment.place);
+    let (mut next, mut chain, mut run) =
+        moment.map_or((1, 0, 0), |moment| (moment.block + 1, moment.chain, moment.run));
+    let mut time = moment.map(|moment| (moment.broker_ms, moment.wall_ms));
+    let seen = checkpoint.map_or(0, |header| header.seen);
+    // The highest block that is known to have been written.
+    let mut known = seen.max(layout.head.map_or(0, |head| head.block));
+    let (mut tolerance, mut mended) = (Tolerance::new(&fold), Vec::new());
+    for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
+        known = known.max(file.header.filter(|header| header.cut).map_or(0, |header| header.first - 1));
+        let offset = if file.id == start.segment { start.offset.into() } else { UNIT };
+        for_each_block(source, layout, file, offset, |source, block| {
+            let header = block.header;
+            if header.run == COLD_RUN {
+                let meta = block.meta.filter(|_| use_copies);
+                let result = meta.map_or(Ok(()), |meta| fold.apply_copies(&meta, block.content, &mut tolerance));
+                return result.map_err(|refused| failure(refused, file.name));
+            }
+            known = known.max(header.number);
+            // A later run repeats the numbers of the blocks that it has discarded.
+            let Some(meta) = block.meta.filter(|_| header.number >= next || header.run > run) else { return Ok(()) };
+            if (header.number, header.previous) != (next, chain) {
+                let (first_block, from_ms) = (next.min(header.number), time.map(|time| time.1));
+                let last_block = Some(first_block.max(header.number - 1));
+                findings.gaps.push(Gap { first_block, last_block, from_ms, until_ms: Some(header.wall_ms) });
+                tolerance.on_gap(next > seen);
+            }
+            mended.extend(block.corrected.then_some((file.id, block.offset)));
+            (next, chain, run) = (header.number + 1, block.sum, header.run);
+            time = Some((header.broker_ms, header.wall_ms));
+            fold.apply_tolerantly(&meta, block.content, &mut |extent| layout.read_page(source, extent), &mut tolerance)
+                .map_err(|refused| failure(refused, file.name))
+        })?;
+    }
+    if next <= known || layout.head.is_none() {
+        findings.gaps.push(Gap {
+            first_block: next,
+            last_block: None,
+            from_ms: time.map(|time| time.1),
+            until_ms: None,
+        });
+        tolerance.on_gap(next > seen);
+    }
+    if !findings.gaps.is_empty() {
+        let renamed = fold.reconcile(&mut tolerance);
+        for (id, first, last) in tolerance.skipped_sequences(&fold) {
+            let id = renamed.get(&id).copied().unwrap_or(id);
+            if fold.has_queue(id) {
+                findings.possibly_lost.push(Sequences { queue: fold.queue_name(id).clone(), first, last });
+            }
+        }
+    }
+    findings.problems.append(&mut tolerance.problems);
+    Ok(Replayed { fold, time, torn: None, mended })
+}
+
+/// Applies what a start applies, so that dispatched messages count a delivery and unfinished transactions are dropped.
+pub(super) fn end_run(fold: &mut Fold, source: &mut Source<'_>, layout: &Layout) -> Result<(), JournalError> {
+    fold.apply_with(&start_meta(0, RESERVE, End::Stop), Place::default(), &mut |extent| {
+        layout.read_page(source, extent)
+    })
+    .map_err(|refused| failure(refused, FileName::Store))
+}
+
+/// The error for what cannot be skipped: a record of a newer format, or a page that was readable a moment ago.
+pub(super) fn failure(refused: Refused, file: FileName) -> JournalError {
+    match refused {
+        Refused::Page { place, what, .. } => {
+            JournalError::Fault { op: "read again", path: FileName::Segment(place.segment).to_string(), error: what }
+        }
+        _ => {
+            JournalError::OtherFormat { file: file.to_string(), found: "an unknown record".into(), known: KNOWN.into() }
+        }
+    }
+}
+
+/// Visits the blocks of a segment from `offset` on, except those that a later start has discarded.
+fn for_each_block(
+    source: &mut Source<'_>,
+    layout: &Layout,
+    file: &SegmentFile,
+    offset: u64,
+    mut visit: impl FnMut(&mut Source<'_>, Block) -> Result<(), JournalError>,
+) -> Result<(), JournalError> {
+    let Some(salt) = file.salt(source) else { return Ok(()) };
+    let mut later =
+        layout.segments.range((Bound::Excluded(file.id), Bound::Unbounded)).filter_map(|(_, file)| file.header);
+    let limit = later.find(|header| header.cut).map_or(u64::MAX, |cut| cut.first);
+    let mut blocks = Blocks::new(*file, salt, offset);
+    while let Some(block) =
+        blocks.next(source).filter(|block| block.header.run == COLD_RUN || block.header.number < limit)
+    {
+        visit(source, block)?;
+    }
+    Ok(())
+}
+
+/// Finds the entries that a checkpoint of format 6 or older lists by sequence only.
+fn find_listed(source: &mut Source<'_>, layout: &Layout, held: &[Held], fold: &mut Fold) -> Result<(), JournalError> {
+    for held in held.iter().filter(|held| held.listed > 0) {
+        let Some(file) = layout.segments.get(&held.id) else { continue };
+        for_each_block(source, layout, file, UNIT, |_, block| match block.meta {
+            Some(meta) if block.header.number < held.end => {
+                fold.fill(&meta, block.content).map(drop).map_err(|error| failure(error.into(), file.name))
+            }
+            _ => Ok(()),
+        })?;
+    }
+    fold.add_unlocated_listed();
+    Ok(())
+}
+
+/// Replaces damaged pages by replaying the segments from their oldest body up to the page itself.
+fn rebuild_pages(
+    source: &mut Source<'_>,
+    layout: &Layout,
+    checkpoint: &Header,
+    fold: &mut Fold,
+    findings: &mut Findings,
+) -> Result<(), JournalError> {
+    let pages = fold.take_damaged_pages(&mut |extent| layout.read_page(source, extent));
+    let mut segments = BTreeSet::new();
+    for (id, page) in &pages {
+        let (place, queue) = (page.extent.place, fold.queue_name(*id).clone());
+        let (file, what) = (FileName::Segment(place.segment), page.describe_damage(&queue));
+        let problem = format!("{file} is damaged at byte {}: {what}", place.offset);
+        if !findings.problems.contains(&problem) {
+            findings.problems.push(problem);
+        }
+        let (first, last, count) = (page.members.first(), page.members.last(), page.members.len() as u64);
+        findings.rebuilt.push(Messages { queue, branch: None, first, last, count });
+        let oldest = page.pins().map(|used| used.segment).fold(place.segment, u32::min);
+        let newest = page.pins().map(|used| used.segment).fold(place.segment, u32::max);
+        segments.extend(layout.segments.range(oldest..=newest).map(|(id, _)| *id));
+    }
+    let mut history = Fold::new(Remember::default());
+    let mut tolerance = Tolerance::new(&history);
+    tolerance.on_gap(false);
+    for file in segments.iter().map(|id| &layout.segments[id]) {
+        for_each_block(source, layout, file, UNIT, |_, block| match block.meta {
+            Some(meta) if block.header.run == COLD_RUN => history
+                .apply_copies(&meta, block.content, &mut tolerance)
+                .map_err(|refused| failure(refused, file.name)),
+            Some(meta) if block.header.number <= checkpoint.moment.block => history
+                .apply_tolerantly(&meta, block.content, &mut |_| None, &mut tolerance)
+                .map_err(|refused| failure(refused, file.name)),
+            _ => Ok(()),
+        })?;
+        history.trim_to(&pages);
+    }
+    fold.replace_pages(&pages, &mut history);
+    Ok(())
+}

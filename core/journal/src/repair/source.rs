@@ -1,0 +1,63 @@
+//! The disk of an inspection. It absorbs writes, reads around bad sectors and reports progress.
+
+use super::{Progress, content};
+use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoResult};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+pub(super) struct Source<'a> {
+    disk: &'a mut dyn BlockingDisk,
+    report: &'a mut dyn FnMut(Progress),
+    pub(super) progress: Progress,
+    /// The first read error of each file, with its offset.
+    pub(super) unreadable: BTreeMap<FileName, (u64, String)>,
+    /// Recovery corrects a wrong bit with a write, and then reads the block again.
+    writes: Vec<(FileName, u64, Vec<u8>)>,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn new(disk: &'a mut dyn BlockingDisk, report: &'a mut dyn FnMut(Progress)) -> Source<'a> {
+        Source { disk, report, progress: Progress::default(), unreadable: BTreeMap::new(), writes: Vec::new() }
+    }
+
+    /// See [`content::read_around_errors`].
+    pub(super) fn read(&mut self, name: FileName, offset: u64, length: u32) -> Bytes {
+        let (bytes, error) = content::read_around_errors(self.disk, name, offset, length);
+        if let Some(error) = error {
+            self.unreadable.entry(name).or_insert(error);
+        }
+        self.progress.read_bytes += bytes.len() as u64;
+        (self.report)(self.progress);
+        bytes
+    }
+
+    fn read_with_writes(&mut self, name: FileName, offset: u64, length: u32) -> Bytes {
+        let bytes = self.read(name, offset, length);
+        self.writes.iter().filter(|write| write.0 == name).fold(bytes, |bytes, (_, at, written)| {
+            let mut bytes = bytes.to_vec();
+            for (position, byte) in (*at..).zip(written) {
+                if let Some(old) = position.checked_sub(offset).and_then(|n| bytes.get_mut(n as usize)) {
+                    *old = *byte;
+                }
+            }
+            bytes.into()
+        })
+    }
+}
+
+impl BlockingDisk for Source<'_> {
+    fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError> {
+        self.disk.list(dir)
+    }
+
+    fn run(&mut self, op: DiskOp) -> IoResult {
+        match op {
+            DiskOp::Read { name, offset, length } => {
+                return Ok(IoDone::Read(self.read_with_writes(name, offset, length)));
+            }
+            DiskOp::Write { name, offset, pieces, .. } => self.writes.push((name, offset, pieces.concat())),
+            _ => {}
+        }
+        Ok(IoDone::Done)
+    }
+}

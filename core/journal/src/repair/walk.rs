@@ -1,0 +1,186 @@
+//! Reads and checks the content of every message of an inspection, with bounded memory.
+
+use super::content::{self, LargeHeader, READ_BYTES};
+use super::replay::failure;
+use super::{Inspection, Messages};
+use crate::error::JournalError;
+use crate::fold::Fold;
+use crate::index::{Place, Stored};
+use crate::io::FileName;
+use crate::page::Paged;
+use bytes::Bytes;
+use packhorse_model::{EntryKey, LargeId, QueueId, Sequence, TxnId};
+use packhorse_store::{LargeOp, RecoveredEntry, RecoveredOp, RecoveredWork};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+
+/// Entries that are read ahead, shared by all queues.
+const READ_AHEAD_ENTRIES: usize = 1 << 18;
+/// Maximum messages whose bodies are read together.
+const BATCH_ENTRIES: usize = 1024;
+
+/// The bytes are `None` if the content is damaged. They are empty if there is none, or if it came as [`Item::Large`].
+pub(super) enum Item {
+    /// Precedes the first message with this content. Damaged content ends with [`LargeOp::Abort`].
+    Large(LargeOp),
+    Entry(RecoveredEntry, Option<Bytes>),
+    Work(RecoveredOp, Option<Bytes>),
+}
+
+/// Returns whether the walk is to continue.
+pub(super) type Visit<'a> = &'a mut dyn FnMut(&Fold, Item) -> Result<bool, JournalError>;
+
+/// The message that an operation adds, with its index as the sequence.
+pub(super) fn added_entry(op: &RecoveredOp) -> Option<RecoveredEntry> {
+    let RecoveredWork::Enqueue { index, head, content } = op.op else { return None };
+    let key = EntryKey { queue: op.queue, sequence: index.into() };
+    Some(RecoveredEntry { key, head, content, deliveries: 0, attempts: 0, suspect: None, overlay: None })
+}
+
+struct Walk<'w, 'a> {
+    inspection: &'w mut Inspection<'a>,
+    visit: Visit<'w>,
+    is_stopped: bool,
+    batch: Vec<(Item, Option<Stored>)>,
+    batch_bytes: u64,
+    /// Whether each large content that was visited is intact.
+    large: BTreeMap<LargeId, bool>,
+    /// The position in the findings of each loss that the next message of its queue or branch may continue.
+    open_losses: BTreeMap<(QueueId, Option<TxnId>), usize>,
+    /// The queue and position of each loss of entries.
+    losses: Vec<(QueueId, usize)>,
+}
+
+impl Inspection<'_> {
+    /// Visits the entries of `queues`, each queue in order, and then the work of branches in them. Afterwards the fold
+    /// lacks the damaged entries. Returns false if `visit` has stopped the walk.
+    pub(super) fn walk(&mut self, queues: &[QueueId], visit: Visit<'_>) -> Result<bool, JournalError> {
+        let (batch, large, open_losses, losses) = Default::default();
+        let mut walk =
+            Walk { inspection: self, visit, is_stopped: false, batch, batch_bytes: 0, large, open_losses, losses };
+        walk.entries(queues)?;
+        for (op, stored) in queues.iter().filter_map(|id| walk.inspection.work.remove(id)).flatten().collect::<Vec<_>>()
+        {
+            walk.push(Item::Work(op, None), stored)?;
+        }
+        walk.flush()?;
+        let Walk { losses, is_stopped, .. } = walk;
+        for (queue, position) in losses {
+            let Messages { first, last, .. } = self.findings.lost[position];
+            self.fold.remove_entries(queue, first, last);
+        }
+        Ok(!is_stopped)
+    }
+}
+
+impl Walk<'_, '_> {
+    /// Merges the queues by the location of their bodies. Reads are then mostly sequential, and the entries that share a
+    /// body follow each other.
+    fn entries(&mut self, queues: &[QueueId]) -> Result<(), JournalError> {
+        let limit = (READ_AHEAD_ENTRIES / queues.len().max(1)).clamp(16, BATCH_ENTRIES);
+        let mut cursors: Vec<(VecDeque<Paged>, Option<Sequence>)> = vec![(VecDeque::new(), Some(0)); queues.len()];
+        let mut order: BinaryHeap<_> = (0..queues.len()).map(|n| Reverse((Place::default(), n))).collect();
+        while let Some(Reverse((place, n))) = order.pop().filter(|_| !self.is_stopped) {
+            let (ahead, from) = &mut cursors[n];
+            if let Some(paged) = ahead.pop_front() {
+                *from = paged.entry.sequence.checked_add(1);
+                let stored = paged.entry.stored(paged.note.as_deref());
+                self.push(Item::Entry(paged.recovered(queues[n]), None), Some(stored))?;
+            }
+            if let Some(from) = from.filter(|_| ahead.is_empty()) {
+                let Inspection { fold, layout, source, .. } = &mut *self.inspection;
+                let entries = fold.entries_from(queues[n], from, limit, &mut |extent| layout.read_page(source, extent));
+                *ahead = entries.map_err(|refused| failure(refused, FileName::Store))?.into();
+            }
+            order.extend(
+                ahead.front().map(|next| Reverse((if next.entry.large() { place } else { next.entry.place }, n))),
+            );
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, item: Item, stored: Option<Stored>) -> Result<(), JournalError> {
+        self.batch_bytes += stored.map_or(0, |stored| stored.content().length());
+        self.batch.push((item, stored));
+        if self.batch.len() >= BATCH_ENTRIES || self.batch_bytes >= READ_BYTES.into() { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<(), JournalError> {
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        let contents: Vec<Stored> = batch.iter().filter_map(|(_, stored)| *stored).collect();
+        let mut bodies = vec![None; contents.len()];
+        let Inspection { layout, source, .. } = &mut *self.inspection;
+        let read = &mut |name, offset, length| layout.read_file(source, name, offset, length);
+        content::read_bodies(read, &contents, |position, body| bodies[position] = body);
+        let mut bodies = bodies.into_iter();
+        for (mut item, stored) in batch {
+            if self.is_stopped {
+                break;
+            }
+            let body = match stored.map(|stored| (stored, bodies.next().flatten())) {
+                Some((Stored::Large { id, length }, _)) => self.visit_large(id, length)?.then(Bytes::new),
+                Some((_, body)) => body,
+                None => Some(Bytes::new()),
+            };
+            let (entry, txn, slot) = match &mut item {
+                Item::Entry(entry, slot) => (Some((entry.key, entry.content)), None, slot),
+                Item::Work(op, slot) => (added_entry(op).map(|entry| (entry.key, entry.content)), Some(op.txn), slot),
+                Item::Large(_) => unreachable!("large content is not batched"),
+            };
+            if let Some((key, content)) = entry {
+                self.count(key, txn, body.as_ref().map(|_| content.length()));
+            }
+            *slot = body;
+            self.is_stopped = !(self.visit)(&self.inspection.fold, item)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a message to the findings. `size` is `None` if it is damaged.
+    fn count(&mut self, EntryKey { queue, sequence }: EntryKey, txn: Option<TxnId>, size: Option<u64>) {
+        let Inspection { findings, fold, source, .. } = &mut *self.inspection;
+        source.progress.messages += 1;
+        if let Some(size) = size {
+            (findings.messages, findings.bytes) = (findings.messages + 1, findings.bytes + size);
+            self.open_losses.remove(&(queue, txn));
+            return;
+        }
+        let position = *self.open_losses.entry((queue, txn)).or_insert_with(|| {
+            self.losses.extend(txn.is_none().then_some((queue, findings.lost.len())));
+            let (queue, branch) = (fold.queue_name(queue).clone(), txn.and_then(|txn| fold.xid(txn)).cloned());
+            findings.lost.push(Messages { queue, branch, first: sequence, last: sequence, count: 0 });
+            findings.lost.len() - 1
+        });
+        let lost = &mut findings.lost[position];
+        (lost.first, lost.last, lost.count) = (lost.first.min(sequence), lost.last.max(sequence), lost.count + 1);
+    }
+
+    /// Returns whether the content is intact.
+    fn visit_large(&mut self, id: LargeId, length: u64) -> Result<bool, JournalError> {
+        if let Some(is_intact) = self.large.get(&id) {
+            return Ok(*is_intact);
+        }
+        let Inspection { layout, source, fold, findings, .. } = &mut *self.inspection;
+        let read = &mut |name, offset, length| source.read(name, offset, length);
+        let header = content::large_header(read, id, &layout.store);
+        let mut is_intact = header != LargeHeader::Foreign;
+        if is_intact {
+            (self.visit)(fold, Item::Large(LargeOp::Begin { id }))?;
+            for part in content::large_parts(read, id, length) {
+                let Some(bytes) = part else {
+                    is_intact = false;
+                    break;
+                };
+                (self.visit)(fold, Item::Large(LargeOp::Chunk { id, bytes }))?;
+            }
+            (self.visit)(fold, Item::Large(if is_intact { LargeOp::End { id } } else { LargeOp::Abort { id } }))?;
+        }
+        if !is_intact || header != LargeHeader::Intact {
+            let what = if is_intact { "has a damaged header" } else { "is missing or damaged" };
+            findings.problems.push(format!("{} {what}", FileName::Large(id.0)));
+        }
+        self.large.insert(id, is_intact);
+        Ok(is_intact)
+    }
+}

@@ -1,0 +1,133 @@
+//! The scrub: checks the bodies, index pages and large messages of a running log, a little at a time.
+//!
+//! [`crate::Log::next_scrub_step`] copies locations under the lock, and [`ScrubStep::check`] reads without it. Files may be
+//! recycled meanwhile, so a failed check counts only if [`crate::Log::is_still_stored`] afterwards.
+
+use crate::index::{Place, Stored};
+use crate::io::{BlockingDisk, FileName};
+use crate::page::{Extent, Page, PageKey};
+use crate::repair::content::{self, LargeHeader};
+use crate::transactions::Kept;
+use packhorse_model::{QueueId, QueueName, Sequence, TxnId};
+use std::sync::Arc;
+
+/// The position of a pass over the index.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScrubCursor(pub(crate) Stage);
+
+/// `last` is the queue's highest sequence when its turn began, so that producers cannot keep the pass there.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Stage {
+    #[default]
+    First,
+    After(QueueId),
+    Entries {
+        queue: QueueId,
+        from: Sequence,
+        last: Sequence,
+    },
+    Pages {
+        queue: QueueId,
+        after: Option<PageKey>,
+        last: Sequence,
+    },
+    /// The part of a branch after this one is next.
+    Branches(Option<(TxnId, QueueId)>),
+}
+
+#[derive(Debug)]
+pub(crate) enum Subject {
+    Entries(Vec<(Sequence, Stored)>),
+    Page(Page),
+    Branch(TxnId, Vec<Arc<Vec<Kept>>>),
+}
+
+/// Some messages of one queue, or nothing.
+#[derive(Debug)]
+pub struct ScrubStep {
+    pub(crate) store: [u8; 16],
+    /// Bodies from here on are still being written, and are skipped.
+    pub(crate) durable_end: Place,
+    pub(crate) work: Option<(QueueId, QueueName, Subject)>,
+}
+
+/// A message or an index page that failed its check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScrubDamage {
+    /// The queue.
+    pub queue: QueueName,
+    /// The damaged file.
+    pub file: FileName,
+    /// The first and last sequence, or index in the branch. They differ only for a page.
+    pub sequences: (Sequence, Sequence),
+    /// The number of messages.
+    pub messages: u64,
+    /// The in-doubt branch that adds the message.
+    pub branch: Option<TxnId>,
+    pub(crate) id: QueueId,
+    pub(crate) page: Option<Extent>,
+}
+
+impl ScrubDamage {
+    /// Returns whether an index page is damaged, rather than a message.
+    pub fn is_page(&self) -> bool {
+        self.page.is_some()
+    }
+}
+
+impl ScrubStep {
+    /// Reads and checks the messages.
+    pub fn check(self, disk: &mut dyn BlockingDisk) -> Vec<ScrubDamage> {
+        let Some((id, queue, subject)) = self.work else { return Vec::new() };
+        let read = &mut |name, offset, length| content::read_around_errors(disk, name, offset, length).0;
+        let (branch, mut messages) = match subject {
+            Subject::Entries(entries) => (None, entries),
+            Subject::Page(page) => {
+                let (file, Extent { place, length, .. }) = (FileName::Segment(page.extent.place.segment), page.extent);
+                let Ok(entries) = page.read(&read(file, place.offset.into(), length)) else {
+                    let (sequences, messages) =
+                        ((page.members.first(), page.members.last()), page.members.len() as u64);
+                    return vec![ScrubDamage {
+                        queue,
+                        file,
+                        sequences,
+                        messages,
+                        branch: None,
+                        id,
+                        page: Some(page.extent),
+                    }];
+                };
+                (None, entries.iter().map(|paged| (paged.entry.sequence, paged.entry.stored(None))).collect())
+            }
+            Subject::Branch(txn, lists) => {
+                let added = lists.iter().flat_map(|list| list.iter()).filter_map(|work| match *work {
+                    Kept::Add { index, content, .. } => Some((index.into(), content)),
+                    _ => None,
+                });
+                (Some(txn), added.collect())
+            }
+        };
+        messages.retain(|message| !matches!(message.1, Stored::Body { place, .. } if !self.durable_end.covers(place)));
+        let contents: Vec<Stored> = messages.iter().map(|message| message.1).collect();
+        let mut is_intact = vec![true; contents.len()];
+        content::read_bodies(read, &contents, |position, body| is_intact[position] = body.is_some());
+        let mut damage = Vec::new();
+        for ((sequence, stored), is_intact) in messages.into_iter().zip(is_intact) {
+            let (file, is_intact) = match stored {
+                Stored::Body { place, .. } => (FileName::Segment(place.segment), is_intact),
+                Stored::Large { id, length } => {
+                    let has_header = content::large_header(read, id, &self.store) == LargeHeader::Intact;
+                    (
+                        FileName::Large(id.0),
+                        has_header && content::large_parts(read, id, length).all(|part| part.is_some()),
+                    )
+                }
+            };
+            if !is_intact {
+                let (queue, sequences) = (queue.clone(), (sequence, sequence));
+                damage.push(ScrubDamage { queue, file, sequences, messages: 1, branch, id, page: None });
+            }
+        }
+        damage
+    }
+}
