@@ -98,6 +98,17 @@ pub(crate) enum Verb {
     /// Move a broker to or from PostgreSQL, and maintain the database
     #[command(subcommand)]
     Store(crate::store::Verb),
+    /// Copy a running broker's messages, definitions and users to a new data directory
+    ///
+    /// The copy holds everything that was confirmed before the command began, and is verified. The exit code is 65 if it
+    /// is damaged.
+    Backup(crate::backup::Backup),
+    /// Verify, dump or salvage the data directory of a stopped broker
+    ///
+    /// These commands never change the directory. They exit with 65 if it is damaged, 66 if it is in use, and 70 if a file
+    /// cannot be opened or written.
+    #[command(subcommand)]
+    Journal(crate::journal::Verb),
     /// Measure throughput and latency, and verify every message
     Bench(Box<crate::bench::Bench>),
     /// Check recorded client histories for violations; exit with 1 if there are any
@@ -132,9 +143,9 @@ pub(crate) enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// An unknown or unimplemented command.
+    /// An unknown command.
     #[command(external_subcommand)]
-    NotYet(Vec<String>),
+    Unknown(Vec<String>),
 }
 
 /// The queue commands.
@@ -204,9 +215,9 @@ pub(crate) enum Queue {
     },
     #[command(flatten)]
     Messages(crate::messages::QueueVerb),
-    /// An unknown or unimplemented command.
+    /// An unknown command.
     #[command(external_subcommand)]
-    NotYet(Vec<String>),
+    Unknown(Vec<String>),
 }
 
 /// The transaction commands.
@@ -263,9 +274,9 @@ pub(crate) enum Tx {
         #[command(flatten)]
         online: Online,
     },
-    /// An unknown or unimplemented command.
+    /// An unknown command.
     #[command(external_subcommand)]
-    NotYet(Vec<String>),
+    Unknown(Vec<String>),
 }
 
 /// A branch for a rehearsal.

@@ -102,7 +102,12 @@ pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> R
 
 /// Returns the body of a response that may have any size and take any time.
 pub(crate) fn download(online: &Online, path: &str) -> Result<impl Read + use<>, End> {
-    let (head, mut body) = send(online, &Method::GET, path, "", None, Ok)?.into_parts();
+    stream(online, &Method::GET, path)
+}
+
+/// Like [`download`], with any method.
+pub(crate) fn stream(online: &Online, method: &Method, path: &str) -> Result<impl Read + use<>, End> {
+    let (head, mut body) = send(online, method, path, "", None, Ok)?.into_parts();
     if !head.status.is_success() {
         parse(head.status.as_u16(), &body.read_to_vec().unwrap_or_default())?;
     }

@@ -5,6 +5,7 @@ mod output;
 
 mod address;
 mod amqp;
+mod backup;
 mod bench;
 mod checker;
 mod cli;
@@ -15,6 +16,7 @@ mod endpoint;
 mod generate;
 mod http;
 mod input;
+mod journal;
 mod messages;
 mod network;
 mod online;
@@ -120,12 +122,14 @@ fn run(verb: Verb) -> End {
         Verb::Connection(verb) => clients::run(clients::CONNECTION, &verb),
         Verb::Session(verb) => clients::run(clients::SESSION, &verb),
         Verb::Link(verb) => clients::run(clients::LINK, &verb),
-        Verb::Tx(Tx::NotYet(words)) => not_yet("tx", &words),
+        Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
         Verb::Topic(verb) => topics::topic(&verb),
         Verb::Subscription(verb) => topics::subscription(&verb),
         Verb::Bridge(verb) => network::bridge::run(&verb),
         Verb::Store(verb) => store::run(&verb),
+        Verb::Journal(verb) => journal::run(&verb),
+        Verb::Backup(args) => backup::run(&args).unwrap_or_else(|end| end),
         Verb::Lane(verb) => network::lane::run(&verb),
         Verb::Cluster(verb) => network::cluster::run(&verb),
         Verb::User(verb) => users::run(&verb).unwrap_or_else(|end| end),
@@ -147,8 +151,8 @@ fn run(verb: Verb) -> End {
             }
             End::Done
         }
-        Verb::Queue(Queue::NotYet(words)) => not_yet("queue", &words),
-        Verb::NotYet(words) => not_yet("", &words),
+        Verb::Queue(Queue::Unknown(words)) => unknown("queue", &words),
+        Verb::Unknown(words) => unknown("", &words),
     }
 }
 
@@ -160,15 +164,9 @@ fn version_document() -> serde_json::Value {
     document
 }
 
-/// Reserved commands that this version does not implement.
-const NOT_YET: &[&str] = &["journal"];
-
-fn not_yet(group: &str, words: &[String]) -> End {
+fn unknown(group: &str, words: &[String]) -> End {
     let verb = words.first().map_or("", String::as_str);
     let full = format!("{group} {verb}").trim().to_string();
-    if NOT_YET.contains(&full.as_str()) {
-        return End::Usage(format!("`packhorse {full}` is not implemented yet"));
-    }
     let help = format!("packhorse {group} --help").replace("  ", " ");
     End::Usage(format!("there is no verb `{full}`; see `{help}`"))
 }

@@ -26,7 +26,7 @@ pub(crate) fn run(verb: &Tx) -> End {
                 outln!("branch {} forgotten", text(&answer["xid"]));
             })
         }
-        Tx::NotYet(_) => End::Usage("there is no such verb; see `packhorse tx --help`".into()),
+        Tx::Unknown(_) => End::Usage("there is no such verb; see `packhorse tx --help`".into()),
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn age(ms: u64) -> String {
 }
 
 /// Formats a Unix time as RFC 3339.
-fn utc(unix_ms: i64) -> String {
+pub(crate) fn utc(unix_ms: i64) -> String {
     DateTime::from_timestamp_millis(unix_ms)
         .map_or_else(|| format!("{unix_ms} ms"), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-/// Descriptors outside the cache: two locks, the directory, one for each of four threads, and one to spare.
+/// Descriptors outside the cache: two locks, the directory, one for each of four threads, and one for the scrub or a backup.
 const UNCACHED: u64 = 8;
 /// Pause before another attempt to open a file, when no descriptor is free and the cache is empty.
 const RETRY: Duration = Duration::from_millis(10);
@@ -32,7 +32,7 @@ type Cache = VecDeque<(FileName, Arc<File>)>;
 #[derive(Debug)]
 pub(crate) struct Descriptors {
     path: PathBuf,
-    root: OnceLock<File>,
+    root: OnceLock<Arc<File>>,
     cache: Mutex<Cache>,
     capacity: usize,
 }
@@ -48,10 +48,10 @@ impl Descriptors {
         &self.path
     }
 
-    pub(crate) fn root(&self) -> io::Result<&File> {
+    pub(crate) fn root(&self) -> io::Result<&Arc<File>> {
         match self.root.get() {
             Some(root) => Ok(root),
-            None => File::open(&self.path).map(|root| self.root.get_or_init(|| root)),
+            None => File::open(&self.path).map(|root| self.root.get_or_init(|| Arc::new(root))),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Runs the journal's disk operations on the files of a data directory.
 
 use crate::descriptors::Descriptors;
+use crate::read_only::ReadOnlyFiles;
 use bytes::Bytes;
 use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume};
 use packhorse_model::{Planted, planted};
@@ -53,6 +54,11 @@ impl Files {
             return probe(&op, true).map(|()| done);
         }
         self.run_unwatched(op)
+    }
+
+    /// Returns a reader of the same directory that shares no cached descriptor.
+    pub(crate) fn read_only(&self) -> io::Result<ReadOnlyFiles> {
+        self.open.root().cloned().map(ReadOnlyFiles::new)
     }
 
     /// Records the durable end of the log. After a failure the older record stands, which is still true.
@@ -113,25 +119,11 @@ impl Files {
             }
             DiskOp::Truncate { name, length } => self.open.file(name)?.set_len(length)?,
             DiskOp::Measure => return self.measure(),
-            DiskOp::Read { name, offset, length } => return self.read(name, offset, length).map(IoDone::Read),
-        }
-        Ok(IoDone::Done)
-    }
-
-    fn read(&self, name: FileName, offset: u64, length: u32) -> io::Result<Bytes> {
-        let file = self.open.file(name)?;
-        let mut buffer = vec![0; length as usize];
-        let mut filled = 0;
-        while filled < buffer.len() {
-            match file.read_at(&mut buffer[filled..], offset + filled as u64) {
-                Ok(0) => break,
-                Ok(n) => filled += n,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+            DiskOp::Read { name, offset, length } => {
+                return read_at(&*self.open.file(name)?, offset, length).map(IoDone::Read);
             }
         }
-        buffer.truncate(filled);
-        Ok(Bytes::from(buffer))
+        Ok(IoDone::Done)
     }
 
     fn measure(&self) -> io::Result<IoDone> {
@@ -175,6 +167,22 @@ impl BlockingDisk for Files {
     fn run(&mut self, op: DiskOp) -> IoResult {
         Files::run(self, op)
     }
+}
+
+/// Reads up to `length` bytes; fewer only at the end of the file.
+pub(crate) fn read_at(file: &File, offset: u64, length: u32) -> io::Result<Bytes> {
+    let mut buffer = vec![0; length as usize];
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(n) => filled += n,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    buffer.truncate(filled);
+    Ok(Bytes::from(buffer))
 }
 
 /// Gives a new file its space, so that no write into it can find the disk full.

@@ -3,19 +3,31 @@
 //! [`DiskStore::open`] locks a data directory, recovers it and starts the threads. The journal decides what is written and in
 //! which order; nothing here knows the format. Must not know: brokers, protocols.
 
+mod backup;
 mod descriptors;
+mod destination;
 mod files;
 mod lock;
 mod migration;
+mod read_only;
+mod repair;
 mod store;
 
 pub use descriptors::descriptor_budget;
+pub use destination::{CopyError, Destination};
 pub use files::Files;
 #[cfg(feature = "failpoints")]
 pub use files::{Probe, watch};
 pub use lock::Lock;
 pub use migration::OfflineDirectory;
+pub use packhorse_journal::repair::{Findings, Gap, Message, Messages, Progress};
 pub use packhorse_journal::{
     Checkpoints, Compaction, JournalError as OpenError, Paging, Safeguards, check_segment_bytes,
 };
-pub use store::{DiskStore, Maintenance, OpenOptions, OpenReport, ShardStore};
+pub use repair::StoppedStore;
+pub use store::{
+    Backup, BackupRefusal, DiskStore, Maintenance, OpenOptions, OpenReport, Scrub, ScrubReport, ShardStore,
+};
+
+/// The users, which the runtime keeps beside the journal.
+const USERS_FILE: &str = "users.toml";

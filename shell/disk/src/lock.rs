@@ -5,6 +5,7 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The lock of a data directory, held until it is dropped or the process ends.
 ///
@@ -12,8 +13,8 @@ use std::path::{Path, PathBuf};
 /// network file systems.
 #[derive(Debug)]
 pub struct Lock {
-    _dir: File,
-    _file: File,
+    dir: Arc<File>,
+    _file: Option<File>,
 }
 
 impl Lock {
@@ -22,35 +23,53 @@ impl Lock {
     /// # Errors
     /// [`JournalError::InUseBy`] if another process holds the lock; [`JournalError::InUse`] if this process or an unknown one does.
     pub fn take(dir: &Path) -> Result<Lock, JournalError> {
-        let fault = |op, path: &Path, error: io::Error| JournalError::Fault {
-            op,
-            path: path.display().to_string(),
-            error: error.to_string(),
-        };
         let path = dir.join("LOCK");
-        let in_use = |locked: &File| {
-            let dir = dir.display().to_string();
-            match packhorse_os::lock_holder(locked).or_else(|| fs::read_to_string(&path).ok()?.trim().parse().ok()) {
-                Some(pid) if pid != std::process::id() => JournalError::InUseBy { dir, pid },
-                _ => JournalError::InUse { dir },
-            }
-        };
         make_dir(dir).map_err(|e| fault("create", dir, e))?;
         let directory = File::open(dir).map_err(|e| fault("open", dir, e))?;
         // Any other error means that the file system cannot lock a directory.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
-            return Err(in_use(&directory));
+            return Err(in_use(dir, &directory));
         }
         let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
         let file = file.map_err(|e| fault("open", &path, e))?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(in_use(&file)),
+            Err(TryLockError::WouldBlock) => return Err(in_use(dir, &file)),
             Err(TryLockError::Error(e)) => return Err(fault("lock", &path, e)),
         }
         // Only error messages use the pid, so a full disk must not fail the start here.
         let _ = file.write_all_at(format!("{:>10}\n", std::process::id()).as_bytes(), 0);
-        Ok(Lock { _dir: directory, _file: file })
+        Ok(Lock { dir: Arc::new(directory), _file: Some(file) })
+    }
+
+    /// Takes a lock that excludes only writers, and changes nothing in the directory.
+    pub(crate) fn share(dir: &Path) -> Result<Lock, JournalError> {
+        let directory = File::open(dir).map_err(|e| fault("open", dir, e))?;
+        let file = File::open(dir.join("LOCK")).ok();
+        let is_held = |file: &&File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        if let Some(locked) = [&directory].into_iter().chain(&file).find(is_held) {
+            return Err(in_use(dir, locked));
+        }
+        Ok(Lock { dir: Arc::new(directory), _file: file })
+    }
+
+    /// The locked directory. The lock lasts as long as this handle does.
+    pub(crate) fn directory(&self) -> Arc<File> {
+        Arc::clone(&self.dir)
+    }
+}
+
+fn fault(op: &'static str, path: &Path, error: io::Error) -> JournalError {
+    JournalError::Fault { op, path: path.display().to_string(), error: error.to_string() }
+}
+
+fn in_use(dir: &Path, locked: &File) -> JournalError {
+    let holder =
+        packhorse_os::lock_holder(locked).or_else(|| fs::read_to_string(dir.join("LOCK")).ok()?.trim().parse().ok());
+    let dir = dir.display().to_string();
+    match holder {
+        Some(pid) if pid != std::process::id() => JournalError::InUseBy { dir, pid },
+        _ => JournalError::InUse { dir },
     }
 }
 

@@ -3,10 +3,14 @@
 //! Two flushers, one thread for everything else that writes, one for reads. Each takes an operation under the lock, runs it
 //! without, and reports under the lock again: the lock is held for microseconds, never over a system call on a file.
 
+mod backup;
 mod maintenance;
+mod scrub;
 
+pub use backup::{Backup, BackupRefusal};
 use maintenance::CompactionObserver;
 pub use maintenance::Maintenance;
+pub use scrub::{Scrub, ScrubReport};
 
 use crate::files::Files;
 use crate::lock::Lock;

@@ -38,6 +38,7 @@ pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
         .route("/status", get(status))
         .route("/config", get(config))
         .route("/config/reload", axum::routing::post(crate::reload::reload))
+        .route("/backup", axum::routing::post(crate::backup::backup))
         .route("/openapi.json", get(openapi))
         .merge(network::routes())
         .merge(crate::queues::routes())
@@ -161,6 +162,7 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         store: report.store.into(),
         disk: node.directory().and_then(|directory| directory.disk()),
         compaction: node.directory().and_then(|directory| directory.compaction()),
+        scrub: node.directory().and_then(|directory| directory.scrub()),
         database: node.database(),
         transactions: report.transactions.into(),
         alarms: report.alarms.into_iter().map(Into::into).collect(),
@@ -186,6 +188,7 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
         certificate_expiry: app.node.certificate_expiry(),
         disk: app.node.directory().and_then(|directory| directory.disk()),
         compaction: app.node.directory().and_then(|directory| directory.compaction()),
+        scrub: app.node.directory().and_then(|directory| directory.scrub()),
     };
     if app.node.phase() == Phase::Standby {
         return Ok((headers, metrics::render_standby(about)).into_response());
@@ -213,6 +216,7 @@ pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
     }
     let mut report = render::sum(reports);
     report.alarms.extend(app.node.holder().into_iter().flat_map(|holder| holder.alarms()));
+    report.alarms.extend(app.node.directory().and_then(|directory| directory.alarm()));
     Ok(report)
 }
 

@@ -1,5 +1,6 @@
 //! What the API needs when the store is a data directory.
 
+use packhorse_broker::Alarm;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -12,6 +13,42 @@ pub trait DataDirectory: Send + Sync {
     fn compaction(&self) -> Option<CompactionStatus> {
         None
     }
+
+    /// Returns the state of the scrub, unless it is turned off.
+    fn scrub(&self) -> Option<ScrubStatus>;
+
+    /// Returns the alarm for damage that the scrub has found.
+    fn alarm(&self) -> Option<Alarm>;
+
+    /// Begins a backup. This and each step of the stream may block.
+    ///
+    /// # Errors
+    /// See [`BackupError`].
+    fn backup(&self) -> Result<BackupStream, BackupError>;
+}
+
+/// The body of a backup, in pieces.
+pub type BackupStream = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+/// Why a backup cannot begin.
+#[derive(Debug)]
+pub enum BackupError {
+    /// Another one is running.
+    Busy,
+    /// The files cannot be read, for this reason.
+    Failed(String),
+}
+
+/// The background check of stored messages.
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct ScrubStatus {
+    /// Complete passes since the start.
+    pub passes: u64,
+    /// Bytes read since the start.
+    pub read_bytes: u64,
+    /// Stored messages that were found damaged. At most 1000 messages or index pages are counted.
+    pub damaged_messages: u64,
 }
 
 /// Journal compaction since the start.

@@ -7,6 +7,7 @@ mod accept;
 mod access;
 mod api;
 mod arguments;
+mod backup;
 mod clients;
 mod console;
 mod database;
@@ -38,7 +39,7 @@ mod upload;
 mod users;
 
 pub use database::{DatabaseStatus, LeaseHolder, NodeAnswers};
-pub use directory::{CompactionStatus, DataDirectory, DiskStatus};
+pub use directory::{BackupError, BackupStream, CompactionStatus, DataDirectory, DiskStatus, ScrubStatus};
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};

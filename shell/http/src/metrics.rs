@@ -6,7 +6,7 @@ mod network;
 mod queues;
 mod topics;
 
-use crate::{CompactionStatus, DiskStatus};
+use crate::{CompactionStatus, DiskStatus, ScrubStatus};
 pub(crate) use network::Network;
 use packhorse_broker::{QueueInDoubt, ShardReport, Survey};
 use prometheus_client::collector::Collector;
@@ -30,6 +30,7 @@ pub(crate) struct About {
     pub(crate) certificate_expiry: Option<u64>,
     pub(crate) disk: Option<DiskStatus>,
     pub(crate) compaction: Option<CompactionStatus>,
+    pub(crate) scrub: Option<ScrubStatus>,
 }
 
 pub(crate) fn render(
@@ -76,6 +77,7 @@ pub fn describe_metrics() -> String {
         certificate_expiry: Some(0),
         disk: Some(DiskStatus::default()),
         compaction: Some(CompactionStatus::default()),
+        scrub: Some(ScrubStatus::default()),
     };
     render(about, ShardReport::default(), Some(Network::default()), Some(Topics::default()), Some(Survey::default()))
 }
@@ -209,6 +211,11 @@ fn store(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
 }
 
 fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
+    if let Some(scrub) = about.scrub {
+        metric(out, "scrub_passes_total", "Complete passes of the scrub over all stored messages", scrub.passes)?;
+        metric(out, "scrub_read_bytes_total", "Bytes that the scrub has read", scrub.read_bytes)?;
+        metric(out, "scrub_damaged_messages", "Stored messages that the scrub found damaged", scrub.damaged_messages)?;
+    }
     if let Some(disk) = about.disk {
         metric(out, "disk_free_bytes", "Disk space for new data, not counting the reserve", disk.free_bytes)?;
         metric(out, "disk_watermark_bytes", "Free disk space below which producers are paused", disk.watermark_bytes)?;

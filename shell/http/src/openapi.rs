@@ -18,6 +18,7 @@ use utoipa::{Modify, OpenApi, ToSchema};
     ),
     paths(
         api::healthz, api::readyz, api::metrics, api::status, api::config, api::openapi, crate::reload::reload,
+        crate::backup::backup,
         queues::list_queues, queues::get_queue, queues::put_queue, queues::delete_queue, crate::purge::purge_queue,
         settings::update_queue, settings::list_rules, settings::get_address,
         topics::list_topics,

@@ -164,6 +164,8 @@ pub(crate) struct Status {
     pub(crate) disk: Option<crate::DiskStatus>,
     /// Null if the store is a database.
     pub(crate) compaction: Option<crate::CompactionStatus>,
+    /// Null if the store is a database or the scrub is turned off.
+    pub(crate) scrub: Option<crate::ScrubStatus>,
     pub(crate) transactions: Figures,
     /// Null if the store is the journal.
     pub(crate) database: Option<crate::DatabaseStatus>,

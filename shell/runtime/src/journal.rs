@@ -38,9 +38,9 @@ impl Backend for JournalBackend {
         let (store, handles, report) =
             DiskStore::open_with(&options(config), safeguards(config), context.waker(), exit)
                 .map_err(|error| exit_reason(&error, &dir))?;
-        context.services.node.set_directory(Arc::new(Directory { store: store.maintenance() }));
         store.set_busy_poll(config.busy_poll());
         store.observe_compaction(log_compaction);
+        context.services.node.set_directory(Arc::new(Directory::new(store.maintenance(), config)));
         self.store = Some(store);
         self.marker = ExitMarker::create(&config.data)
             .inspect_err(|error| {

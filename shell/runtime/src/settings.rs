@@ -68,6 +68,8 @@ pub const SETTINGS: &[Setting] = settings! {
     "data.allow_damaged_messages", Kind::Flag, Value::Flag(false), "Start even if files of large messages are missing or damaged; those messages are not delivered";
     "data.checkpoint_bytes", Kind::Bytes(64 << 10, USIZE), Value::Number(Checkpoints::default().every_bytes), "Journal bytes written between checkpoints, roughly what a restart must replay";
     "data.checkpoint_interval_ms", Kind::Millis(10, U32), Value::Number(Checkpoints::default().every_us / 1000), "Time between checkpoints while data is changing";
+    "data.scrub_bytes_per_second", Kind::Bytes(0, USIZE), Value::Number(4 << 20), "Read rate of the scrub, which checks stored messages in the background; 0 turns it off";
+    "data.scrub_interval_ms", Kind::Millis(100, YEAR_MS), Value::Number(HOUR_MS), "Minimum time between the beginnings of two passes of the scrub";
     "store.url", Kind::Secret, text(""), "PostgreSQL URL of the store, instead of the journal in data.dir; never shown";
     "store.url_file", Kind::Text, text(""), "File that holds the URL, instead of store.url";
     "store.replication", Kind::Choice(&["auto", "sync", "external", "async"]), text("auto"), "How the database is replicated; auto means sync if synchronous_standby_names is set at startup, else async";

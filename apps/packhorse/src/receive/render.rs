@@ -8,7 +8,7 @@ use packhorse_http::{message_json, value_json};
 use serde_json::json;
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Format {
+pub(crate) enum Format {
     /// The body and a newline.
     Line,
     /// Like `Line`, with terminal control characters escaped.
@@ -20,7 +20,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    pub(super) fn render(self, message: &[u8]) -> Vec<u8> {
+    pub(crate) fn render(self, message: &[u8]) -> Vec<u8> {
         let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
         let mut out = match (MessageView::parse(message, &limits), self) {
             (Ok(view), Format::Json) => document(&view).to_string().into(),

@@ -1,4 +1,4 @@
-//! Runs the guides that use several brokers. Each port of a page stands for a free one.
+//! Runs the guides that start their own brokers. Each port of a page stands for a free one.
 
 use crate::common::{Broker, packhorse};
 use crate::manual::{Block, blocks, plain, words};
@@ -59,6 +59,14 @@ impl Shell<'_> {
                 }
             }
             ["packhorse", words @ .., "2>", _, "&", variable] => self.serve(variable.trim_end_matches("=$!"), words),
+            [tool @ ("cp" | "rm"), words @ ..] => {
+                assert!(Command::new(tool).args(words).current_dir(self.dir).status().unwrap().success(), "{line}");
+            }
+            ["packhorse", words @ .., "||", "echo", text] => {
+                let output = self.command(words).output().unwrap();
+                let code = output.status.code().filter(|code| *code != 0).expect("the command fails");
+                return String::from_utf8(output.stdout).unwrap() + &text.replace("$?", &code.to_string());
+            }
             ["packhorse", words @ ..] => {
                 let output = self.command(words).output().unwrap();
                 assert!(output.status.success(), "{line}: {output:?}");
@@ -113,4 +121,9 @@ fn the_cluster_guide_works() {
 #[test]
 fn the_migration_guide_works() {
     walk(include_str!("../../../../docs/operate/migrate.md"));
+}
+
+#[test]
+fn the_disk_guide_works() {
+    walk(include_str!("../../../../docs/operate/disk.md"));
 }

@@ -3,6 +3,7 @@
 mod access_matrix;
 mod addresses;
 mod arguments;
+mod backup;
 mod bench;
 mod checker;
 mod common;
@@ -11,6 +12,7 @@ mod deploy;
 mod guides;
 mod hostile;
 mod in_doubt;
+mod journal;
 mod logins;
 mod manual;
 mod matching;

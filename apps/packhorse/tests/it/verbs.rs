@@ -200,9 +200,6 @@ fn no_broker_is_3_and_nonsense_is_2() {
         assert_eq!(code, Some(2), "{words}: {said}");
         assert!(!said.is_empty());
     }
-    let mut later = packhorse();
-    later.args(["journal", "verify", "dir"]);
-    assert_eq!(refused(later).1, "packhorse: `packhorse journal` is not implemented yet\n");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A handle for work beside the shards: status, backups and the scrub.
 
 use super::{DiskStore, Shared, State};
+use crate::read_only::ReadOnlyFiles;
 use packhorse_journal::{Compaction, Space};
 use std::sync::{Arc, Weak};
 
@@ -47,6 +48,19 @@ impl DiskStore {
 }
 
 impl Maintenance {
+    /// Runs `action` under the log's lock, unless the store is closed.
+    pub(super) fn with_log<T>(&self, action: impl FnOnce(&mut packhorse_journal::Log) -> T) -> Option<T> {
+        let shared = self.shared.upgrade()?;
+        let mut state = shared.lock();
+        let result = action(&mut state.log);
+        shared.nudge(&state);
+        Some(result)
+    }
+
+    pub(super) fn read_only(&self) -> Option<ReadOnlyFiles> {
+        self.shared.upgrade()?.files.read_only().ok()
+    }
+
     /// Returns the free space, if the file system reports it.
     pub fn space(&self) -> Option<Space> {
         self.shared.upgrade()?.lock().log.disk_space()

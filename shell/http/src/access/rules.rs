@@ -27,6 +27,7 @@ const RULES: &[(&str, &str, Rule)] = &[
     ("GET", "/api/v1/status", Rule::Viewer),
     ("GET", "/api/v1/config", Rule::Viewer),
     ("POST", "/api/v1/config/reload", Rule::Admin),
+    ("POST", "/api/v1/backup", Rule::Admin),
     ("GET", "/api/v1/addresses", Rule::Viewer),
     ("GET", "/api/v1/addresses/{name}", Rule::Login),
     ("GET", "/api/v1/queues", Rule::Login),

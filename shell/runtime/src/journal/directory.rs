@@ -1,10 +1,53 @@
-//! Presents the data directory to the management API.
+//! Presents the data directory to the management API, and logs what the scrub finds.
 
-use packhorse_disk::Maintenance;
-use packhorse_http::{CompactionStatus, DataDirectory, DiskStatus};
+use crate::config::ServeConfig;
+use packhorse_broker::Alarm;
+use packhorse_disk::{BackupRefusal, Maintenance, Scrub};
+use packhorse_http::{BackupError, BackupStream, CompactionStatus, DataDirectory, DiskStatus, ScrubStatus};
+use packhorse_journal::ScrubDamage;
+use std::time::Duration;
 
 pub(super) struct Directory {
-    pub(super) store: Maintenance,
+    store: Maintenance,
+    scrub: Option<Scrub>,
+}
+
+impl Directory {
+    /// Also starts the scrub, unless it is turned off.
+    pub(super) fn new(store: Maintenance, config: &ServeConfig) -> Directory {
+        let rate = config.effective.number("data.scrub_bytes_per_second");
+        let interval = Duration::from_millis(config.effective.number("data.scrub_interval_ms"));
+        let scrub = (rate > 0)
+            .then(|| store.scrub(rate, interval, log_damage))
+            .and_then(|started| started.inspect_err(|error| tracing::warn!("cannot start the scrub: {error}")).ok());
+        Directory { store, scrub }
+    }
+}
+
+fn log_damage(found: &[ScrubDamage]) {
+    for group in found.chunk_by(|a, b| a.file == b.file) {
+        let (first, last) = (&group[0], &group[group.len() - 1]);
+        let what = describe(first, last.sequences.1, group.iter().map(|damage| damage.messages).sum());
+        tracing::error!("the scrub found damage in {}: {what}; {}", first.file, advice(first));
+    }
+}
+
+fn describe(damage: &ScrubDamage, last: u64, count: u64) -> String {
+    let (queue, first) = (damage.queue.as_str(), damage.sequences.0);
+    match damage.branch {
+        Some(_) => format!("{count} of the messages that an in-doubt branch adds to queue {queue:?}"),
+        None if damage.is_page() => format!("the index page of queue {queue:?}, sequences {first} to {last}"),
+        None if count == 1 => format!("queue {queue:?}, sequence {first}"),
+        None => format!("{count} messages of queue {queue:?}, sequences {first} to {last}"),
+    }
+}
+
+fn advice(damage: &ScrubDamage) -> &'static str {
+    if damage.is_page() {
+        "the broker stops when it needs this page; check the disk, stop the broker and run `packhorse journal salvage`"
+    } else {
+        "check the disk, then delete the damaged messages, or stop the broker and run `packhorse journal verify`"
+    }
 }
 
 impl DataDirectory for Directory {
@@ -23,5 +66,29 @@ impl DataDirectory for Directory {
         status.written_bytes = done.written_bytes;
         status.read_errors = done.read_errors;
         Some(status)
+    }
+
+    fn scrub(&self) -> Option<ScrubStatus> {
+        let (report, mut scrub) = (self.scrub.as_ref()?.report(), ScrubStatus::default());
+        scrub.passes = report.passes;
+        scrub.read_bytes = report.bytes;
+        scrub.damaged_messages = report.damage.iter().map(|damage| damage.messages).sum();
+        Some(scrub)
+    }
+
+    fn alarm(&self) -> Option<Alarm> {
+        let all = self.scrub.as_ref()?.report().damage;
+        let worst = all.iter().find(|damage| damage.is_page()).or(all.first())?;
+        let what = describe(worst, worst.sequences.1, worst.messages);
+        let more = if all.len() > 1 { ", and more that the log lists" } else { "" };
+        Some(Alarm { code: "disk-damage", text: format!("{} is damaged: {what}{more}; {}", worst.file, advice(worst)) })
+    }
+
+    fn backup(&self) -> Result<BackupStream, BackupError> {
+        match self.store.backup() {
+            Ok(backup) => Ok(Box::new(backup)),
+            Err(BackupRefusal::Busy) => Err(BackupError::Busy),
+            Err(BackupRefusal::Failed(text)) => Err(BackupError::Failed(text)),
+        }
     }
 }

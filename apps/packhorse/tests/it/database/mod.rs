@@ -137,3 +137,11 @@ fn kill(mut child: Child) {
 fn code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix(language)).collect()
 }
+
+#[test]
+fn backup_points_to_pg_dump() {
+    let Some(site) = Site::new() else { return };
+    let (broker, target) = (site.start(), site.dir.path().join("backup"));
+    let (code, said) = crate::common::refused(broker.command(&["backup", target.to_str().unwrap()]));
+    assert!(code == Some(1) && said.contains("pg_dump") && !target.exists(), "{said}");
+}

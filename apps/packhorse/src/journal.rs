@@ -1,0 +1,119 @@
+//! `packhorse journal`: offline commands for the data directory of a stopped broker.
+
+mod dump;
+pub(crate) mod report;
+
+use crate::operation::Meter;
+use crate::{End, output};
+use clap::{Args, Subcommand};
+use packhorse_disk::{CopyError, OpenError, Progress, StoppedStore};
+use packhorse_runtime::UsersFile;
+use std::path::{Path, PathBuf};
+
+/// The exit code for damage, as for `serve`.
+pub(crate) const DAMAGED: u8 = 65;
+
+#[derive(Subcommand)]
+pub(crate) enum Verb {
+    /// Check the checkpoints, the log, the index and the content of every message
+    Verify(Source),
+    /// List the stored messages, queue by queue
+    Dump {
+        #[command(flatten)]
+        source: Source,
+        /// List only this queue
+        #[arg(long, value_name = "NAME")]
+        queue: Option<String>,
+    },
+    /// Copy everything that is readable to a new data directory, and report what is lost
+    ///
+    /// The exit code is 65 if anything is lost, although the new directory is then complete and can be served.
+    Salvage {
+        #[command(flatten)]
+        source: Source,
+        /// New or empty directory
+        #[arg(long, value_name = "DIR2")]
+        to: PathBuf,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Source {
+    /// Data directory or backup; it is never changed
+    dir: PathBuf,
+    /// Print JSON; a dump has one object per line
+    #[arg(long)]
+    json: bool,
+}
+
+/// Expands `~` as `serve --data` does.
+pub(crate) fn expand(dir: &Path) -> PathBuf {
+    UsersFile::new(dir).dir().into()
+}
+
+/// Returns a function that shows the progress of an inspection.
+pub(crate) fn progress() -> impl FnMut(Progress) {
+    let mut meter = Meter::new();
+    move |Progress { read_bytes, messages, total_messages, .. }| {
+        meter.show(|| match total_messages {
+            0 => format!("reading the journal: {} MiB", read_bytes >> 20),
+            total => format!("checking: {messages} of {total} messages, {} MiB read", read_bytes >> 20),
+        });
+    }
+}
+
+pub(crate) fn run(verb: &Verb) -> End {
+    let (Verb::Verify(source) | Verb::Dump { source, .. } | Verb::Salvage { source, .. }) = verb;
+    let (dir, json) = (expand(&source.dir), source.json);
+    if !dir.is_dir() {
+        return End::Usage(format!("{} is not a directory; name the data directory of a broker", dir.display()));
+    }
+    let result = StoppedStore::open(&dir).map_err(CopyError::from).and_then(|mut store| match verb {
+        Verb::Verify(_) => verify(&mut store, &dir, json),
+        Verb::Dump { queue, .. } => Ok(dump::run(&mut store, queue.as_deref(), json)?),
+        Verb::Salvage { to, .. } => salvage(&mut store, &expand(to), json),
+    });
+    let (code, text) = match result {
+        Ok(end) => return end,
+        Err(CopyError::Journal(OpenError::InUse { dir })) => (66, format!("{dir} is in use; stop its broker first")),
+        Err(CopyError::Journal(OpenError::InUseBy { dir, pid })) => {
+            (66, format!("{dir} is in use by process {pid}; stop its broker first"))
+        }
+        Err(CopyError::Journal(OpenError::OtherFormat { file, found, known })) => {
+            (DAMAGED, format!("in {}: {file} holds {found}, and this program reads {known}", dir.display()))
+        }
+        Err(ref error @ CopyError::Journal(ref cause)) => (cause.exit_code(), error.to_string()),
+        Err(error) => (1, error.to_string()),
+    };
+    fail(code, &text)
+}
+
+pub(crate) fn fail(code: u8, text: &str) -> End {
+    errln!("packhorse: {}", output::escape(text));
+    End::Code(code)
+}
+
+fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<End, CopyError> {
+    let findings = store.verify(&mut progress())?;
+    report::print(&findings, if findings.is_damaged() { "still intact" } else { "no damage" }, json);
+    if !findings.is_damaged() {
+        return Ok(End::Done);
+    }
+    let dir = dir.display();
+    Ok(fail(
+        DAMAGED,
+        &format!("{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`"),
+    ))
+}
+
+fn salvage(store: &mut StoppedStore, to: &Path, json: bool) -> Result<End, CopyError> {
+    let findings = store.salvage(to, uuid::Uuid::new_v4().as_u64_pair().0, &mut progress())?;
+    report::print(&findings, "salvaged", json);
+    if !findings.has_losses() {
+        return Ok(End::Done);
+    }
+    Ok(fail(
+        DAMAGED,
+        &format!("not everything was saved; to accept that, run `packhorse serve --data {}`", to.display()),
+    ))
+}

@@ -1,0 +1,90 @@
+//! `packhorse journal dump`: prints each message as it is read.
+
+use super::{DAMAGED, fail, progress, report};
+use crate::End;
+use crate::output::{self, escape};
+use crate::receive::Format;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use packhorse_disk::{Message, OpenError, StoppedStore};
+use packhorse_model::{Content, ContentFormat};
+use serde_json::{Map, Value, json};
+use std::io::{self, BufWriter, Write};
+
+/// Characters of a body in the table.
+const PREVIEW: usize = 60;
+
+pub(super) fn run(store: &mut StoppedStore, queue: Option<&str>, json: bool) -> Result<End, OpenError> {
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut header = (!json).then(|| row(["QUEUE", "SEQUENCE", "STATE", "DELIVERIES", "BYTES", "BODY"]));
+    let mut written = Ok(());
+    let findings = store.dump(queue, &mut progress(), &mut |message| {
+        let line = if json { document(&message).to_string() + "\n" } else { line(&message) };
+        written = out.write_all((header.take().unwrap_or_default() + &line).as_bytes());
+        written.is_ok()
+    })?;
+    output::record(written.and_then(|()| out.flush()));
+    let Some(findings) = findings else {
+        return Ok(End::Refused(format!(
+            "there is no queue {:?}; omit --queue to list all",
+            queue.unwrap_or_default()
+        )));
+    };
+    report::lines(&findings).iter().for_each(|line| errln!("packhorse: {}", escape(line)));
+    Ok(if findings.is_damaged() {
+        fail(DAMAGED, "the directory is damaged; see `packhorse journal salvage --help`")
+    } else {
+        End::Done
+    })
+}
+
+fn row([queue, sequence, state, deliveries, bytes, body]: [&str; 6]) -> String {
+    let (queue, body) = (escape(queue), escape(body));
+    format!("{queue:24}  {sequence:>12}  {state:8}  {deliveries:>10}  {bytes:>10}  {body}").trim_end().to_owned() + "\n"
+}
+
+fn state(message: &Message<'_>) -> &'static str {
+    match (message.body, message.branch) {
+        (None, _) => "damaged",
+        (_, Some(_)) => "prepared",
+        _ => "stored",
+    }
+}
+
+/// The content, unless it is damaged or large.
+fn content<'a>(message: &Message<'a>) -> Option<&'a [u8]> {
+    message.body.filter(|_| matches!(message.entry.content, Content::Body(_))).map(|body| &body[..])
+}
+
+fn line(message: &Message<'_>) -> String {
+    let entry = message.entry;
+    let body = content(message).filter(|_| entry.head.format == ContentFormat::Amqp10);
+    let body = body.map(|body| Format::Raw.render(body)).unwrap_or_default();
+    let preview: String = String::from_utf8_lossy(&body[..body.len().min(4 * PREVIEW)]).chars().take(PREVIEW).collect();
+    let [sequence, deliveries, bytes] =
+        [entry.key.sequence, entry.deliveries.into(), entry.content.length()].map(|n| n.to_string());
+    row([message.queue.as_str(), &sequence, state(message), &deliveries, &bytes, &preview])
+}
+
+fn document(message: &Message<'_>) -> Value {
+    let entry = message.entry;
+    let content = content(message).map(|bytes| match entry.head.format {
+        ContentFormat::Amqp10 => {
+            let mut fields: Map<String, Value> =
+                serde_json::from_slice(&Format::Json.render(bytes)).unwrap_or_default();
+            // The header is not stored with the content, so these would only show its defaults.
+            fields.retain(|name, _| !["delivery_count", "durable", "priority"].contains(&name.as_str()));
+            fields.into()
+        }
+        _ => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+    });
+    json!({
+        "queue": message.queue.as_str(),
+        "sequence": message.branch.is_none().then_some(entry.key.sequence),
+        "xid": message.branch.map(ToString::to_string),
+        "state": state(message),
+        "priority": entry.head.priority,
+        "deliveries": entry.deliveries,
+        "bytes": entry.content.length(),
+        "message": content,
+    })
+}

@@ -1,0 +1,143 @@
+//! `packhorse backup` of a real broker, and the restore.
+
+use crate::common::{Broker, packhorse, refused, serve};
+use crate::journal::{SMALL, damage, journal, wait_until};
+use crate::users::start_with_flags;
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const REQUEST: &[u8] = b"POST /api/v1/backup HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
+
+fn backup(broker: &Broker, to: &Path) -> Command {
+    broker.command(&["backup", to.to_str().unwrap()])
+}
+
+#[test]
+fn a_backup_under_load_restores_what_was_confirmed() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker =
+        Broker::start(dir.path(), &[SMALL[0], SMALL[1], "--set", "data.checkpoint_bytes=256KiB", "--shards", "2"]);
+    broker.done(&["queue", "create", "limited", "--max-messages", "77"]);
+    broker.done(&["send", "large", "--size", "3MiB"]);
+    broker.done(&["tx", "prepare", "1:aa:bb", "--send", "a=one", "--send", "b=two"]);
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                for (size, count) in [("20KB", "100"), ("2MiB", "1")] {
+                    broker.done(&["send", "flow", "--size", size, "--count", count]);
+                    broker.done(&["receive", "flow", "--count", count, "--raw"]);
+                }
+            }
+        });
+        let results = (0..4).map(|n| {
+            broker.run(&["send", "orders", &format!("order {n}")]);
+            refused(backup(&broker, &dir.path().join(format!("{n}/data"))))
+        });
+        let results: Vec<_> = results.collect();
+        is_done.store(true, Ordering::Relaxed);
+        assert!(results.iter().all(|(code, _)| *code == Some(0)), "{results:?}");
+    });
+    let large = broker.run(&["receive", "large", "--count", "1", "--raw"]).stdout;
+    for n in 0..4 {
+        let restored = Broker::start(&dir.path().join(n.to_string()), &SMALL);
+        assert_eq!(restored.done(&["receive", "orders"]), (0..=n).map(|n| format!("order {n}\n")).collect::<String>());
+        assert!(restored.run(&["receive", "large", "--count", "1", "--raw"]).stdout == large && large.len() == 3 << 20);
+        assert!(restored.queue("limited").to_string().contains("\"max_messages\":77"));
+        restored.done(&["tx", "commit", "1:aa:bb", "--reason", "test"]);
+        assert_eq!(["a", "b"].map(|queue| restored.done(&["receive", queue, "--count", "1"])), ["one\n", "two\n"]);
+    }
+}
+
+#[test]
+fn a_backup_is_audited_and_has_the_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, target) = (start_with_flags(dir.path(), "--set data.segment_bytes=1MiB"), dir.path().join("new/data"));
+    assert!(refused(backup(&broker, &target)).1.contains("requires a login") && !target.exists());
+    let mut command = backup(&broker, &target);
+    command.envs([("PACKHORSE_USER", "admin"), ("PACKHORSE_PASSWORD", "hunter2")]);
+    assert_eq!(refused(command).0, Some(0));
+    let users = |data: &Path| fs::read(data.join("users.toml")).unwrap();
+    assert_eq!(users(&target), users(&dir.path().join("data")));
+    wait_until("the backup is audited", || {
+        let log = fs::read_to_string(dir.path().join("log")).unwrap();
+        log.lines().any(|line| line.contains("audit: POST /api/v1/backup") && line.contains("admin"))
+    });
+}
+
+#[test]
+fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, target) = (Broker::start(dir.path(), &SMALL), dir.path().join("backup"));
+    // More than the socket buffers hold.
+    broker.done(&["send", "large", "--size", "48MiB"]);
+    let (code, said) = refused(backup(&broker, dir.path()));
+    assert!(code == Some(1) && said.contains("is not empty"), "{said}");
+
+    let mut stalled = TcpStream::connect(broker.http()).unwrap();
+    stalled.write_all(REQUEST).unwrap();
+    stalled.read_exact(&mut [0; 1000]).unwrap();
+    let (code, said) = refused(backup(&broker, &target));
+    assert!(code == Some(1) && said.contains("another backup is running") && !target.exists(), "{said}");
+    broker.done(&["queue", "purge", "large"]);
+    broker.done(&["send", "orders", "<order>"]);
+    let large_files = || {
+        fs::read_dir(dir.path().join("data/large")).unwrap().filter(|e| e.as_ref().unwrap().path().is_file()).count()
+    };
+    assert_eq!(large_files(), 1);
+    drop(stalled);
+    wait_until("the purged file is deleted", || large_files() == 0);
+
+    damage(&dir.path().join("data"), "<order>", 1, b"O");
+    let output = backup(&broker, &target).output().unwrap();
+    assert_eq!(output.status.code(), Some(65), "{output:?}");
+    assert!(String::from_utf8(output.stdout).unwrap().contains(r#"lost: queue "orders", sequence 1"#));
+}
+
+/// Runs a backup from a server that sends `body`. Returns the command and the open connection.
+fn backup_from_mock(target: &Path, body: &str) -> (std::process::Child, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut command = packhorse();
+    command.arg("backup").arg(target).args(["--url", &listener.local_addr().unwrap().to_string()]);
+    let child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut socket = listener.accept().unwrap().0;
+    BufReader::new(&socket).lines().take_while(|line| !line.as_ref().unwrap().is_empty()).for_each(drop);
+    write!(socket, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{body}").unwrap();
+    (child, socket)
+}
+
+#[test]
+fn an_unfinished_backup_is_removed_or_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("data");
+    let part = "packhorse-backup-1 9\nfile journal/00000001.seg\ndata 3\nabc";
+    for (body, error) in [
+        (part.into(), "broke off"),
+        (format!("{part}error the disk failed\n"), "the disk failed"),
+        (format!("{part}file ../outside\n"), "not a backup"),
+        (format!("packhorse-backup-1 {}\n", u64::MAX), "the target disk is full"),
+    ] {
+        let (child, socket) = backup_from_mock(&target, &body);
+        socket.shutdown(std::net::Shutdown::Write).unwrap();
+        let output = child.wait_with_output().unwrap();
+        assert!(
+            output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(error),
+            "{output:?}"
+        );
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+    }
+    let (mut child, _socket) = backup_from_mock(&target, part);
+    wait_until("the copy has begun", || target.join("journal/00000001.seg").exists());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    let (code, said) = refused(serve(dir.path(), &[]));
+    assert!(code == Some(65) && said.contains("unfinished backup"), "{said}");
+    assert!(
+        journal(dir.path(), "salvage data --to new").2.contains("unfinished backup")
+            && !dir.path().join("new").exists()
+    );
+}

@@ -1,0 +1,129 @@
+//! The stream in which a backup travels (`docs/formats/journal.md`, "Backups"), and how it becomes a data directory.
+
+use crate::destination::{CopyError, Destination, fault};
+use packhorse_journal::{Dir, DiskOp, FileName, IoDone};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::PathBuf;
+
+/// The maximum length of a data frame.
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+const MAX_LINE_BYTES: u64 = 4096;
+/// The file system is given this much to write at a time. If it shares a device with the broker, more would delay flushes.
+const SYNC_BYTES: u64 = 8 << 20;
+
+/// One line of the stream.
+pub(crate) enum Frame {
+    /// With the size of all files.
+    Begin(u64),
+    /// The following data is `users.toml`.
+    Users,
+    /// The following data is this file.
+    File(FileName),
+    /// So many bytes follow the line.
+    Data(usize),
+    Error(String),
+    End,
+}
+
+impl Frame {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        let line = match self {
+            Frame::Begin(bytes) => format!("packhorse-backup-1 {bytes}"),
+            Frame::Users => "users".into(),
+            Frame::File(name) => format!("file {name}"),
+            Frame::Data(bytes) => format!("data {bytes}"),
+            Frame::Error(text) => format!("error {}", text.replace('\n', " ")),
+            Frame::End => "end".into(),
+        };
+        out.extend(line.bytes().chain(*b"\n"));
+    }
+
+    fn parse(line: &str) -> Option<Frame> {
+        let line = line.strip_suffix('\n')?;
+        Some(match line.split_once(' ').unwrap_or((line, "")) {
+            ("packhorse-backup-1", bytes) => Frame::Begin(bytes.parse().ok()?),
+            ("users", "") => Frame::Users,
+            ("file", path) => {
+                let (folder, base) = path.rsplit_once('/').unwrap_or(("", path));
+                Frame::File(FileName::parse(Dir::ALL.into_iter().find(|dir| dir.path() == folder)?, base)?)
+            }
+            ("data", bytes) => Frame::Data(bytes.parse().ok().filter(|bytes| *bytes <= CHUNK_BYTES)?),
+            ("error", text) => Frame::Error(text.into()),
+            ("end", "") => Frame::End,
+            _ => return None,
+        })
+    }
+}
+
+fn broken(cause: impl std::fmt::Display) -> CopyError {
+    CopyError::Interrupted(format!("the transfer broke off: {cause}; check that the broker is running and try again"))
+}
+
+fn unexpected() -> CopyError {
+    CopyError::Interrupted("the response is not a backup that this version reads; use the broker's own version".into())
+}
+
+fn read_frame(stream: &mut impl BufRead) -> Result<Frame, CopyError> {
+    let mut line = Vec::new();
+    stream.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(broken)?;
+    if !line.ends_with(b"\n") && line.len() < MAX_LINE_BYTES as usize {
+        return Err(broken("the response ended early"));
+    }
+    Frame::parse(&String::from_utf8_lossy(&line)).ok_or_else(unexpected)
+}
+
+impl Destination {
+    /// Stores a backup and finishes the directory. `progress` gets the bytes so far and in all. Returns the bytes written.
+    ///
+    /// # Errors
+    /// The stream is incomplete, or the target is full or has failed. The directory is then removed.
+    pub fn receive(self, stream: impl Read, progress: &mut dyn FnMut(u64, u64)) -> Result<u64, CopyError> {
+        let mut stream = BufReader::new(stream);
+        let Frame::Begin(total) = read_frame(&mut stream)? else { return Err(unexpected()) };
+        if let Ok(IoDone::Measured(volume)) = self.files.run(DiskOp::Measure)
+            && volume.free_bytes < total
+        {
+            return Err(CopyError::Target(format!(
+                "the target disk is full: {} has {} bytes free, and the backup needs {total}; free some space or choose \
+                 another target",
+                self.path().display(),
+                volume.free_bytes
+            )));
+        }
+        let (mut users, mut file): (Option<Vec<u8>>, Option<(File, PathBuf)>) = (None, None);
+        let (mut written, mut buffer) = (0, Vec::new());
+        loop {
+            let frame = read_frame(&mut stream)?;
+            if let Some((file, path)) = file.take_if(|_| !matches!(frame, Frame::Data(_))) {
+                file.sync_all().map_err(fault("sync", &path))?;
+            }
+            match frame {
+                Frame::Users => users = Some(Vec::new()),
+                Frame::File(name) => {
+                    let path = self.path().join(name.to_string());
+                    file = Some((self.create_file(&name.to_string()).map_err(fault("create", &path))?, path));
+                }
+                Frame::Data(length) => {
+                    buffer.resize(length, 0);
+                    stream.read_exact(&mut buffer).map_err(broken)?;
+                    let Some((file, path)) = &mut file else {
+                        users.as_mut().ok_or_else(unexpected)?.extend_from_slice(&buffer);
+                        continue;
+                    };
+                    file.write_all(&buffer).map_err(fault("write", path))?;
+                    written += length as u64;
+                    if written % SYNC_BYTES < length as u64 {
+                        file.sync_data().map_err(fault("sync", path))?;
+                    }
+                    progress(written, total);
+                }
+                Frame::End => break,
+                Frame::Error(text) => return Err(CopyError::Interrupted(text)),
+                Frame::Begin(_) => return Err(unexpected()),
+            }
+        }
+        self.finish(users.as_deref())?;
+        Ok(written)
+    }
+}

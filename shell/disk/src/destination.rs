@@ -1,0 +1,142 @@
+//! The new data directory that a backup or a salvage fills.
+
+use crate::{Files, Lock, USERS_FILE};
+use packhorse_journal::repair::{begin_copy, finish_copy};
+use packhorse_journal::{Dir, FileName, JournalError};
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// Why a backup or a salvage has failed.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum CopyError {
+    /// The target is unsuitable, for this reason.
+    Target(String),
+    /// A disk has failed or is full, or the source is no usable store.
+    Journal(JournalError),
+    /// The broker has ended the backup, or the connection to it has.
+    Interrupted(String),
+}
+
+impl From<JournalError> for CopyError {
+    fn from(error: JournalError) -> CopyError {
+        CopyError::Journal(error)
+    }
+}
+
+impl fmt::Display for CopyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CopyError::Target(text) | CopyError::Interrupted(text) => f.write_str(text),
+            CopyError::Journal(JournalError::NoSpace { path, .. }) => {
+                write!(f, "the target disk is full at {path}; free some space or choose another target")
+            }
+            CopyError::Journal(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for CopyError {}
+
+/// A directory that no broker opens until it is finished. Dropped before that, it is removed again.
+pub struct Destination {
+    dir: PathBuf,
+    pub(crate) files: Files,
+    existed: bool,
+    is_finished: bool,
+    _lock: Lock,
+}
+
+pub(crate) fn fault(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JournalError {
+    let path = path.display().to_string();
+    move |error| match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => JournalError::NoSpace { needed: 0, path },
+        _ => JournalError::Fault { op, path, error: error.to_string() },
+    }
+}
+
+impl Destination {
+    /// Claims a directory that is empty or does not exist. It must not be inside `source`.
+    ///
+    /// # Errors
+    /// The directory is unsuitable or cannot be written.
+    pub fn create(dir: &Path, source: Option<&Path>) -> Result<Destination, CopyError> {
+        let refuse = |why: &str| CopyError::Target(format!("the target {} {why}", dir.display()));
+        let nearest =
+            std::path::absolute(dir).ok().and_then(|dir| dir.ancestors().find_map(|dir| dir.canonicalize().ok()));
+        if nearest
+            .zip(source.and_then(|source| source.canonicalize().ok()))
+            .is_some_and(|(to, from)| to.starts_with(from))
+        {
+            return Err(refuse("is inside the source; choose a directory outside it"));
+        }
+        let check_empty = |own: &str| match fs::read_dir(dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(refuse(&format!("cannot be used: {error}"))),
+            Ok(entries) => {
+                match entries.flatten().all(|entry| entry.file_name() == "lost+found" || entry.file_name() == own) {
+                    true => Ok(true),
+                    false => Err(refuse("is not empty; choose a new or empty directory")),
+                }
+            }
+        };
+        let existed = check_empty("")?;
+        let lock = Lock::take(dir)?;
+        // Another process may have filled it before the lock was taken, and its files must not be removed.
+        check_empty("LOCK")?;
+        let mut target =
+            Destination { dir: dir.into(), files: Files::new(dir), existed, is_finished: false, _lock: lock };
+        begin_copy(&mut target.files)?;
+        Ok(target)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Creates a file that only its owner can read.
+    pub(crate) fn create_file(&self, name: &str) -> io::Result<File> {
+        File::options().write(true).create_new(true).mode(0o600).open(self.dir.join(name))
+    }
+
+    /// Adds the users and makes the directory a store. The content of all other files must be durable.
+    pub(crate) fn finish(mut self, users: Option<&[u8]>) -> Result<(), JournalError> {
+        if let Some(users) = users {
+            let write = |mut file: File| file.write_all(users).and_then(|()| file.sync_all());
+            self.create_file(USERS_FILE).and_then(write).map_err(fault("write", &self.dir.join(USERS_FILE)))?;
+        }
+        finish_copy(&mut self.files)?;
+        self.is_finished = true;
+        Ok(())
+    }
+
+    /// `STORE` goes last, so that what a failure leaves is still refused.
+    fn remove(&self) -> io::Result<()> {
+        let store = self.dir.join(FileName::Store.to_string());
+        for entry in fs::read_dir(&self.dir)? {
+            let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
+            let name = name.to_string_lossy();
+            if Dir::ALL.iter().any(|dir| dir.path() == name) {
+                fs::remove_dir_all(path)?;
+            } else if path != store
+                && (FileName::parse(Dir::Root, &name).is_some() || ["LOCK", USERS_FILE].contains(&&*name))
+            {
+                fs::remove_file(path)?;
+            }
+        }
+        let _ = fs::remove_file(store);
+        if self.existed { Ok(()) } else { fs::remove_dir(&self.dir) }
+    }
+}
+
+impl Drop for Destination {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // The error that led here is the one to report.
+            let _ = self.remove();
+        }
+    }
+}
