@@ -18,11 +18,11 @@ use packhorse_journal::{
     Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards, recover_after,
 };
 use packhorse_model::{BrokerId, Now, ShardId, TxnId};
-use packhorse_os::BusyPoll;
 use packhorse_store::{
     Batch, Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Predecessor, Recovered, Remember, Store,
     StoreStatus, Ticket, UncleanExit,
 };
+use packhorse_wait::BusyPoll;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};

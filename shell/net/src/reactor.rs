@@ -17,7 +17,7 @@ use mio::event::Event;
 use mio::{Events, Poll, Token};
 use packhorse_broker::{Effect, Endpoint, Input, Lost};
 use packhorse_model::{ConnectionId, Now, ShardId};
-use packhorse_os::BusyPoll;
+use packhorse_wait::BusyPoll;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::sync::Arc;

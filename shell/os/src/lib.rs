@@ -1,12 +1,10 @@
 //! The calls that differ between operating systems. All other product code is portable across Unix systems.
 
-mod busy_poll;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(not(target_os = "linux"))]
 mod portable;
 
-pub use busy_poll::BusyPoll;
 #[cfg(target_os = "linux")]
 pub use linux::*;
 #[cfg(not(target_os = "linux"))]

@@ -80,6 +80,7 @@ fn options(config: &ServeConfig) -> OpenOptions {
 fn safeguards(config: &ServeConfig) -> Safeguards {
     let mut safeguards = Safeguards::default();
     safeguards.min_free_bytes = Some(config.effective.number("data.min_free_bytes")).filter(|bytes| *bytes > 0);
+    safeguards.paged = true;
     safeguards.verify_large_files = !config.effective.flag("data.allow_damaged_messages");
     safeguards
 }

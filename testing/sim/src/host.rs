@@ -8,7 +8,7 @@ use crate::draw::Draw;
 use crate::seam::{Seam, SeamStore};
 use packhorse_broker::{Command, Config, Input, NetworkOptions, Node, TransactionConfig};
 use packhorse_journal::sim::{Sim, SimDisk, When};
-use packhorse_journal::{Checkpoints, DiskOp, FileName, JournalError, Options};
+use packhorse_journal::{Checkpoints, DiskOp, FileName, JournalError, Options, Safeguards};
 use packhorse_model::{AddressRule, ConnectionId, Now, QueueName, Seed, ShardId};
 use packhorse_store::{Store, UncleanExit};
 use std::rc::Rc;
@@ -224,7 +224,9 @@ impl Host {
         disk.set_now_us(0);
         let options = self.setup.options(self.seed ^ u64::from(self.starts) << 32);
         let exit = if self.setup.kills_are_crashes { UncleanExit::Crash } else { UncleanExit::Kill };
-        let sim = match Sim::open_after(disk, &options, now, exit) {
+        let mut safeguards = Safeguards::default();
+        safeguards.paged = true;
+        let sim = match Sim::open_with(disk, &options, safeguards, now, exit) {
             Ok((sim, _)) => sim,
             Err((error, disk)) => {
                 self.disk = Some(*disk);
@@ -236,6 +238,8 @@ impl Host {
         let mut options = packhorse_broker::Options::default();
         options.addresses = self.setup.node.addresses.clone();
         options.expiry_queue = QueueName::new("DLQ").expect("the name is valid");
+        // Few queues of a world reach the usual window, so half of the brokers get a tiny one.
+        options.window = Draw::new(self.seed, 70).chance(50).then(|| packhorse_broker::Window::new(32, 8));
         options.network = self.setup.node.network.clone();
         let config = Config { broker_name: self.name.clone(), ..self.setup.config() };
         let mut node = Node::new(config, seed, handles, now).with_options(options);
