@@ -59,6 +59,8 @@ pub(crate) struct Setup {
     pub(crate) slow_mail: bool,
     /// Kills and power cuts count against the messages in flight, as panics do.
     pub(crate) kills_are_crashes: bool,
+    /// Replaces the usual window of resident entries.
+    pub(crate) window: Option<packhorse_broker::Window>,
     /// Names of its queues.
     pub(crate) queues: Vec<String>,
     pub(crate) node: NodeSetup,
@@ -79,6 +81,7 @@ impl Setup {
             transaction_bytes: TransactionConfig::default().max_memory_bytes,
             slow_mail: false,
             kills_are_crashes: false,
+            window: None,
             queues: (0..draw.range(1, 4)).map(|n| format!("q{n}")).collect(),
             node: NodeSetup::default(),
         }
@@ -238,8 +241,7 @@ impl Host {
         let mut options = packhorse_broker::Options::default();
         options.addresses = self.setup.node.addresses.clone();
         options.expiry_queue = QueueName::new("DLQ").expect("the name is valid");
-        // Few queues of a world reach the usual window, so half of the brokers get a tiny one.
-        options.window = Draw::new(self.seed, 70).chance(50).then(|| packhorse_broker::Window::new(32, 8));
+        options.window = self.setup.window;
         options.network = self.setup.node.network.clone();
         let config = Config { broker_name: self.name.clone(), ..self.setup.config() };
         let mut node = Node::new(config, seed, handles, now).with_options(options);

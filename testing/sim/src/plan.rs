@@ -122,6 +122,9 @@ impl Plan {
             // The longest back-off stays well below what the checker takes for a stall.
             hosts.iter_mut().for_each(|setup| setup.node.addresses.push(backoff_rule(20)));
         }
+        // Few queues of a world reach the usual window, so half of the worlds get a tiny one.
+        let window = Draw::new(settings.seed, 70).chance(50).then(|| packhorse_broker::Window::new(32, 8));
+        hosts.iter_mut().for_each(|setup| setup.window = window);
         hosts.iter_mut().for_each(|setup| setup.node.addresses.extend(Matching::of_seed(settings.seed).address_rule()));
         let work_us = draw.range(1_500_000, 4_000_000);
         let acts = if settings.operators { operator::acts(settings.seed, &hosts, work_us) } else { Vec::new() };
