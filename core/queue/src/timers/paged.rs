@@ -24,7 +24,7 @@ impl Timers {
     /// Returns the horizon after `count` timers of each kind.
     pub(crate) fn horizon(&self, count: u64) -> Horizon {
         let [delayed, expiring] =
-            [&self.delayed, &self.expiring].map(|timers| timers.iter().take(count as usize).last().copied());
+            [&self.delayed, &self.expiring].map(|timers| timers.iter().take(count as usize).max().copied());
         Horizon { delayed, expiring }
     }
 
