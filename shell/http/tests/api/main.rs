@@ -369,8 +369,8 @@ fn the_document_describes_what_is_served() {
         if path.starts_with("/api/v1/users") || path.starts_with("/api/v1/permissions") {
             continue;
         }
-        // Their reports come only from a broker, so the tests of the binary cover them.
-        if path.starts_with("/api/v1/addresses") {
+        // Their answers come only from a real broker, so the tests of the binary cover them.
+        if path.starts_with("/api/v1/addresses") || path == "/api/v1/backup" {
             continue;
         }
         for method in ["get", "put", "delete", "post"] {
