@@ -51,7 +51,9 @@ test("schemathesis finds no server error", async (t) => {
   flags.push(`--max-examples=${process.env.SCHEMATHESIS_EXAMPLES ?? 100}`, "--suppress-health-check=all");
   // Generated names seldom exist, so a first pass uses a queue with a message, and deletes nothing.
   const existing = '[parameters]\n"path.name" = "DLQ"\n"path.xid" = "7:01:01"\n"path.sequence" = "1"\n';
-  for (const [config, more] of [[existing, ["--exclude-method=DELETE", "--include-path-regex=name|xid"]], ["", []]]) {
+  // Schemathesis reuses names from responses, and would change its own password.
+  const otherUser = '[parameters]\n"path.user" = "guest"\n';
+  for (const [config, more] of [[existing, ["--exclude-method=DELETE", "--include-path-regex=name|xid"]], [otherUser, []]]) {
     writeFileSync(join(broker.server.dir, "schemathesis.toml"), config);
     const args = ["run", "openapi.json", `--url=${broker.url}`, "--phases=examples,coverage,fuzzing", ...flags, ...more];
     const { stdout } = await run(process.env.SCHEMATHESIS, args, { cwd: broker.server.dir }).catch((error) => assert.fail(error.stdout + error.stderr));
