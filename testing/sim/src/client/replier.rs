@@ -6,7 +6,7 @@ use super::{Around, Line, Lost, misuse};
 use crate::draw::Draw;
 use packhorse_client_core::codec::{Attach, Properties, Role, SenderSettleMode, Source, Symbols};
 use packhorse_client_core::message::{MessageView, write_data};
-use packhorse_client_core::{Event, Joiner, Limits, LinkId, Piece, SenderOptions};
+use packhorse_client_core::{Event, Joiner, Limits, LinkId, Piece, SenderOptions, SessionId};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -89,8 +89,7 @@ impl Replier {
         let replies = line.client.attach(session, &attach, 0).map_err(misuse)?;
         // With little credit, a backlog builds up and is spilled to the store.
         line.client.grant(replies, if self.draw.chance(70) { 1_000 } else { 2 }).map_err(misuse)?;
-        let relay = SenderOptions { name: "relay", address: None, settle: SenderSettleMode::Unsettled, token: 1 };
-        self.relay = Some(line.client.sender(session, &relay).map_err(misuse)?);
+        self.relay = Some(attach_relay(line, session)?);
         Ok(())
     }
 
@@ -126,4 +125,10 @@ impl Replier {
     pub(super) fn next_at(&self) -> Option<u64> {
         (self.steps_left > 0).then_some(self.next_at)
     }
+}
+
+/// Attaches a producer without an address.
+pub(super) fn attach_relay(line: &mut Line, session: SessionId) -> Result<LinkId, Lost> {
+    let relay = SenderOptions { name: "relay", address: None, settle: SenderSettleMode::Unsettled, token: 1 };
+    line.client.sender(session, &relay).map_err(misuse)
 }

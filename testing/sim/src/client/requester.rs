@@ -1,9 +1,10 @@
 //! The two ends of request/reply, for scripts. Their messages stay out of the history.
 
+use super::replier::attach_relay;
 use super::{Around, Line, Lost, misuse};
 use packhorse_client_core::codec::{Attach, Properties, Role, SenderSettleMode, Source};
 use packhorse_client_core::message::{MessageView, write_data};
-use packhorse_client_core::{Event, Joiner, Limits, LinkId, Piece, SenderOptions};
+use packhorse_client_core::{Event, Joiner, Limits, LinkId, Piece};
 use std::collections::VecDeque;
 
 /// A requester sends one request and names its temporary queue. A responder answers each request at that address.
@@ -68,8 +69,7 @@ impl Rpc {
         };
         let input = line.client.attach(session, &attach, 0).map_err(misuse)?;
         line.client.grant(input, 10_000).map_err(misuse)?;
-        let relay = SenderOptions { name: "relay", address: None, settle: SenderSettleMode::Unsettled, token: 1 };
-        self.relay = Some(line.client.sender(session, &relay).map_err(misuse)?);
+        self.relay = Some(attach_relay(line, session)?);
         Ok(())
     }
 
