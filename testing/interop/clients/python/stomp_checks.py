@@ -72,12 +72,12 @@ def receive(job):
 
 
 def transaction(job, kind, names):
-    """An aborted ACK brings the message back, and a committed one does not."""
+    """After an aborted ACK, the client acknowledges the same message again."""
     session = Session(job, kind)
     session.call("subscribe", "/temp-queue/work", id="1", ack="client")
     session.call("send", "/temp-queue/work", "request")
+    headers = session.expect("request")
     for end in ("abort", "commit"):
-        headers = session.expect("request")
         session.call("begin", end)
         session.call("ack", *(headers[name] for name in names), transaction=end)
         session.call("send", "/temp-queue/work", end, transaction=end)

@@ -1,15 +1,18 @@
 //! `ACK` and `NACK`, and the deliveries that wait for them.
+//!
+//! In a transaction they reach the queue only with the `COMMIT`. After `ABORT` the client still holds the messages and
+//! acknowledges them again, as it does with ActiveMQ Classic.
 
-use super::subscribe::AckMode;
+use super::subscribe::{AckMode, Subscriber};
 use super::{Connection, invalid};
 use crate::error::Error;
 use crate::frontend::clip;
 use crate::links::{Broker, DeliveryId, Settlement};
-use crate::mail::stable_hash;
+use crate::mail::{TxnHandle, stable_hash};
 use packhorse_model::Outcome;
 use packhorse_stomp::{Command, Version};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
 /// The value of the `ack` header. Numbers ascend over all subscribers of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +22,13 @@ pub(super) struct AckId {
 }
 
 impl AckId {
+    const ALL: RangeInclusive<AckId> =
+        AckId { subscriber: 0, number: 0 }..=AckId { subscriber: u32::MAX, number: u64::MAX };
+
+    fn all_of(subscriber: u32) -> RangeInclusive<AckId> {
+        AckId { subscriber, number: 0 }..=AckId { subscriber, number: u64::MAX }
+    }
+
     fn parse(text: &str) -> Option<AckId> {
         let (subscriber, number) = text.strip_prefix("ack-")?.split_once('-')?;
         Some(AckId { subscriber: subscriber.parse().ok()?, number: number.parse().ok()? })
@@ -38,10 +48,17 @@ struct Sent {
     message: u64,
 }
 
+/// An `ACK` or `NACK` of one delivery in an open transaction.
+struct Deferred {
+    sent: Sent,
+    rejects: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Unacked {
     sent: BTreeMap<AckId, Sent>,
     by_message: BTreeSet<(u64, AckId)>,
+    deferred: BTreeMap<(TxnHandle, AckId), Deferred>,
     last_number: u64,
 }
 
@@ -52,9 +69,17 @@ impl Unacked {
     }
 
     pub(super) fn insert(&mut self, id: AckId, message_id: &str, delivery: DeliveryId, bytes: u64) {
-        let message = stable_hash(message_id.as_bytes());
-        self.sent.insert(id, Sent { delivery, bytes, message });
-        self.by_message.insert((message, id));
+        self.put(id, Sent { delivery, bytes, message: stable_hash(message_id.as_bytes()) });
+    }
+
+    fn put(&mut self, id: AckId, sent: Sent) {
+        self.by_message.insert((sent.message, id));
+        self.sent.insert(id, sent);
+    }
+
+    /// Returns whether the subscriber has an unacknowledged message with this id.
+    pub(super) fn has_message(&self, message_id: &str, subscriber: u32) -> bool {
+        self.find(message_id, Some(subscriber)).is_some()
     }
 
     /// Returns the oldest delivery of a message, to one subscriber or to any.
@@ -65,15 +90,32 @@ impl Unacked {
         self.by_message.range((message, first)..=(message, last)).next().map(|(_, id)| *id)
     }
 
-    fn pop(&mut self, range: RangeInclusive<AckId>) -> Option<Sent> {
+    fn pop(&mut self, range: RangeInclusive<AckId>) -> Option<(AckId, Sent)> {
         let (id, sent) = self.sent.extract_if(range, |_, _| true).next()?;
         self.by_message.remove(&(sent.message, id));
-        Some(sent)
+        Some((id, sent))
+    }
+
+    fn take_deferred(
+        &mut self,
+        txn: TxnHandle,
+        range: RangeInclusive<AckId>,
+    ) -> impl Iterator<Item = (AckId, Deferred)> {
+        let keys = (txn, *range.start())..=(txn, *range.end());
+        self.deferred.extract_if(keys, |_, _| true).map(|((_, id), deferred)| (id, deferred))
     }
 
     pub(super) fn remove_subscriber(&mut self, subscriber: u32) {
-        while self.pop(AckId { subscriber, number: 0 }..=AckId { subscriber, number: u64::MAX }).is_some() {}
+        while self.pop(AckId::all_of(subscriber)).is_some() {}
     }
+}
+
+fn owner(subscribers: &mut BTreeMap<u32, Subscriber>, id: AckId) -> &mut Subscriber {
+    subscribers.get_mut(&id.subscriber).expect("deliveries end with their subscriber")
+}
+
+fn outcome(rejects: bool) -> Option<Outcome> {
+    rejects.then(|| Outcome::Reject { detail: "NACK from a STOMP client".into() })
 }
 
 impl Connection {
@@ -113,17 +155,51 @@ impl Connection {
             return Err(invalid("NACK needs STOMP 1.1 or later; set accept-version in CONNECT"));
         }
         let Some(last) = self.find_delivery(txn.is_none())? else { return Ok(()) };
-        let subscriber = self.subscribers.get_mut(&last.subscriber).expect("deliveries end with their subscriber");
+        let subscriber = owner(&mut self.subscribers, last);
         let first = if subscriber.terms.ack == AckMode::Cumulative { AckId { number: 0, ..last } } else { last };
-        while let Some(Sent { delivery, bytes, .. }) = self.unacked.pop(first..=last) {
+        while let Some((id, sent)) = self.unacked.pop(first..=last) {
             subscriber.unacked -= 1;
-            subscriber.unacked_bytes -= bytes;
-            let outcome = rejects.then(|| Outcome::Reject { detail: "NACK from a STOMP client".into() });
+            subscriber.unacked_bytes -= sent.bytes;
+            if let Some(txn) = txn {
+                self.unacked.deferred.insert((txn, id), Deferred { sent, rejects });
+                continue;
+            }
             // A barrier does not cover the move to the dead-letter queue.
-            let confirm = if rejects && txn.is_none() { self.receipts.expect_answer(self.frame_number) } else { None };
-            broker.settle(&mut subscriber.consumer, &mut self.txns, Settlement { delivery, outcome, confirm, txn });
+            let confirm = if rejects { self.receipts.expect_answer(self.frame_number) } else { None };
+            let settlement = Settlement { delivery: sent.delivery, outcome: outcome(rejects), confirm, txn: None };
+            broker.settle(&mut subscriber.consumer, &mut self.txns, settlement);
         }
         self.serve(broker, last.subscriber);
         Ok(())
+    }
+
+    /// Passes a transaction's acknowledgements on to their queues: those of one subscriber, or all.
+    pub(super) fn stage_acks(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, subscriber: Option<u32>) {
+        let range = subscriber.map_or(AckId::ALL, AckId::all_of);
+        for (id, Deferred { sent, rejects }) in self.unacked.take_deferred(txn, range) {
+            let settlement =
+                Settlement { delivery: sent.delivery, outcome: outcome(rejects), confirm: None, txn: Some(txn) };
+            broker.settle(&mut owner(&mut self.subscribers, id).consumer, &mut self.txns, settlement);
+        }
+    }
+
+    /// Undoes a transaction's acknowledgements, so that their messages are unacknowledged again.
+    pub(super) fn undo_acks(&mut self, txn: TxnHandle) {
+        let undone: Vec<_> = self.unacked.take_deferred(txn, AckId::ALL).collect();
+        for (id, Deferred { sent, .. }) in undone {
+            let subscriber = owner(&mut self.subscribers, id);
+            subscriber.unacked += 1;
+            subscriber.unacked_bytes += sent.bytes;
+            self.unacked.put(id, sent);
+        }
+    }
+
+    /// Lets the open transactions keep the acknowledgements of a subscriber that is about to close.
+    pub(super) fn stage_acks_of(&mut self, broker: &mut Broker<'_>, subscriber: u32) {
+        let mut from = Bound::Unbounded;
+        while let Some((&(txn, _), _)) = self.unacked.deferred.range((from, Bound::Unbounded)).next() {
+            self.stage_acks(broker, txn, Some(subscriber));
+            from = Bound::Excluded((txn, *AckId::ALL.end()));
+        }
     }
 }

@@ -146,7 +146,10 @@ impl Connection {
     fn begin_frame(&mut self, broker: &Broker<'_>, sending: &Sending, message: &Outgoing<'_>) {
         let Subscriber { consumer, terms, unacked, unacked_bytes } =
             self.subscribers.get_mut(&sending.subscriber).expect(OPEN);
-        let message_id = message.message_id().unwrap_or_else(|| {
+        // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would name the wrong message.
+        let is_ambiguous =
+            |id: &str| self.output.version < Version::V1_2 && self.unacked.has_message(id, sending.subscriber);
+        let message_id = message.message_id().filter(|id| !is_ambiguous(id)).unwrap_or_else(|| {
             let broker_id = u128::from_be_bytes(broker.id().0);
             format!("ID:{broker_id:032x}:{}:{}", consumer.queue(), sending.deliver.key.sequence).into()
         });

@@ -183,6 +183,7 @@ impl Connection {
     }
 
     pub(super) fn close_subscriber(&mut self, broker: &mut Broker<'_>, generation: u32, reason: CloseReason) {
+        self.stage_acks_of(broker, generation);
         let Some(Subscriber { mut consumer, terms, unacked, .. }) = self.subscribers.remove(&generation) else {
             return;
         };

@@ -33,6 +33,11 @@ impl Connection {
         let handle = self.transactions.remove(name).ok_or_else(|| unknown(name))?;
         self.receipts.expect_answer(self.frame_number);
         let fail = self.frame.command() == Command::Abort;
+        if fail {
+            self.undo_acks(handle);
+        } else {
+            self.stage_acks(broker, handle, None);
+        }
         self.transact(broker, Wait::Outcome(handle), TxnRequest::Discharge { handle, fail, token: None });
         Ok(())
     }

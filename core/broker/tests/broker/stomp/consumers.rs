@@ -2,6 +2,8 @@
 
 use super::{drain, sends};
 use crate::world::{Received, each};
+use packhorse_amqp10::codec::{MessageId, Properties};
+use packhorse_amqp10::message::write_data;
 
 #[test]
 fn acknowledgements_follow_the_mode_and_the_version() {
@@ -28,19 +30,71 @@ fn acknowledgements_follow_the_mode_and_the_version() {
 fn a_transaction_covers_acknowledgements_and_nack_dead_letters() {
     each(|world| {
         let c = world.stomp("");
-        let work = |got: Vec<Received>, end| {
-            format!(
-                "BEGIN transaction:t; ACK transaction:t id:{}; SEND transaction:t destination:q|2; {end} transaction:t",
-                got[0].get("ack")
-            )
-        };
         let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client; SEND destination:q|1", "1");
-        let got = c.expect(world, &work(got, "ABORT"), "1");
-        let got = c.expect(world, &work(got, "COMMIT"), "2");
+        let work = format!(
+            "BEGIN transaction:t; ACK transaction:t id:{}; SEND transaction:t destination:q|2",
+            got[0].get("ack")
+        );
+        c.expect(world, &format!("{work}; ABORT transaction:t"), "");
+        let got = c.expect(world, &format!("{work}; COMMIT transaction:t"), "2");
         c.expect(world, &format!("NACK id:{} receipt:n", got[0].get("ack")), "RECEIPT n");
         world.crash(1);
         drain(world, "q", "");
         assert_eq!(drain(world, "DLQ", "2")[0].get("original-destination"), "/queue/q");
+    });
+}
+
+#[test]
+fn aborted_acknowledgements_leave_the_messages_with_the_client_in_their_order() {
+    each(|world| {
+        for (version, name, source) in [("1.0", "message-id", "message-id"), ("1.2", "id", "ack")] {
+            let c = world.stomp(&format!("accept-version:{version}"));
+            c.write(world, &sends("destination:q", "12345"));
+            let ack = |got: &Received| format!("ACK transaction:t {name}:{};", got.get(source));
+            let first = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2", "1, 2");
+            let second = c.expect(world, &format!("BEGIN transaction:t; {}", ack(&first[1])), "3, 4");
+            c.expect(world, &format!("ABORT transaction:t; BEGIN transaction:t; {}", ack(&first[1])), "");
+            c.expect(world, &format!("COMMIT transaction:t; BEGIN transaction:t; {}", ack(&second[0])), "5");
+            c.expect(world, "ABORT transaction:t; DISCONNECT receipt:d", "RECEIPT d");
+            assert_eq!(drain(world, "q", "3, 4, 5")[0].get("redelivered"), "true");
+        }
+    });
+}
+
+#[test]
+fn a_transaction_keeps_its_acknowledgements_when_their_subscription_ends() {
+    each(|world| {
+        for (end, left) in [("COMMIT transaction:a; ABORT transaction:b; COMMIT transaction:c;", "2"), ("", "1, 2, 3")]
+        {
+            let c = world.stomp("");
+            c.write(world, &sends("destination:q", "123"));
+            let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client-individual", "1, 2, 3");
+            for (got, (command, txn)) in got.iter().zip([("ACK", "a"), ("ACK", "b"), ("NACK", "c")]) {
+                c.write(world, &format!("BEGIN transaction:{txn}; {command} transaction:{txn} id:{}", got.get("ack")));
+            }
+            c.expect(world, &format!("UNSUBSCRIBE id:0; {end} DISCONNECT receipt:d"), "RECEIPT d");
+            assert_eq!(drain(world, "q", left)[0].get("redelivered"), "true");
+        }
+        drain(world, "DLQ", "3");
+    });
+}
+
+#[test]
+fn an_acknowledgement_finds_its_message_although_the_producer_repeats_ids() {
+    each(|world| {
+        let amqp = world.client("amqp");
+        let s = world[amqp].sender("q");
+        for body in ["1", "2", "3"] {
+            let mut content = Vec::new();
+            Properties { message_id: Some(MessageId::String("same")), ..Properties::default() }.encode(&mut content);
+            write_data(&mut content, body.as_bytes());
+            world[amqp].send(s, content);
+        }
+        world.run();
+        let c = world.stomp("accept-version:1.1");
+        let got = c.expect(world, "SUBSCRIBE id:0 destination:q ack:client-individual", "1, 2, 3");
+        c.expect(world, &format!("ACK subscription:0 message-id:{}; DISCONNECT", got[2].get("message-id")), "");
+        drain(world, "q", "1, 2");
     });
 }
 
