@@ -8,7 +8,7 @@ mod stamp;
 mod times;
 
 pub(crate) use fields::{FIELDS_BYTES, MessageFields, fields_length};
-pub(super) use fields::{added_annotation, jms_correlation_id, jms_message_id, uuid};
+pub(super) use fields::{added_annotation, jms_correlation_id, jms_message_id, typed_id, uuid};
 pub(crate) use stamp::Stamp;
 pub(crate) use times::read_times;
 pub(super) use times::{expire_at, has_stale_expiry};

@@ -128,6 +128,23 @@ pub(crate) fn jms_correlation_id(id: MessageId<'_>) -> Cow<'_, str> {
     }
 }
 
+/// Parses the JMS notation of an AMQP id, so that a requester finds its own message id in the reply.
+pub(crate) fn typed_id<'a>(id: &'a str, binary: &'a mut Vec<u8>) -> Option<MessageId<'a>> {
+    let unhex = |hex: &str| -> Option<Vec<u8>> {
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
+    };
+    match id.strip_prefix("ID:AMQP_")?.split_once(':')? {
+        ("NO_PREFIX" | "STRING", text) => Some(MessageId::String(text)),
+        ("ULONG", number) => number.parse().ok().map(MessageId::Ulong),
+        ("UUID", uuid) => unhex(&uuid.replace('-', ""))?.try_into().ok().map(MessageId::Uuid),
+        ("BINARY", hex) => {
+            *binary = unhex(hex)?;
+            Some(MessageId::Binary(binary))
+        }
+        _ => None,
+    }
+}
+
 pub(crate) fn uuid(prefix: &str, bytes: [u8; 16]) -> Cow<'static, str> {
     let mut text = format!("{prefix}{:032x}", u128::from_be_bytes(bytes));
     for at in [20, 16, 12, 8] {

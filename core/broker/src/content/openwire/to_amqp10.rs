@@ -3,6 +3,7 @@
 use super::mapping::*;
 use super::values::{display, put_amqp10};
 use super::{invalid, temporary_reply_to, user_id};
+use crate::content::amqp10::typed_id;
 use crate::error::Error;
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
@@ -93,23 +94,6 @@ fn put_properties(out: &mut Vec<u8>, message: &Message<'_>) {
         ..Properties::default()
     };
     properties.encode(out);
-}
-
-/// Parses the JMS notation of an AMQP id, so that a requester finds its own message id in the reply.
-fn typed_id<'a>(id: &'a str, binary: &'a mut Vec<u8>) -> Option<MessageId<'a>> {
-    let unhex = |hex: &str| -> Option<Vec<u8>> {
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
-    };
-    match id.strip_prefix("ID:AMQP_")?.split_once(':')? {
-        ("NO_PREFIX" | "STRING", text) => Some(MessageId::String(text)),
-        ("ULONG", number) => number.parse().ok().map(MessageId::Ulong),
-        ("UUID", uuid) => unhex(&uuid.replace('-', ""))?.try_into().ok().map(MessageId::Uuid),
-        ("BINARY", hex) => {
-            *binary = unhex(hex)?;
-            Some(MessageId::Binary(binary))
-        }
-        _ => None,
-    }
 }
 
 fn put_application_properties(out: &mut Vec<u8>, properties: Map<'_>) {

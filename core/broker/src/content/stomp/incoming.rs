@@ -64,7 +64,7 @@ impl Incoming<'_> {
         out.clear();
         message::write_header(out, Some(durable), priority, None, None, None);
         self.put_annotations(body, out);
-        self.properties()?.encode(out);
+        self.properties(&mut Vec::new())?.encode(out);
         self.put_application_properties(out);
 
         let view = MessageView::parse(out, &Limits::default())
@@ -94,14 +94,14 @@ impl Incoming<'_> {
         });
     }
 
-    fn properties(&self) -> Result<Properties<'_>, Error> {
+    fn properties<'a>(&'a self, binary_id: &'a mut Vec<u8>) -> Result<Properties<'a>, Error> {
         let frame = self.frame;
         Ok(Properties {
             message_id: Some(MessageId::String(self.message_id)),
             to: Some(self.to.name),
             subject: frame.get("type"),
             reply_to: self.reply_to.map(|target| target.name),
-            correlation_id: frame.get("correlation-id").map(MessageId::String),
+            correlation_id: frame.get("correlation-id").map(|text| correlation_id(text, binary_id)),
             content_type: frame.get("content-type").filter(|text| text.is_ascii()),
             absolute_expiry_time: parse_header(frame, "expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
             creation_time: Some(frame.get("timestamp").and_then(|text| text.parse().ok()).unwrap_or(self.wall_ms)),
@@ -137,4 +137,10 @@ impl Incoming<'_> {
         let delay_ms: Option<i64> = parse_header(self.frame, "AMQ_SCHEDULED_DELAY", MILLIS)?;
         Ok(delay_ms.unwrap_or(0).max(0).cast_unsigned())
     }
+}
+
+/// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame shows that id.
+fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
+    let is_exact = |id: &MessageId<'_>| !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text;
+    amqp10::typed_id(text, binary).filter(is_exact).unwrap_or(MessageId::String(text))
 }

@@ -2,6 +2,7 @@
 
 use super::drain;
 use crate::world::{each, each_with};
+use packhorse_amqp10::codec::MessageId;
 use packhorse_amqp10::message::{Section, write_data, write_sequence};
 
 #[test]
@@ -25,6 +26,26 @@ fn headers_survive_and_map_to_amqp() {
             .filter_map(|pair| pair.split_once(':'))
         {
             assert_eq!(got[0].get(name), value, "{name}");
+        }
+    });
+}
+
+#[test]
+fn a_correlation_id_gets_its_amqp_type_back() {
+    each(|world| {
+        let c = world.client("c");
+        for (text, id) in [
+            ("ID:AMQP_ULONG:7", MessageId::Ulong(7)),
+            ("ID:AMQP_BINARY:0AFF", MessageId::Binary(&[10, 255])),
+            ("ID:AMQP_UUID:11111111-1111-1111-1111-111111111111", MessageId::Uuid([0x11; 16])),
+            ("ID:AMQP_ULONG:007", MessageId::String("ID:AMQP_ULONG:007")),
+            ("ID:AMQP_NO_PREFIX:a", MessageId::String("ID:AMQP_NO_PREFIX:a")),
+        ] {
+            world.stomp("").expect(world, &format!("SEND destination:q correlation-id:{text}|x"), "");
+            let r = world[c].browser("q", 1);
+            world.run();
+            assert_eq!(world[c].links[r].got[0].view().properties().correlation_id, Some(id));
+            assert_eq!(drain(world, "q", "x")[0].get("correlation-id"), text);
         }
     });
 }
