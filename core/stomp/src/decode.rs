@@ -155,7 +155,7 @@ impl Decoder {
                 // Clients of version 1.0 pad their values, but the version of a `CONNECT` is not known yet.
                 Version::V1_0 if frame.command == Command::Connect => frame.text.push_str(text),
                 Version::V1_0 => frame.text.push_str(text.trim()),
-                _ => unescape(text, &mut frame.text).ok_or(Error::UndefinedEscape(number))?,
+                version => unescape(text, version, &mut frame.text).ok_or(Error::UndefinedEscape(number))?,
             }
             Ok(start..frame.text.len())
         };
@@ -185,12 +185,12 @@ impl Decoder {
     }
 }
 
-fn unescape(mut text: &str, out: &mut String) -> Option<()> {
+fn unescape(mut text: &str, version: Version, out: &mut String) -> Option<()> {
     while let Some((plain, rest)) = text.split_once('\\') {
         out.push_str(plain);
         out.push(match rest.bytes().next()? {
             b'n' => '\n',
-            b'r' => '\r',
+            b'r' if version >= Version::V1_2 => '\r',
             b'c' => ':',
             b'\\' => '\\',
             _ => return None,

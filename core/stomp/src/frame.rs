@@ -64,7 +64,7 @@ impl Command {
     }
 
     pub(crate) fn parse(line: &str) -> Option<Command> {
-        NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(line.trim())).map(|(_, command)| *command)
+        NAMES.iter().find(|(name, _)| *name == line.trim()).map(|(_, command)| *command)
     }
 
     /// Returns the version whose rules apply to the headers. The frames that negotiate a version have no escapes.

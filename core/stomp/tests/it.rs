@@ -44,6 +44,7 @@ fn heart_beats_count_towards_no_limit() {
 fn bad_input_is_an_error() {
     for (input, error) in [
         ("passcode:secret\n", Error::UnknownCommand("passcode".into())),
+        ("send\n", Error::UnknownCommand("send".into())),
         ("AMQP\0", Error::NotText),
         ("SEND\na:1\nb\n", Error::MalformedHeader(2)),
         ("SEND\na:\\é\n", Error::UndefinedEscape(1)),
@@ -57,6 +58,7 @@ fn bad_input_is_an_error() {
     ] {
         assert_eq!(decode(V1_2, input.as_bytes()), Err(error));
     }
+    assert_eq!(decode(V1_1, b"SEND\na:\\r\n"), Err(Error::UndefinedEscape(1)));
 }
 
 #[test]

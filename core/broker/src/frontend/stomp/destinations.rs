@@ -51,8 +51,9 @@ impl Temporaries {
     /// Returns the destination of a `SEND` or `SUBSCRIBE`, and replaces `address` with its form for the link layer.
     pub(super) fn destination<'a>(&'a self, frame: &'a Frame, address: &mut String) -> Result<Target<'a>, Error> {
         let text = required(frame, "destination")?.trim();
-        if text.split(',').skip(1).any(|part| part.trim_start().starts_with('/')) {
-            let text = format!("STOMP supports one destination per frame, got \"{text:.200}\"");
+        if is_composite(text) {
+            let advice = "write a name with a comma as queue://NAME or topic://NAME";
+            let text = format!("STOMP supports one destination per frame, got \"{text:.200}\"; {advice}");
             return Err(Error::new(ErrorKind::NotImplemented, text));
         }
         let target =
@@ -67,6 +68,13 @@ impl Temporaries {
         address.extend([prefix, target.name]);
         Ok(target)
     }
+}
+
+/// Returns whether the text lists several destinations in the notation of ActiveMQ Classic.
+fn is_composite(text: &str) -> bool {
+    let has_scheme = |part: &str| part.starts_with("queue://") || part.starts_with("topic://");
+    let mut further = text.split(',').skip(1).map(str::trim_start);
+    further.any(|part| !has_scheme(text) || has_scheme(part) || part.starts_with('/'))
 }
 
 fn is_multicast(frame: &Frame, header: &str) -> Result<bool, Error> {

@@ -107,7 +107,8 @@ impl Connection {
         };
         broker.admit(&mut self.txns, &self.peer.user)?;
         self.peer.session = format!("ID:{:032x}", u128::from_be_bytes(broker.nonce())).into();
-        self.peer.claimed_id = name(&self.frame, "client-id")?.map(|text| text.trim().into());
+        self.peer.claimed_id =
+            name(&self.frame, "client-id")?.map(str::trim).filter(|text| !text.is_empty()).map(Arc::from);
         let Some(client_id) = self.peer.claimed_id.clone() else {
             self.accept(broker);
             return Ok(());

@@ -54,6 +54,8 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 ("SEND destination:q AMQ_SCHEDULED_CRON:x", "AMQ_SCHEDULED_CRON"),
                 ("SEND destination:q transaction:t", "no open transaction"),
                 ("SEND destination:/queue/a,/queue/b", "one destination"),
+                ("SEND destination:/queue/a,b", "one destination"),
+                ("SUBSCRIBE id:0 destination:queue://a,topic://b", "one destination"),
                 ("SEND destination:/exchange/x", "an exchange"),
                 ("SEND destination:/topic/a.*", "wildcard"),
                 ("BEGIN transaction:t; BEGIN transaction:t", "already open"),
@@ -75,6 +77,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                 world.stomp_socket(true, Security::default()).expect_error(world, frames, text);
             }
             drain(world, "q", "x");
+            world.stomp("").expect(world, "SEND destination:queue://a,b receipt:1", "RECEIPT 1");
         },
     );
 }
