@@ -36,7 +36,7 @@ pub(crate) struct Handshake {
     preamble: Option<[u8; 8]>,
     tls_bytes: usize,
     websocket: Option<Arc<WebSocketOptions>>,
-    /// Set until the first byte shows whether the client uses WebSocket.
+    /// Set until the first bytes show whether the client uses WebSocket.
     detect_websocket: bool,
     request: Vec<u8>,
     protocol: Protocol,
@@ -74,7 +74,7 @@ impl Handshake {
             session.handshake(&mut Metered { tcp, received: &mut self.tls_bytes })?;
         }
         if self.detect_websocket {
-            if self.peek()? != Some(b'G') {
+            if !self.may_be_http()? {
                 self.websocket = None;
             }
             self.detect_websocket = false;
@@ -83,14 +83,17 @@ impl Handshake {
         upgrade(&mut self.transport, &mut self.request, options, self.endpoint.loopback)
     }
 
-    /// Returns the first byte above TLS, or `None` at the end of the stream.
-    fn peek(&mut self) -> io::Result<Option<u8>> {
-        let mut first = [0];
-        match &mut self.transport {
-            Transport::Tls(tcp, session) => session.peek(&mut Metered { tcp, received: &mut self.tls_bytes }),
-            Transport::Tcp(tcp) => Ok((tcp.peek(&mut first)? > 0).then_some(first[0])),
+    /// Returns whether the bytes that have arrived above TLS agree with the start of a WebSocket request.
+    fn may_be_http(&mut self) -> io::Result<bool> {
+        let mut start = [0; 4];
+        let length = match &mut self.transport {
+            Transport::Tls(tcp, session) => {
+                session.peek(&mut Metered { tcp, received: &mut self.tls_bytes }, &mut start)?
+            }
+            Transport::Tcp(tcp) => tcp.peek(&mut start)?,
             Transport::WebSocket(_) => unreachable!("the upgrade comes later"),
-        }
+        };
+        Ok(length > 0 && b"GET ".starts_with(&start[..length]))
     }
 
     /// Returns whether the peer has sent nothing, as with a load balancer's health check.

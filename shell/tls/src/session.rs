@@ -68,13 +68,13 @@ impl Session {
         Ok(filled)
     }
 
-    /// Returns the next byte of input without consuming it, or `None` at the end of the stream.
-    pub fn peek(&mut self, socket: &mut impl Read) -> io::Result<Option<u8>> {
+    /// Copies the next bytes of input without consuming them. Returns their number, which is 0 at the end of the stream.
+    pub fn peek(&mut self, socket: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         while self.connection.wants_read() && self.connection.read_tls(socket)? > 0 {
             self.process()?;
         }
         self.has_input = true;
-        Ok(self.connection.reader().fill_buf().ok().and_then(|bytes| bytes.first().copied()))
+        self.connection.reader().fill_buf().unwrap_or_default().read(buffer)
     }
 
     /// `ciphertext` must be no longer than `buffer`, so that the excess is at most the one record that rustls can hold.

@@ -42,6 +42,10 @@ impl Server {
     }
 
     fn with_limits(scheme: Scheme, limits: HandshakeLimits) -> Server {
+        Server::with_layers(scheme, limits, |_| {})
+    }
+
+    fn with_layers(scheme: Scheme, limits: HandshakeLimits, adjust: impl FnOnce(&mut Layers)) -> Server {
         let world = world(2, Limits { connections: limits.connections, linger: NEVER });
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&dir);
@@ -53,6 +57,7 @@ impl Server {
         layers.tls = (scheme != Scheme::Ws).then(|| SharedServerTls::new(tls.load().unwrap()));
         layers.tls_preamble = Some(*b"STARTTLS");
         layers.websocket = (scheme != Scheme::Tls).then(|| websocket.into());
+        adjust(&mut layers);
         let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let (address, listeners) = (bound.address(), vec![(bound.listen().unwrap(), layers)]);
         let handshaker =
@@ -130,6 +135,18 @@ fn a_preamble_is_echoed_even_if_it_arrives_in_pieces() {
     let mut stream = server.encrypt(tcp);
     stream.write_all(b"close\n").unwrap();
     assert_eq!(std::io::read_to_string(stream).unwrap(), "bye\n");
+}
+
+#[test]
+fn only_a_get_request_is_taken_for_websocket() {
+    for scheme in [Scheme::Ws, Scheme::Wss] {
+        let limits = HandshakeLimits::new(100, 100, NEVER);
+        let server = Server::with_layers(scheme, limits, |layers| layers.detect_websocket = true);
+        assert_eq!(ask(&mut server.websocket(), "close\n"), Message::binary("bye\n"));
+        let mut stream = server.stream();
+        stream.write_all(b"GARBAGE\nclose\n").unwrap();
+        assert_eq!(std::io::read_to_string(stream).unwrap(), "bye\n");
+    }
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Puppet {
                 out.push(dial(rest));
                 Vec::new()
             }
-            "junk" => Vec::new(),
+            "junk" | "GARBAGE" => Vec::new(),
             other => panic!("{other}"),
         };
         for piece in said.chunks(10_000) {
