@@ -79,6 +79,9 @@ pub(crate) fn run(verb: &Verb) -> End {
         Err(CopyError::Journal(OpenError::InUseBy { dir, pid })) => {
             (66, format!("{dir} is in use by process {pid}; stop its broker first"))
         }
+        Err(CopyError::Journal(OpenError::OtherFormat { file, .. })) if !dir.join(&file).exists() => {
+            (DAMAGED, format!("{} holds no Packhorse store; name the data directory of a broker", dir.display()))
+        }
         Err(CopyError::Journal(OpenError::OtherFormat { file, found, known })) => {
             (DAMAGED, format!("in {}: {file} holds {found}, and this program reads {known}", dir.display()))
         }

@@ -60,8 +60,9 @@ fn line(message: &Message<'_>) -> String {
     let body = content(message).filter(|_| entry.head.format == ContentFormat::Amqp10);
     let body = body.map(|body| Format::Raw.render(body)).unwrap_or_default();
     let preview: String = String::from_utf8_lossy(&body[..body.len().min(4 * PREVIEW)]).chars().take(PREVIEW).collect();
-    let [sequence, deliveries, bytes] =
-        [entry.key.sequence, entry.deliveries.into(), entry.content.length()].map(|n| n.to_string());
+    // A message of an in-doubt branch has no position in its queue yet.
+    let sequence = if message.branch.is_some() { "-".into() } else { entry.key.sequence.to_string() };
+    let [deliveries, bytes] = [entry.deliveries.into(), entry.content.length()].map(|n| n.to_string());
     row([message.queue.as_str(), &sequence, state(message), &deliveries, &bytes, &preview])
 }
 

@@ -74,11 +74,14 @@ fn a_damaged_body_is_named_and_everything_else_is_salvaged() {
     );
     assert!(lines[2]["message"]["body"].to_string().contains("third"), "{out}");
     assert!(!journal(dir, "dump data").1.contains('\u{202e}'));
-    assert_eq!(journal(dir, "dump data --queue later").1.lines().count(), 2);
+    let (_, out, _) = journal(dir, "dump data --queue later");
+    assert_eq!(out.split_whitespace().skip(6).collect::<Vec<_>>()[..3], ["later", "-", "prepared"]);
+    assert_eq!(out.lines().count(), 2);
     for mistake in ["dump data --queue none", "salvage data --to data/new", "salvage data --to ."] {
         assert_eq!(journal(dir, mistake).0, 1, "{mistake}");
     }
-    assert_eq!(journal(dir, "verify .").0, 65);
+    let (code, _, error) = journal(dir, "verify .");
+    assert!(code == 65 && error.contains("name the data directory"), "{error}");
     let (code, out, _) = journal(dir, "salvage data --to new/data --json");
     let lost = json!([{ "queue": queue, "xid": null, "first": 2, "last": 2, "count": 1 }]);
     assert_eq!((code, &serde_json::from_str::<Value>(&out).unwrap()["lost"]), (65, &lost));
