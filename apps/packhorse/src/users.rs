@@ -97,7 +97,7 @@ pub(crate) struct UserSettings {
     /// Allow nothing until `packhorse permission grant`
     #[arg(long, conflicts_with = "allow")]
     no_permissions: bool,
-    /// Maximum AMQP connections, or none for no limit
+    /// Maximum AMQP, OpenWire and STOMP connections, or none for no limit
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_connections: Option<Value>,
     /// Maximum producers and consumers on all connections, or none
