@@ -1,5 +1,6 @@
 //! One socket as its loop sees it.
 
+use crate::read_size::ReadSize;
 use crate::transport::Transport;
 use packhorse_broker::Endpoint;
 use std::sync::Arc;
@@ -74,6 +75,7 @@ pub(crate) struct Connection {
     pub(crate) queued: bool,
     /// In the list of connections to write in this turn.
     pub(crate) dirty: bool,
+    pub(crate) read_size: ReadSize,
     pub(crate) slot: Slot,
 }
 
@@ -87,6 +89,7 @@ impl Connection {
             broken: None,
             queued: false,
             dirty: false,
+            read_size: ReadSize::new(),
             slot,
         }
     }

@@ -13,6 +13,7 @@ mod listen;
 mod machine;
 mod mailbox;
 mod reactor;
+mod read_size;
 mod transport;
 mod upgrade;
 

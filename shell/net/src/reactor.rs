@@ -11,6 +11,7 @@ use crate::admission::Dealer;
 use crate::connection::{Closing, Connection, Life, Socket};
 use crate::dial::{self, Dialed};
 use crate::mailbox::{Accepted, Door, Mailbox, Post};
+use crate::read_size::MAX_READ_BYTES;
 use crate::transport::{Transport, is_transient};
 use crate::{Host, Machine};
 use mio::event::Event;
@@ -32,8 +33,6 @@ pub struct Limits {
     pub linger: Duration,
 }
 
-/// One read, bytes.
-const READ_BYTES: usize = 64 << 10;
 /// All reads of a turn, bytes.
 const TURN_BYTES: usize = 256 << 10;
 /// Reading ends after this time in a turn.
@@ -111,7 +110,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             effects: Vec::new(),
             posts: Vec::new(),
             outgoing: (0..shards).map(|_| Vec::new()).collect(),
-            buffer: vec![0; READ_BYTES],
+            buffer: vec![0; MAX_READ_BYTES],
             exit_at_us: None,
         }
     }
@@ -316,29 +315,31 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let mut budget = TURN_BYTES;
         while budget > 0 {
             let Some(id) = self.ready.pop_front() else { break };
-            budget -= self.read_one(id, READ_BYTES.min(budget), now);
+            budget -= self.read_one(id, budget, now);
             if started.elapsed() >= TURN_TIME {
                 break;
             }
         }
     }
 
-    /// One read of at most `want` bytes; returns how many came.
-    fn read_one(&mut self, id: u64, want: usize, now: Now) -> usize {
+    /// One read of at most `budget` bytes; returns how many came.
+    fn read_one(&mut self, id: u64, budget: usize, now: Now) -> usize {
         let Some(connection) = self.connections.get_mut(&id) else { return 0 };
         connection.queued = false;
         if !connection.transport.has_input() || (connection.paused && connection.is_open()) {
             return 0;
         }
         connection.transport.update_limits(|| self.machine.is_authenticated(ConnectionId(id)));
+        let want = connection.read_size.bytes().min(budget);
         let got = connection.transport.read(&mut self.buffer[..want]);
         match got {
             Ok(n) if n > 0 => {
                 match &mut connection.life {
                     Life::Open => {
-                        let bytes = &self.buffer[..n];
-                        let connection = ConnectionId(id);
-                        self.machine.handle(Input::Received { connection, bytes }, now, &mut self.effects);
+                        let input = Input::Received { connection: ConnectionId(id), bytes: &self.buffer[..n] };
+                        let started = Instant::now();
+                        self.machine.handle(input, now, &mut self.effects);
+                        connection.read_size.adapt(n, started.elapsed());
                     }
                     Life::Closing(closing) => {
                         closing.dropped += n;
