@@ -16,6 +16,7 @@ cargo xtask bench KIND
   B7 B8 B9 B10 [ARGS…]   a deep queue, restarts, many queues and many connections; `--with artemis,rabbitmq` compares
   memory [ARGS…]         memory and restart time at depth, under steady load and at rest
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
+  returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
   fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time per message at depth
   console [ARGS…]        page and scrape times with many queues and a deep one; B2 with the console open
@@ -55,7 +56,9 @@ impl Wanted {
                 arguments.remove(0);
                 ("packhorse-instructions", "release")
             }
-            Some(word) if ["b7", "b8", "b9", "b10", "memory", "backlog"].contains(&&*word.to_lowercase()) => {
+            Some(word)
+                if ["b7", "b8", "b9", "b10", "memory", "backlog", "returns"].contains(&&*word.to_lowercase()) =>
+            {
                 arguments.insert(0, "scale".to_owned());
                 ("packhorse-bench", "release")
             }

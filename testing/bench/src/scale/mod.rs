@@ -6,6 +6,7 @@ mod crowd;
 mod disk;
 mod memory;
 mod results;
+mod returns;
 
 use crate::system::System;
 use clap::{Args, ValueEnum, value_parser};
@@ -29,6 +30,8 @@ enum Part {
     B10,
     /// Packhorse alone: fill, kill, restart and drain in order; fails at 512 MiB
     Backlog,
+    /// Packhorse alone: the longest stall while messages return to a deep queue in random order
+    Returns,
 }
 
 #[derive(Args)]
@@ -51,10 +54,11 @@ pub(crate) struct Options {
     /// Seconds of load at a fixed rate [default: 60 for memory, 15 for its confirms, B9 and B10]
     #[arg(long, value_parser = value_parser!(u32).range(1..=3600))]
     seconds: Option<u32>,
-    /// Depth of the queue [default: 10 million for memory, 5 million for B7 and B8, 30 million for backlog]
+    /// Depth of the queue [default: 10 million for memory, 5 million for B7 and B8, 30 million for backlog, 1 million
+    /// for returns]
     #[arg(long, value_parser = value_parser!(u32).range(100..=1_000_000_000))]
     messages: Option<u32>,
-    /// Bytes per body at depth [default: 256 for memory, 1024 for B7 and B8, 64 for backlog]
+    /// Bytes per body at depth [default: 256 for memory, 1024 for B7 and B8, 64 for backlog and returns]
     #[arg(long, value_parser = value_parser!(u32).range(4..=1 << 20))]
     size: Option<u32>,
     /// MiB of consumed traffic in the disk cases of memory
@@ -103,9 +107,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 async fn measure(options: &Options, part: Part, system: &System, results: &mut Results) -> Result<()> {
     match part {
-        Part::Memory | Part::Backlog if system.is_peer() => Ok(()),
+        Part::Memory | Part::Backlog | Part::Returns if system.is_peer() => Ok(()),
         Part::Memory => memory::run(options, system, results).await,
         Part::Backlog => memory::check_backlog(options, system, results).await,
+        Part::Returns => returns::run(options, results).await,
         // The two share one backlog.
         Part::B8 if options.parts.contains(&Part::B7) => Ok(()),
         Part::B7 | Part::B8 => backlog::run(options, system, results).await,
