@@ -64,7 +64,7 @@ pub(crate) enum Body {
 pub(crate) struct QueueDefinition {
     pub(crate) id: QueueId,
     pub(crate) name: QueueName,
-    pub(crate) settings: QueueSettings,
+    pub(crate) settings: Arc<QueueSettings>,
 }
 
 impl QueueDefinition {

@@ -162,7 +162,7 @@ impl QueueSet {
         let policy = topology.initial_policy(&cx.config, &queue);
         let QueueDefinition { id, name, settings } = queue;
         let is_dead_letter_queue = id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
-        let mut queue = Queue::new(id, name, settings, next, reserved, is_dead_letter_queue);
+        let mut queue = Queue::new(id, name, (*settings).clone(), next, reserved, is_dead_letter_queue);
         queue.set_policy(policy);
         queue.set_seed(*self.by_id.hasher());
         queue.remember_ids(cx.config.duplicate_ids);

@@ -129,7 +129,7 @@ impl<S: Store> Shard<S> {
                 }
                 Recovered::Queue { id, name, settings, next, reserved } => {
                     self.recovery.queues += 1;
-                    let queue = QueueDefinition { id, name, settings };
+                    let queue = QueueDefinition { id, name, settings: settings.into() };
                     topology.insert(cx, &queue);
                     if cx.owns(id) {
                         queues.insert(cx, topology, queue, next, reserved);

@@ -188,7 +188,7 @@ impl Topology {
         }
         self.creating.insert(address.clone());
         let settings = stored_settings(&cx.config, own.as_ref().unwrap_or(&PolicyPatch::default()));
-        let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone() };
+        let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
         cx.storage.batch().push(Op::QueueCreate { id, name: name.clone(), settings, reserved: FIRST_RESERVE });
         if let Some(own) = own {
             self.record_own_settings(cx, id, own);

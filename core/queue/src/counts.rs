@@ -2,8 +2,12 @@
 //!
 //! Must not know: who caused a change.
 
+mod packed;
+
+pub(crate) use packed::PackedCounts;
+
 use crate::entry::{Reason, State, Transition};
-use crate::footprint::Empty;
+use crate::latency::Latency;
 use packhorse_model::{Planted, planted};
 
 /// What a queue reports. Totals count since the start of the process.
@@ -74,10 +78,11 @@ pub(crate) struct Counts {
     /// Totals of [`crate::MatchingStats`], which outlive the matcher.
     pub(crate) examined: u64,
     pub(crate) superseded: u64,
+    pub(crate) latency: Latency,
 }
 
-impl Empty for Counts {
-    const EMPTY: &'static Counts = &Counts {
+impl Counts {
+    const EMPTY: Counts = Counts {
         states: [0; State::ALL.len()],
         bytes: 0,
         staged_bytes: 0,
@@ -92,10 +97,34 @@ impl Empty for Counts {
         duplicates: 0,
         examined: 0,
         superseded: 0,
+        latency: Latency::EMPTY,
     };
-}
 
-impl Counts {
+    /// Everything that is not zero in an empty queue.
+    fn totals(&mut self) -> impl Iterator<Item = &mut u64> {
+        let Counts {
+            states: _,
+            bytes: _,
+            staged_bytes: _,
+            enqueued,
+            recovered,
+            acknowledged,
+            dead_lettered,
+            expired,
+            purged,
+            moved,
+            redelivered,
+            duplicates,
+            examined,
+            superseded,
+            latency,
+        } = self;
+        [enqueued, recovered, acknowledged, dead_lettered, expired, purged, moved]
+            .into_iter()
+            .chain([redelivered, duplicates, examined, superseded])
+            .chain(latency.counters())
+    }
+
     /// An entry begins to exist.
     pub(crate) fn born(&mut self, state: State, length: u64) {
         self.states[state as usize] += 1;

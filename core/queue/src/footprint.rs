@@ -97,6 +97,7 @@ impl Queue {
                 lists.staged.shrink_to_fit();
             }
         }
+        self.counts.pack();
         self.histories.release_if(|histories| histories.len() == 0);
         self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
         self.browsers.release_if(|browsers| browsers.len() == 0);

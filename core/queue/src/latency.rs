@@ -1,7 +1,6 @@
 //! Histograms of the time that entries spend in a queue.
 
 use crate::entry::{Reason, State, Transition};
-use crate::footprint::Empty;
 
 /// Bucket `n` ends at 4ⁿ ms, which makes finding it a bit scan. The last bucket has no end.
 const BUCKETS: usize = 13;
@@ -47,14 +46,19 @@ pub struct Latency {
     pub acknowledgement: Histogram,
 }
 
-impl Empty for Latency {
-    const EMPTY: &'static Latency = &Latency {
+impl Latency {
+    pub(crate) const EMPTY: Latency = Latency {
         delivery: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
         acknowledgement: Histogram { counts: [0; BUCKETS], sum_ms: 0 },
     };
-}
 
-impl Latency {
+    pub(crate) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
+        let Latency { delivery, acknowledgement } = self;
+        [delivery, acknowledgement]
+            .into_iter()
+            .flat_map(|Histogram { counts, sum_ms }| counts.iter_mut().chain([sum_ms]))
+    }
+
     /// Notes a change of state. `deliveries` counts the entry's earlier deliveries.
     #[inline]
     pub(crate) fn observe(&mut self, transition: &Transition, deliveries: u32, arrived_ms: u64, now_ms: u64) {
@@ -74,8 +78,8 @@ impl Latency {
 
 impl crate::Queue {
     /// Returns the queue's latency histograms.
-    pub fn latency(&self) -> &Latency {
-        &self.latency
+    pub fn latency(&self) -> Latency {
+        self.counts.with_totals().latency
     }
 }
 

@@ -14,6 +14,7 @@ mod members;
 mod peers;
 mod scan;
 mod searches;
+mod sets;
 
 pub(crate) use scan::NoContents;
 pub use scan::{Contents, Inspected};
@@ -163,11 +164,12 @@ impl Queue {
 
     /// Returns the statistics of selectors, groups and last values.
     pub fn matching_stats(&self) -> MatchingStats {
+        let counts = self.counts.with_totals();
         MatchingStats {
             selector_consumers: self.matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
             groups: self.matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
-            examined_total: self.counts.examined,
-            superseded_total: self.counts.superseded,
+            examined_total: counts.examined,
+            superseded_total: counts.superseded,
         }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Consumers, Leaving};
-use crate::counts::{Counts, Stats};
+use crate::counts::{PackedCounts, Stats};
 use crate::entry::{Event, Illegal, Record, State, Transition};
 use crate::exclusions::Exclusions;
 use crate::footprint::Lazy;
@@ -13,7 +13,6 @@ use crate::history::{Histories, NONE};
 use crate::ids::Ids;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
 use crate::lanes::Lanes;
-use crate::latency::Latency;
 use crate::limits::Limits;
 use crate::list::{List, Place};
 use crate::marks::Marks;
@@ -78,8 +77,7 @@ pub struct Queue {
     pub(crate) matcher: Option<Box<Matcher>>,
     pub(crate) pager: Option<Box<Pager>>,
     pub(crate) seed: Seed,
-    pub(crate) counts: Lazy<Counts>,
-    pub(crate) latency: Lazy<Latency>,
+    pub(crate) counts: PackedCounts,
     pub(crate) marks: Lazy<Marks>,
     pub(crate) single_marks: Option<Box<SingleMarks>>,
     pub(crate) suspects: Lazy<Suspects>,
@@ -145,8 +143,7 @@ impl Queue {
             matcher: None,
             pager: None,
             seed: Seed::default(),
-            counts: Lazy::default(),
-            latency: Lazy::default(),
+            counts: PackedCounts::default(),
             marks: Lazy::default(),
             single_marks: None,
             suspects: Lazy::default(),
@@ -335,7 +332,7 @@ impl Queue {
             consumers: (self.consumers.len() + self.browsers.len()) as u64,
             credit: self.consumers.credit() + self.browsers.credit(),
             oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).chain(paged).min(),
-            ..self.counts.stats()
+            ..self.counts.with_totals().stats()
         }
     }
 
@@ -690,7 +687,7 @@ impl Queue {
         let (sequence, length, history) = (slot.sequence, slot.packed.length(), slot.packed.history);
         let deliveries = if history == NONE { 0 } else { self.histories.get(history).deliveries };
         self.counts.changed(&transition, length, deliveries);
-        self.latency.observe(&transition, deliveries, slot.packed.arrived_ms, turn.broker_ms);
+        self.counts.latency.observe(&transition, deliveries, slot.packed.arrived_ms, turn.broker_ms);
         match transition.record {
             Record::Acknowledge if stored && !planted(Planted::ForgetAcknowledgement) => {
                 turn.batch.acknowledge(self.id, sequence)
@@ -841,7 +838,7 @@ impl Queue {
         if histories != self.histories.len() {
             return Err("a history has no entry");
         }
-        if !self.counts.conserved() {
+        if !self.counts.with_totals().conserved() {
             return Err("entries came or went uncounted");
         }
         self.audit_lanes()?;

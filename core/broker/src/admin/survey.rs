@@ -14,7 +14,7 @@ impl Executor<'_> {
         for queue in self.queues.iter().filter(|queue| is_listed(queue)) {
             let figures = self.figures(queue);
             survey.all.add(&figures);
-            survey.latency.add(queue.latency());
+            survey.latency.add(&queue.latency());
             if figures.dead_letters {
                 survey.dead_letters += figures.counters.depth;
             }
@@ -28,7 +28,7 @@ impl Executor<'_> {
             id: queue.id(),
             name: queue.name().to_string(),
             figures: self.figures(queue),
-            latency: *queue.latency(),
+            latency: queue.latency(),
         }));
         survey
     }

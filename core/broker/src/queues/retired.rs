@@ -24,7 +24,7 @@ impl Retired {
         totals.dead_lettered_total += stats.dead_lettered_total;
         totals.purged_total += stats.purged_total;
         totals.moved_total += stats.moved_total;
-        self.latency.add(queue.latency());
+        self.latency.add(&queue.latency());
     }
 }
 

@@ -4,6 +4,7 @@ use crate::mail::QueueDefinition;
 use packhorse_model::{Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -13,24 +14,35 @@ pub(crate) struct Directory {
     topics: BTreeMap<QueueName, QueueId>,
     /// Boxed, because up to half of the table is vacant.
     by_id: Map<QueueId, Box<QueueDefinition>>,
+    /// The settings of the newest queue. Most queues share them.
+    recent_settings: Arc<QueueSettings>,
 }
 
 impl Directory {
     pub(super) fn new(shards: u16, seed: Seed) -> Directory {
-        Directory { shards, by_name: BTreeMap::new(), topics: BTreeMap::new(), by_id: seed.map() }
+        Directory {
+            shards,
+            by_name: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            by_id: seed.map(),
+            recent_settings: Arc::default(),
+        }
     }
 
-    pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: QueueSettings) {
+    pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
         if let Some(names) = self.namespace(id) {
             names.insert(name.clone(), id);
         }
-        self.by_id.insert(id, Box::new(QueueDefinition { id, name, settings }));
+        if settings != self.recent_settings {
+            self.recent_settings = settings;
+        }
+        self.by_id.insert(id, Box::new(QueueDefinition { id, name, settings: self.recent_settings.clone() }));
     }
 
     /// Replaces the settings of a queue, unless it was deleted.
     pub(super) fn change(&mut self, id: QueueId, settings: QueueSettings) {
         if let Some(queue) = self.by_id.get_mut(&id) {
-            queue.settings = settings;
+            queue.settings = settings.into();
         }
     }
 

@@ -108,10 +108,10 @@ impl Topology {
         if queue.settings.delivery_limit == config.delivery_limit {
             defaults.delivery_limit = config.delivery_limit;
         }
-        if queue.settings == defaults {
+        if *queue.settings == defaults {
             return PolicyPatch::default();
         }
-        PolicyPatch::difference(&queue.settings.clone().into(), &defaults.into())
+        PolicyPatch::difference(&(*queue.settings).clone().into(), &defaults.into())
     }
 
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {

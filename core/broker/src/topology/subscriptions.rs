@@ -83,7 +83,7 @@ impl Topology {
         let name = name.unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
         if id.is_transient() {
             let (id, settings) = (id.with_kind(QueueKind::Subscription), default_settings(&cx.config));
-            return Ok(QueueDefinition { id, name, settings });
+            return Ok(QueueDefinition { id, name, settings: settings.into() });
         }
         if replaced.is_none() {
             self.check_creation(cx, user.user(), QueueKind::Subscription, &name)?;
@@ -116,7 +116,7 @@ impl Topology {
 
     fn record_creation(&mut self, cx: &mut Context, kind: QueueKind, name: QueueName) -> QueueDefinition {
         let (id, settings) = (self.draw_id(kind), default_settings(&cx.config));
-        let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone() };
+        let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
         cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
         queue
     }

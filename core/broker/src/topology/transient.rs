@@ -31,7 +31,7 @@ impl Topology {
             cx.access.check_queue_limit(user, self.creators.count(user))?;
             self.creators.record(cx, id, user.clone());
         }
-        Ok(QueueDefinition { id, name, settings: default_settings(&cx.config) })
+        Ok(QueueDefinition { id, name, settings: default_settings(&cx.config).into() })
     }
 
     /// Registry only: begins to create a proxy, if the missing temporary destination may be on another broker.

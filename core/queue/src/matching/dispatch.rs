@@ -187,12 +187,12 @@ impl Queue {
             let (id, &Member { index, search, further, .. }) = members.next(searches.is_indexing())?;
             let consumer = self.consumers.get(index);
             if consumer.credit() == 0 || members.is_standby(id) {
-                members.withdraw(id);
+                members.withdraw(index);
                 if further > 0 && !members.is_standby(id) {
-                    members.stall(id);
+                    members.stall(index);
                 }
             } else if let Some(own) = consumer.refused_below.as_ref().and_then(|_| searches.unshare(search)) {
-                members.rotate(id, own);
+                members.rotate(index, own);
             } else {
                 return Some((id, index, search));
             }
@@ -215,16 +215,16 @@ impl Queue {
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
             Ok(Some(found)) => return self.deliver_found(found, (id, index, search), turn, out),
-            Ok(None) => matcher.members.sleep(id),
-            Err(Pause::Shared) => matcher.members.rotate(id, matcher.searches.unshare(search).unwrap_or(search)),
-            Err(Pause::Index) => matcher.members.defer(id),
-            Err(Pause::Prefix) => matcher.members.stall(id),
+            Ok(None) => matcher.members.sleep(index),
+            Err(Pause::Shared) => matcher.members.rotate(index, matcher.searches.unshare(search).unwrap_or(search)),
+            Err(Pause::Index) => matcher.members.defer(index),
+            Err(Pause::Prefix) => matcher.members.stall(index),
             Err(Pause::Body(position)) => {
-                matcher.members.stall(id);
+                matcher.members.stall(index);
                 self.load(position.level(), position.sequence(), out);
             }
             Err(Pause::Yield) => {
-                matcher.members.rotate(id, search);
+                matcher.members.rotate(index, search);
                 return Served::Yielded;
             }
         }
@@ -244,7 +244,7 @@ impl Queue {
             return Served::Blocked;
         }
         self.claim_group(found, Owner::Consumer(id));
-        self.require_matcher().members.rotate(id, search);
+        self.require_matcher().members.rotate(index, search);
         Served::Delivered
     }
 

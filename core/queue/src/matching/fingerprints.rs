@@ -22,6 +22,21 @@ fn key(value: Digest, offset: u64) -> u32 {
     (value.0.wrapping_mul(SPAN) + offset) as u32
 }
 
+/// Returns the index of the first key that is not below `key`. Keys are spread evenly, so it is near the proportional
+/// position, and a search from there touches fewer cache lines than one from the middle.
+fn lower_bound(keys: &[u32], key: u32) -> usize {
+    let guess = ((u64::from(key) * keys.len() as u64) >> u32::BITS) as usize;
+    let mut radius = 8;
+    loop {
+        let (start, end) = (guess.saturating_sub(radius), keys.len().min(guess + radius));
+        let at = start + keys[start..end].partition_point(|other| *other < key);
+        if (at > start || start == 0) && (at < end || end == keys.len()) {
+            return at;
+        }
+        radius *= 4;
+    }
+}
+
 /// Returns the start of a position's block, and its offset there.
 fn split(position: Position) -> (Position, u64) {
     (Position::new(position.level(), position.sequence() / SPAN * SPAN), position.sequence() % SPAN)
@@ -80,7 +95,7 @@ impl Fingerprints {
         let found = if block.keys.is_empty() {
             block.members.first_from(offset)
         } else {
-            let keys = &block.keys[block.keys.partition_point(|other| *other < key(value, offset))..];
+            let keys = &block.keys[lower_bound(&block.keys, key(value, offset))..];
             let same_value = keys.iter().take_while(|other| **other <= key(value, SPAN - 1));
             same_value.map(|key| u64::from(*key) % SPAN).find(|offset| block.members.contains(*offset))
         };
@@ -92,6 +107,18 @@ impl Fingerprints {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn lower_bound_is_exact_for_any_spread(mut keys in prop::collection::vec(any::<u32>(), 0..300), shift in 0..32, key: u32) {
+            keys.iter_mut().for_each(|key| *key >>= shift);
+            keys.sort_unstable();
+            for key in keys.iter().copied().chain([key, 0, u32::MAX]) {
+                prop_assert_eq!(lower_bound(&keys, key), keys.partition_point(|other| *other < key));
+            }
+        }
+    }
 
     #[test]
     fn lookups_are_exact_within_the_budget_and_complete_beyond_it() {

@@ -4,10 +4,11 @@ use super::Digest;
 use super::cursor::{Cursor, Position, ReadyLog};
 use super::fingerprints::{Fingerprints, Probe};
 use super::scan::{Pause, Scan, cost};
+use super::sets::SetsByDigest;
 use crate::dispatch::{LOAD_BYTES, LOAD_COUNT};
 use crate::input::Effect;
 use crate::paging::Window;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use packhorse_selector::Fields;
 use packhorse_store::Load;
@@ -17,7 +18,7 @@ const FINGERPRINTS_PER_ENTRY: u64 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    by_value: BTreeSet<(Digest, Position)>,
+    by_value: SetsByDigest<Position>,
     by_entry: BTreeMap<Position, Digest>,
     paged: Fingerprints,
     cursor: Cursor,
@@ -37,7 +38,7 @@ impl Index {
     }
 
     pub(super) fn entries(&self, value: Digest, from: Position) -> impl Iterator<Item = Position> {
-        self.by_value.range((value, from)..).take_while(move |entry| entry.0 == value).map(|entry| entry.1)
+        self.by_value.get(value, from)
     }
 
     /// Takes one step towards the first entry at or after `from` that may have `value`.
@@ -59,7 +60,7 @@ impl Index {
 
     fn take(&mut self, position: Position) -> Option<Digest> {
         let value = self.by_entry.remove(&position)?;
-        self.by_value.remove(&(value, position));
+        self.by_value.remove(value, position);
         Some(value)
     }
 
@@ -96,7 +97,7 @@ impl Index {
             self.cursor.pass(position);
             if let Some(value) = value {
                 self.by_entry.insert(position, value);
-                self.by_value.insert((value, position));
+                self.by_value.insert(value, position);
                 return Ok(Some((value, position)));
             }
         }

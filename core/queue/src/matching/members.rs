@@ -4,9 +4,11 @@
 //! served. So a message costs nothing for consumers that it is not offered to.
 
 use super::searches::SearchId;
+use super::sets::SmallSet;
 use crate::consumers::ConsumerId;
 use crate::options::ConsumerOptions;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,10 +16,7 @@ struct Rank {
     priority: Reverse<i32>,
     last_turn: u64,
     id: ConsumerId,
-}
-
-impl Rank {
-    const FIRST: Rank = Rank { priority: Reverse(i32::MAX), last_turn: 0, id: ConsumerId(0) };
+    index: u32,
 }
 
 #[derive(Debug)]
@@ -39,11 +38,13 @@ impl Member {
 
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    all: BTreeMap<ConsumerId, Member>,
+    /// By their index among the queue's consumers, which the methods of a turn take.
+    all: Vec<Option<Member>>,
+    indexes: BTreeMap<ConsumerId, u32>,
     /// The order in which they become the exclusive consumer.
     by_seniority: BTreeSet<(Reverse<bool>, Reverse<i32>, ConsumerId)>,
     /// Those that may have credit.
-    by_search: BTreeSet<(SearchId, Rank)>,
+    by_search: Vec<SmallSet<Rank>>,
     awake: BTreeSet<Rank>,
     /// Those that wait for a load or for expected credit. Lower priorities wait with them.
     stalled: BTreeSet<Rank>,
@@ -57,11 +58,19 @@ pub(super) struct Members {
 
 impl Members {
     pub(super) fn get(&self, id: ConsumerId) -> Option<&Member> {
-        self.all.get(&id)
+        self.indexes.get(&id).map(|index| self.at(*index))
+    }
+
+    fn at(&self, index: u32) -> &Member {
+        self.all[index as usize].as_ref().expect("the index is that of a member")
+    }
+
+    fn at_mut(&mut self, index: u32) -> &mut Member {
+        self.all[index as usize].as_mut().expect("the index is that of a member")
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ConsumerId, &Member)> {
-        self.all.iter().map(|(id, member)| (*id, member))
+        self.indexes.iter().map(|(id, index)| (*id, self.at(*index)))
     }
 
     pub(super) fn exclusive(&self) -> Option<ConsumerId> {
@@ -87,17 +96,19 @@ impl Members {
     pub(super) fn add(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions, search: SearchId) {
         self.with_selector += u64::from(options.selector.is_some());
         self.with_priority += u64::from(options.priority != 0);
-        let rank = Rank { priority: Reverse(options.priority), last_turn: self.turns, id };
+        let rank = Rank { priority: Reverse(options.priority), last_turn: self.turns, id, index };
         let member = Member { index, options, search, further: 0, rank };
         self.by_seniority.insert(member.seniority());
-        self.all.insert(id, member);
-        self.wake(id);
+        self.indexes.insert(id, index);
+        *grow_to(&mut self.all, index as usize) = Some(member);
+        self.wake_at(index);
     }
 
     /// Returns the search that the consumer used.
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<SearchId> {
-        self.withdraw(id);
-        let member = self.all.remove(&id)?;
+        let index = self.indexes.remove(&id)?;
+        self.withdraw(index);
+        let member = self.all[index as usize].take()?;
         self.with_selector -= u64::from(member.options.selector.is_some());
         self.with_priority -= u64::from(member.options.priority != 0);
         self.by_seniority.remove(&member.seniority());
@@ -115,57 +126,65 @@ impl Members {
         if let Some(id) = elected {
             self.wake(id);
         } else {
-            self.by_search.extend(self.all.values().map(|member| (member.search, member.rank)));
-            self.awake.extend(self.all.values().map(|member| member.rank));
+            for member in self.all.iter().flatten() {
+                grow_to(&mut self.by_search, member.search).insert(member.rank);
+                self.awake.insert(member.rank);
+            }
         }
         elected
     }
 
     pub(super) fn on_credit(&mut self, id: ConsumerId, further: u32) {
-        if let Some(member) = self.all.get_mut(&id) {
-            member.further = further;
-            self.wake(id);
+        if let Some(&index) = self.indexes.get(&id) {
+            self.at_mut(index).further = further;
+            self.wake_at(index);
         }
     }
 
     /// Returns whose turn it is. While an index is incomplete, a higher priority may yet want any message.
     pub(super) fn next(&self, is_indexing: bool) -> Option<(ConsumerId, &Member)> {
-        let highest = self.by_seniority.first().filter(|_| is_indexing && self.exclusive.is_none());
+        let highest = (is_indexing && self.exclusive.is_none()).then(|| self.by_seniority.first()).flatten();
         let awaited = highest.map(|(_, priority, _)| *priority).or(self.stalled.first().map(|rank| rank.priority));
         let next = self.awake.first().filter(|next| awaited.is_none_or(|awaited| next.priority <= awaited))?;
-        Some((next.id, &self.all[&next.id]))
+        Some((next.id, self.at(next.index)))
     }
 
     pub(super) fn wake(&mut self, id: ConsumerId) {
-        if let Some(&Member { search, rank, .. }) = self.get(id) {
-            self.by_search.insert((search, rank));
-            self.stalled.remove(&rank);
-            self.awake.insert(rank);
+        if let Some(&index) = self.indexes.get(&id) {
+            self.wake_at(index);
         }
     }
 
+    fn wake_at(&mut self, index: u32) {
+        let &Member { search, rank, .. } = self.at(index);
+        grow_to(&mut self.by_search, search).insert(rank);
+        self.stalled.remove(&rank);
+        self.awake.insert(rank);
+    }
+
     pub(super) fn wake_search(&mut self, search: SearchId) {
-        let first = self.by_search.range((search, Rank::FIRST)..(search + 1, Rank::FIRST)).next();
-        self.awake.extend(first.map(|(_, rank)| *rank).filter(|rank| !self.stalled.contains(rank)));
+        let first = self.by_search.get(search).and_then(SmallSet::first);
+        self.awake.extend(first.filter(|rank| !self.stalled.contains(rank)));
     }
 
     /// The consumer has found nothing.
-    pub(super) fn sleep(&mut self, id: ConsumerId) {
-        self.awake.remove(&self.all[&id].rank);
+    pub(super) fn sleep(&mut self, index: u32) {
+        let rank = self.at(index).rank;
+        self.awake.remove(&rank);
     }
 
-    pub(super) fn stall(&mut self, id: ConsumerId) {
-        self.sleep(id);
-        self.stalled.insert(self.all[&id].rank);
+    pub(super) fn stall(&mut self, index: u32) {
+        self.sleep(index);
+        self.stalled.insert(self.at(index).rank);
     }
 
     pub(super) fn resume_stalled(&mut self) {
         self.awake.extend(core::mem::take(&mut self.stalled));
     }
 
-    pub(super) fn defer(&mut self, id: ConsumerId) {
-        self.sleep(id);
-        self.deferred.insert(self.all[&id].rank);
+    pub(super) fn defer(&mut self, index: u32) {
+        self.sleep(index);
+        self.deferred.insert(self.at(index).rank);
     }
 
     pub(super) fn resume_deferred(&mut self) {
@@ -175,20 +194,27 @@ impl Members {
     }
 
     /// The consumer can take nothing, and leaves its search to the next one.
-    pub(super) fn withdraw(&mut self, id: ConsumerId) {
-        if let Some(&Member { search, rank, .. }) = self.get(id) {
-            self.by_search.remove(&(search, rank));
-            self.awake.remove(&rank);
-            self.stalled.remove(&rank);
-            self.wake_search(search);
-        }
+    pub(super) fn withdraw(&mut self, index: u32) {
+        let &Member { search, rank, .. } = self.at(index);
+        self.by_search[search].remove(rank);
+        self.awake.remove(&rank);
+        self.stalled.remove(&rank);
+        self.wake_search(search);
     }
 
     /// Moves a consumer behind the others of its priority, where it continues with `search`.
-    pub(super) fn rotate(&mut self, id: ConsumerId, search: SearchId) {
-        self.withdraw(id);
+    pub(super) fn rotate(&mut self, index: u32, search: SearchId) {
+        self.withdraw(index);
         self.turns += 1;
-        self.all.entry(id).and_modify(|member| (member.rank.last_turn, member.search) = (self.turns, search));
-        self.wake(id);
+        let (turn, member) = (self.turns, self.at_mut(index));
+        (member.rank.last_turn, member.search) = (turn, search);
+        self.wake_at(index);
     }
+}
+
+fn grow_to<T: Default>(items: &mut Vec<T>, index: usize) -> &mut T {
+    if items.len() <= index {
+        items.resize_with(index + 1, T::default);
+    }
+    &mut items[index]
 }

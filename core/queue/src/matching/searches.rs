@@ -8,6 +8,7 @@ use super::Digest;
 use super::cursor::{Cursor, Position, ReadyLog};
 use super::index::Index;
 use super::scan::{Pause, SCAN_STEPS, Scan};
+use super::sets::SetsByDigest;
 use crate::input::Effect;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -43,6 +44,8 @@ struct FieldIndex {
     /// A selector with an equality on the field.
     example: Arc<Selector>,
     index: Index,
+    /// The searches for each value.
+    searches: SetsByDigest<SearchId>,
     /// The index is brought up to date only while it has users.
     users: usize,
 }
@@ -61,7 +64,6 @@ pub(super) struct Searches {
     shared: BTreeMap<Box<str>, SearchId>,
     unused: VecDeque<SearchId>,
     indexes: Vec<FieldIndex>,
-    by_lookup: BTreeSet<((usize, Digest), SearchId)>,
     /// Exhausted searches without an index, which every new entry wakes.
     sleeping: BTreeSet<SearchId>,
     /// Searches whose users are to try again.
@@ -117,7 +119,9 @@ impl Searches {
 
     fn insert(&mut self, search: Search) -> SearchId {
         let (lookup, id) = (search.lookup, self.all.insert(search));
-        self.by_lookup.extend(lookup.map(|lookup| (lookup, id)));
+        if let Some((at, value)) = lookup {
+            self.indexes[at].searches.insert(value, id);
+        }
         self.acquire(id)
     }
 
@@ -140,8 +144,8 @@ impl Searches {
     fn delete(&mut self, id: SearchId) {
         let search = self.all.remove(id);
         self.sleeping.remove(&id);
-        if let Some(lookup) = search.lookup {
-            self.by_lookup.remove(&(lookup, id));
+        if let Some((at, value)) = search.lookup {
+            self.indexes[at].searches.remove(value, id);
         }
         if search.is_shared {
             self.shared.remove(text(search.selector.as_ref()));
@@ -153,7 +157,12 @@ impl Searches {
         if let Some(at) = self.indexes.iter().position(|index| indexed_field(&index.example) == field) {
             return Some(at);
         }
-        let new = FieldIndex { example: selector.clone(), index: Index::default(), users: 0 };
+        let new = FieldIndex {
+            example: selector.clone(),
+            index: Index::default(),
+            searches: SetsByDigest::default(),
+            users: 0,
+        };
         if self.indexes.len() < MAX_INDEXES {
             self.indexes.push(new);
             return Some(self.indexes.len() - 1);
@@ -176,12 +185,12 @@ impl Searches {
     /// Extends each index in use by one slice. Returns whether more can be done at once.
     pub(super) fn update_indexes(&mut self, log: &ReadyLog, scan: &mut Scan<'_>, out: &mut Vec<Effect>) -> bool {
         let (mut has_more, seed) = (false, scan.seed);
-        for (at, FieldIndex { example, index, .. }) in self.indexes.iter_mut().enumerate().filter(|i| i.1.users > 0) {
+        for FieldIndex { example, index, searches, .. } in self.indexes.iter_mut().filter(|field| field.users > 0) {
             let field = indexed_field(example);
             let value_of = |fields: &dyn Fields| fields.get(field).key().map(|key| seed.digest(key));
             *scan.steps = SCAN_STEPS;
             while let Ok(Some((value, position))) = index.advance(value_of, log, scan, out) {
-                for &(_, id) in self.by_lookup.range(((at, value), 0)..=((at, value), SearchId::MAX)) {
+                for id in searches.get(value, 0) {
                     self.all[id].cursor.reconsider(position, log);
                     self.woken.extend(core::mem::take(&mut self.all[id].is_exhausted).then_some(id));
                     *scan.steps = scan.steps.saturating_sub(1);
