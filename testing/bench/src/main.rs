@@ -34,6 +34,10 @@ use rustix::time::{ClockId, clock_gettime};
 use std::process::ExitCode;
 use std::time::Duration;
 
+/// The load generator shares the cores with the broker, so it should take as little of them as it can.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 #[command(about = "Benchmarks of Packhorse and of other AMQP 1.0 brokers", version)]
 struct Line {

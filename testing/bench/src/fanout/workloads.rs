@@ -2,16 +2,18 @@
 
 use super::{Broker, Result, TIMEOUT};
 use packhorse_client::{Address, Consumer, ConsumerOptions, Message, Producer, Requester, Session, Subscription};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Instant;
 use tokio::task::JoinSet;
 
 const BODY_BYTES: usize = 1024;
 
 pub(super) enum Workload {
-    /// Sends a batch of numbered messages. Each consumer must get exactly its list of numbers.
+    /// Sends a batch of numbered messages `repeats` times. Each consumer must get exactly its list of numbers each time.
     Deliveries {
         producer: Producer,
         batch: Vec<Message>,
+        repeats: usize,
         consumers: Vec<(Consumer, Vec<i32>)>,
     },
     Requests(Vec<Requester>),
@@ -31,21 +33,25 @@ impl Workload {
             consumers.push((session.consumer_with(topic.clone(), options).await?, numbers));
         }
         let producer = broker.connect("publisher").await?.session().await?.producer(topic).await?;
-        Ok(Workload::Deliveries { producer, batch: batch(BATCH, 10), consumers })
+        let batch = (0..BATCH).map(|number| numbered(number).with_property("key", number % 10)).collect();
+        Ok(Workload::Deliveries { producer, batch, repeats: 1, consumers })
     }
 
     pub(super) async fn selectors(broker: &Broker) -> Result<Workload> {
-        const BATCH: i32 = 5000;
+        // Keys in the order of the consumers would let a round-robin broker find each match at its first try.
+        let mut keys: Vec<i32> = (0..1000).collect();
+        keys.sort_by_cached_key(|key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key));
         let mut consumers = Vec::new();
         for first in (0..1000).step_by(100) {
             let session = broker.connect(&format!("consumers-{first}")).await?.session().await?;
             for key in first..first + 100 {
                 let options = ConsumerOptions::new().selector(format!("key = {key}"));
-                consumers.push((session.consumer_with("orders", options).await?, (key..BATCH).step_by(1000).collect()));
+                consumers.push((session.consumer_with("orders", options).await?, vec![key]));
             }
         }
         let producer = broker.connect("producer").await?.session().await?.producer("orders").await?;
-        Ok(Workload::Deliveries { producer, batch: batch(BATCH, 1000), consumers })
+        let batch = keys.into_iter().map(|key| numbered(key).with_property("key", key)).collect();
+        Ok(Workload::Deliveries { producer, batch, repeats: 20, consumers })
     }
 
     pub(super) async fn requests(broker: &Broker) -> Result<Workload> {
@@ -75,9 +81,12 @@ impl Workload {
 
     async fn run_batch(&self) -> Result<u64> {
         let tasks: JoinSet<Result<u64>> = match self {
-            Workload::Deliveries { producer, batch, consumers } => {
-                let tasks = consumers.iter().cloned().map(|(consumer, numbers)| receive(consumer, numbers)).collect();
-                producer.send_all(batch).await?;
+            Workload::Deliveries { producer, batch, repeats, consumers } => {
+                let tasks = consumers
+                    .iter()
+                    .map(|(consumer, numbers)| receive(consumer.clone(), numbers.repeat(*repeats)))
+                    .collect();
+                producer.send_all(std::iter::repeat_n(batch, *repeats).flatten()).await?;
                 tasks
             }
             Workload::Requests(requesters) => requesters.iter().cloned().map(request).collect(),
@@ -88,10 +97,6 @@ impl Workload {
 
 fn numbered(number: i32) -> Message {
     Message::new(number.to_be_bytes().repeat(BODY_BYTES / 4))
-}
-
-fn batch(count: i32, keys: i32) -> Vec<Message> {
-    (0..count).map(|number| numbered(number).with_property("key", number % keys)).collect()
 }
 
 fn verify(message: &Message, number: i32) -> Result<()> {
