@@ -379,12 +379,12 @@ impl Fold {
                 if !id.is_transient() {
                     self.next_queue = self.next_queue.max(id.serial() + 1);
                 }
-                let facts = Facts { name, settings, next: 0, reserved, marks: Marks::default() };
+                let facts = Facts { name, settings: settings.into(), next: 0, reserved, marks: Marks::default() };
                 self.queues.insert(id, Queue::new(facts));
             }
             Record::QueueChange { id, settings } => {
                 if let Some(queue) = self.queues.get_mut(&id) {
-                    queue.facts.settings = settings;
+                    queue.facts.settings = settings.into();
                 }
             }
             Record::QueueDelete { id } => {
@@ -463,7 +463,7 @@ impl Fold {
         let mut directory = Vec::with_capacity(self.queues.len() + 1);
         for (id, queue) in &self.queues {
             let Facts { name, settings, next, reserved, .. } = queue.facts.clone();
-            directory.push(Recovered::Queue { id: *id, name, settings, next, reserved });
+            directory.push(Recovered::Queue { id: *id, name, settings: (*settings).clone(), next, reserved });
         }
         directory.push(Recovered::NextQueueId(QueueId(self.next_queue)));
         index.restore_next_queue(self.next_queue);

@@ -12,12 +12,13 @@ mod export;
 mod lanes;
 mod lookup;
 mod pages;
+mod queue;
 mod scrub;
 mod transactions;
 
 use crate::lanes::Lanes;
-use crate::line::{Item, Line};
-use crate::page::{Paged, Pages};
+use crate::line::Item;
+use crate::page::Paged;
 use crate::record::{Record, Records, Where};
 use crate::tally::Tally;
 use crate::transactions::{Refused, Transactions};
@@ -30,8 +31,11 @@ use packhorse_model::{
 };
 use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs};
 use pages::Pager;
+use queue::Contents;
+pub(crate) use queue::QueueIndex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 pub(crate) use compaction::{Cursor, Pinned, Reference};
 pub(crate) use lookup::{Lookup, Request};
@@ -183,7 +187,7 @@ pub(crate) struct Suspect {
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
     pub(crate) name: QueueName,
-    pub(crate) settings: QueueSettings,
+    pub(crate) settings: Arc<QueueSettings>,
     /// First number of this run.
     pub(crate) next: Sequence,
     pub(crate) reserved: Sequence,
@@ -205,7 +209,12 @@ impl Marks {
         let last = first.saturating_add(more);
         match self.ranges.last_mut() {
             Some(before) if before.0 <= first && first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
-            _ => self.ranges.push((first, last)),
+            Some(_) => self.ranges.push((first, last)),
+            // Most queues never have a second range.
+            None => {
+                self.ranges.reserve_exact(1);
+                self.ranges.push((first, last));
+            }
         }
     }
 
@@ -229,97 +238,11 @@ impl Marks {
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct QueueIndex {
-    pub(crate) facts: Facts,
-    pub(crate) levels: Vec<(u8, Line<Entry>)>,
-    pub(crate) notes: BTreeMap<Sequence, Box<Note>>,
-    pub(crate) pages: Pages,
-    /// Entries to be added before the queue is considered for a page; 0 while it is a candidate.
-    until_candidate: usize,
-    /// Origins of the entries that arrived over a lane.
-    pub(crate) origins: Runs<Bytes>,
-    /// Entries that branches in doubt remove: live until these are decided, and not loaded.
-    held: BTreeSet<Sequence>,
-    /// The highest number that an entry had.
-    highest: Sequence,
-}
-
-impl QueueIndex {
-    fn new(facts: Facts) -> QueueIndex {
-        QueueIndex {
-            facts,
-            levels: Vec::new(),
-            notes: BTreeMap::new(),
-            origins: Runs::default(),
-            held: BTreeSet::new(),
-            highest: 0,
-            pages: Pages::default(),
-            until_candidate: 1,
-        }
-    }
-
-    fn insert(&mut self, entry: Entry) {
-        let level = entry.head.level();
-        self.highest = self.highest.max(entry.sequence);
-        let line = match self.levels.iter().position(|(l, _)| *l == level) {
-            Some(at) => &mut self.levels[at].1,
-            None => {
-                self.levels.reserve_exact(1);
-                self.levels.push((level, Line::default()));
-                &mut self.levels.last_mut().expect("it was just pushed").1
-            }
-        };
-        line.insert(entry);
-    }
-
-    /// The entries in memory from `from` on, ascending, of one level or of all.
-    pub(crate) fn entries_from(&self, from: Sequence, level: Option<u8>) -> impl Iterator<Item = &Entry> {
-        let lines = self.levels.iter().filter(|(own, _)| level.is_none_or(|level| level == *own));
-        let mut lines: Vec<_> = lines.map(|(_, line)| line.from(from).peekable()).collect();
-        std::iter::from_fn(move || {
-            let heads = lines.iter_mut().filter_map(|line| Some((line.peek()?.sequence, line)));
-            heads.min_by_key(|(sequence, _)| *sequence)?.1.next()
-        })
-    }
-
-    pub(crate) fn note(&self, sequence: Sequence) -> Option<&Note> {
-        self.notes.get(&sequence).map(Box::as_ref)
-    }
-
-    /// The entry of this number, if it is in memory.
-    pub(crate) fn find(&mut self, sequence: Sequence) -> Option<Entry> {
-        self.levels.iter_mut().find_map(|(_, line)| line.get_mut(sequence).copied())
-    }
-
-    /// No entry lives below it. One that is reinserted there later brings its own mark.
-    fn floor(&self) -> Sequence {
-        let first = |(_, line): &(u8, Line<Entry>)| line.from(0).next().map(|e| e.sequence);
-        let paged = self.pages.first_in(0, Sequence::MAX, None).map(|(_, page)| page.members.first());
-        self.levels.iter().filter_map(first).chain(paged).min().unwrap_or(self.highest)
-    }
-
-    fn take(&mut self, sequence: Sequence) -> Option<(Entry, Option<Box<Note>>)> {
-        for (_, line) in &mut self.levels {
-            if let Some(entry) = line.get_mut(sequence).copied() {
-                line.remove(sequence, sequence, |e| e.place.segment = DEAD);
-                return Some((entry, self.notes.remove(&sequence)));
-            }
-        }
-        None
-    }
-
-    /// Tidies the marks and answers them.
-    pub(crate) fn tidy_marks(&mut self) -> &[(Sequence, Sequence)] {
-        let floor = self.floor();
-        self.facts.marks.tidy(floor);
-        &self.facts.marks.ranges
-    }
-}
-
 /// See the file's head.
 pub(crate) struct Index {
-    queues: Map<QueueId, QueueIndex>,
+    queues: Map<QueueId, Box<QueueIndex>>,
+    /// The settings of the newest queue. Most queues share them.
+    recent_settings: Arc<QueueSettings>,
     /// Ids of all queues, in order, for whoever walks through them.
     ids: BTreeSet<QueueId>,
     next_queue: u64,
@@ -367,6 +290,7 @@ impl Index {
             behind: Behind::default(),
             slice: SLICE_OPERATIONS,
             queues: Seed::fixed(seed).map(),
+            recent_settings: Arc::default(),
             ids: BTreeSet::new(),
             next_queue: 0,
             references: BTreeMap::new(),
@@ -445,7 +369,8 @@ impl Index {
                 }
                 Record::ExactMark { queue, first, last, at_ms } => {
                     self.young_marks.add(at_ms & !PASSED);
-                    let notes = self.queues.get_mut(&queue).map(|queue| queue.notes.range_mut(first..=last));
+                    let contents = self.queues.get_mut(&queue).and_then(|queue| queue.contents());
+                    let notes = contents.map(|contents| contents.notes.range_mut(first..=last));
                     for suspect in notes.into_iter().flatten().filter_map(|(_, note)| note.suspect.as_mut()) {
                         suspect.marked_ms = Some(at_ms);
                     }
@@ -456,13 +381,13 @@ impl Index {
                     }
                     self.restore_queue(
                         id,
-                        Facts { name, settings, next: 0, reserved, marks: Marks::default() },
+                        Facts { name, settings: settings.into(), next: 0, reserved, marks: Marks::default() },
                         Runs::default(),
                     );
                 }
                 Record::QueueChange { id, settings } => {
                     if let Some(queue) = self.queues.get_mut(&id) {
-                        queue.facts.settings = settings;
+                        queue.facts.settings = settings.into();
                     }
                 }
                 Record::QueueDelete { id } => {
@@ -531,7 +456,7 @@ impl Index {
             if !queue.pages.is_empty() {
                 self.pager.remove(id, queue, (first, last), &mut self.live);
             }
-            let QueueIndex { levels, notes, origins, .. } = queue;
+            let Some(Contents { levels, notes, origins, .. }) = queue.contents() else { return };
             if !origins.is_empty() {
                 origins.remove(first..last.saturating_add(1));
             }
@@ -551,6 +476,7 @@ impl Index {
                 });
             }
         }
+        self.pager.spares.reclaim(queue);
     }
 
     /// An entry has come back from a delivery.
@@ -569,6 +495,7 @@ impl Index {
         queue.origins.remove(key.sequence..key.sequence.saturating_add(1));
         if let Some(taken) = queue.take(key.sequence) {
             self.pager.resident -= 1;
+            self.pager.spares.reclaim(queue);
             return Some(taken);
         }
         queue.pages.find(key.sequence)?;
@@ -601,9 +528,13 @@ impl Index {
     }
 
     /// Puts a queue in.
-    pub(crate) fn restore_queue(&mut self, id: QueueId, facts: Facts, origins: Runs<Bytes>) {
+    pub(crate) fn restore_queue(&mut self, id: QueueId, mut facts: Facts, origins: Runs<Bytes>) {
+        if facts.settings == self.recent_settings {
+            facts.settings = self.recent_settings.clone();
+        }
+        self.recent_settings = facts.settings.clone();
         self.ids.insert(id);
-        self.queues.insert(id, QueueIndex { origins, ..QueueIndex::new(facts) });
+        self.queues.insert(id, Box::new(QueueIndex::new(facts, origins)));
     }
 
     /// Puts a recovered entry of a queue that was put in before back.
@@ -634,7 +565,7 @@ impl Index {
 
     /// A queue, for a checkpoint.
     pub(crate) fn queue(&mut self, id: QueueId) -> Option<&mut QueueIndex> {
-        self.queues.get_mut(&id)
+        self.queues.get_mut(&id).map(Box::as_mut)
     }
 
     /// From now on, what moves is remembered for [`Index::moved`], and what transactions are now for who tells them.

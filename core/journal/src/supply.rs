@@ -13,10 +13,14 @@ use bytes::Bytes;
 use reserve::Reserve;
 use std::collections::VecDeque;
 
-/// Zeros are written in steps of this …
-const FILL_STEP: u64 = 1 << 20;
-/// … each that many µs: 50 MB/s, so that pre-writing never competes with flushes for the disk.
-const FILL_PACE_US: u64 = 20_000;
+/// Zeros per write while a start waits for its segment.
+const ZERO_STEP: u64 = 1 << 20;
+/// Zeros per write to a spare. A flush of the log waits behind one such write, so it sets the tail latency.
+const FILL_STEP: u64 = 64 << 10;
+/// The least interval between those writes, which gives 50 MB/s.
+const FILL_PACE_US: u64 = 1_250;
+/// On a slow disk the interval is this many times what the write took, which leaves most of the disk's time to the log.
+const FILL_DUTY_FACTOR: u64 = 3;
 /// A file system that is full is asked again after this.
 const RETRY_US: u64 = 1_000_000;
 /// Spare files kept beyond the reserve: what a steady flow uses between two checkpoints.
@@ -66,10 +70,23 @@ enum Next {
 
 #[derive(Debug)]
 enum Fill {
-    Idle { not_before_us: u64 },
-    Filling { number: u32, written: u64, running: bool, next_at_us: u64 },
-    Naming { number: u32, job: Job },
-    Giving { job: Job },
+    Idle {
+        not_before_us: u64,
+    },
+    /// While a write is running, `next_at_us` is when it began.
+    Filling {
+        number: u32,
+        written: u64,
+        running: bool,
+        next_at_us: u64,
+    },
+    Naming {
+        number: u32,
+        job: Job,
+    },
+    Giving {
+        job: Job,
+    },
 }
 
 /// Which job an operation belongs to.
@@ -210,7 +227,7 @@ impl Supply {
         if spare.is_none() && pre_write.is_some() {
             let mut offset = 0;
             while offset < size {
-                let length = FILL_STEP.min(size - offset);
+                let length = ZERO_STEP.min(size - offset);
                 steps.push_back(DiskOp::Write { name, offset, pieces: zero_pieces(length), sync: false });
                 offset += length;
             }
@@ -338,7 +355,7 @@ impl Supply {
         match &mut self.fill {
             Fill::Filling { number, written, running, next_at_us } if !*running && *next_at_us <= now_us => {
                 *running = true;
-                *next_at_us = now_us + FILL_PACE_US;
+                *next_at_us = now_us;
                 let offset = *written;
                 let length = FILL_STEP.min(self.segment_bytes - offset);
                 *written += length;
@@ -424,8 +441,11 @@ impl Supply {
             return Ok(());
         }
         match &mut self.fill {
-            Fill::Filling { number, written, running, .. } => {
+            Fill::Filling { number, written, running, next_at_us } => {
                 *running = false;
+                if *written > 0 {
+                    *next_at_us += FILL_PACE_US.max(FILL_DUTY_FACTOR * now_us.saturating_sub(*next_at_us));
+                }
                 let number = *number;
                 match result {
                     Err(error) if error.kind == IoErrorKind::NoSpace => {
@@ -515,9 +535,9 @@ mod tests {
         let done = run(&mut supply, 0, 10_000_000);
         let written: Vec<u64> =
             done.iter().filter(|(_, op)| matches!(op, DiskOp::Write { .. })).map(|(at, _)| *at).collect();
-        assert_eq!(written.len(), 16);
+        assert_eq!(written.len(), 256);
         assert!(written.windows(2).all(|w| w[0] == w[1] || w[1] - w[0] == FILL_PACE_US), "{written:?}");
-        assert!(*written.last().unwrap() >= 14 * FILL_PACE_US);
+        assert!(*written.last().unwrap() >= 254 * FILL_PACE_US);
         assert_eq!(supply.pool.len(), 2);
         // A spare that is used is made up for, and the segment made of it is allocated already.
         let (segment, steps) = supply.plan(UNIT, 7, false, None);
@@ -526,6 +546,15 @@ mod tests {
         assert!(steps.iter().all(|op| !matches!(op, DiskOp::Create { .. })));
         run(&mut supply, 20_000_000, 30_000_000);
         assert_eq!(supply.pool.len(), 2);
+    }
+
+    #[test]
+    fn pre_writing_takes_a_third_of_a_slow_disk_at_most() {
+        let mut supply = supply(8 << 20, 1);
+        run(&mut supply, 0, 0);
+        let (part, _) = supply.next_io(FILL_PACE_US).expect("the second write");
+        supply.on_io(part, Ok(IoDone::Done), FILL_PACE_US + 10_000).unwrap();
+        assert_eq!(supply.next_deadline(), Some(FILL_PACE_US + 30_000));
     }
 
     #[test]

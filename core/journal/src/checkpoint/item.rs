@@ -154,7 +154,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             let (name, settings) = (record::name(r.text()?)?, record::settings(&mut r)?);
             let mut marks = Marks::default();
             marks.ranges.extend(Ranges::new(r)?);
-            Item::Queue { id, facts: Facts { name, settings, next, reserved, marks } }
+            Item::Queue { id, facts: Facts { name, settings: settings.into(), next, reserved, marks } }
         }
         code::LISTED => Item::Listed { queue: queue(&mut r)?, ranges: Ranges::new(r)? },
         code::ENTRY => {

@@ -83,7 +83,7 @@ impl Fold {
             Recovered::Queue {
                 id,
                 name: facts.name,
-                settings: facts.settings,
+                settings: (*facts.settings).clone(),
                 next: facts.next,
                 reserved: facts.reserved,
             }

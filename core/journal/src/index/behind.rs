@@ -138,7 +138,7 @@ impl Index {
                 let added = numbers.map(|n| (n.first, n.first.saturating_add(u64::from(n.count)).saturating_sub(1)));
                 added.into_iter().chain(task.returned).any(|(from, to)| from <= last && first <= to)
             }
-            Fate::Rollback => holds || self.queues.get(&id).is_some_and(held),
+            Fate::Rollback => holds || self.queues.get(&id).is_some_and(|queue| held(queue)),
             _ => false,
         })
     }

@@ -3,6 +3,7 @@
 //! Nothing moves while a checkpoint walks the index. A checkpoint therefore sees every entry that stays, and none of its
 //! pages holds an entry that the replay of later blocks adds again.
 
+use super::queue::{Contents, Spares};
 use super::{DEAD, Entry, Index, Note, Place, QueueIndex};
 use crate::bytes_io::{Malformed, crc};
 use crate::page::{Encoder, Extent, Page, PageKey, Paging};
@@ -40,6 +41,7 @@ pub(crate) struct Pager {
     cache: VecDeque<(Place, Bytes)>,
     /// The paged entries that the next block relocates.
     pub(super) sources: BTreeMap<EntryKey, Entry>,
+    pub(super) spares: Spares,
 }
 
 /// An encoded page that has no place yet. Its entries are missing from the index until [`Index::place_pages`].
@@ -61,13 +63,14 @@ impl Pager {
             replay_cost: 0,
             cache: VecDeque::new(),
             sources: BTreeMap::new(),
+            spares: Spares::default(),
         }
     }
 
     /// Adds an entry to a queue's memory.
     #[inline]
     pub(super) fn insert(&mut self, id: QueueId, queue: &mut QueueIndex, entry: Entry) {
-        queue.insert(entry);
+        queue.insert(entry, &mut self.spares);
         self.resident += 1;
         if queue.until_candidate == 1 {
             self.candidates.push_back(id);
@@ -177,15 +180,16 @@ impl QueueIndex {
 
     /// Drops from memory the entries that a new page holds.
     fn evict(&mut self, page: &Page) {
+        let Contents { levels, notes, .. } = &mut **self;
         for (first, last) in page.members.ranges() {
-            for (_, line) in &mut self.levels {
+            for (_, line) in levels.iter_mut() {
                 line.remove(first, last, |entry| {
                     entry.place.segment = DEAD;
-                    self.notes.remove(&entry.sequence);
+                    notes.remove(&entry.sequence);
                 });
             }
         }
-        self.levels.iter_mut().for_each(|(_, line)| line.shrink());
+        levels.iter_mut().for_each(|(_, line)| line.shrink());
     }
 }
 

@@ -86,8 +86,9 @@ impl Log {
         let is_waiting = |id| self.is_empty_segment(id) && self.is_checkpointed(id);
         let waiting = self.segments.range(..self.active.id).filter(|(id, _)| is_waiting(**id));
         let bytes: u64 = waiting.map(|(_, kept)| kept.size).sum();
-        let worthwhile = (self.checkpoints.every_bytes() / 4 * 3)
-            .max(3 * self.supply.segment_bytes())
+        // A segment that is reused soon saves pre-writing a new one, which competes with the flushes.
+        let worthwhile = (self.checkpoints.every_bytes() / 4)
+            .max(self.supply.segment_bytes())
             .max(CHECKPOINT_GAIN * self.checkpoints.last_bytes());
         if !self.closing && (bytes >= worthwhile || (bytes > 0 && now_us >= self.idle_from_us())) {
             self.checkpoints.request(now_us);

@@ -21,6 +21,10 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
+    pub(crate) const fn new() -> Pages {
+        Pages { layers: Vec::new() }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.layers.is_empty()
     }

@@ -5,7 +5,8 @@
 //! the medium before anything is built on it. A bit in a body stays as it is: it costs that entry, at reading, as in any other block.
 //! Must not judge proved blocks: damage there ends the start.
 
-use super::{Found, Scan, UNCONFIRMED_BYTES, Unproved};
+use super::scan::{Scan, Unproved};
+use super::{Found, UNCONFIRMED_BYTES};
 use crate::block::{BlockHeader, HEADER, UNIT};
 use crate::bytes_io::crc;
 use crate::error::JournalError;

@@ -1,0 +1,156 @@
+//! One queue's part of the index. Most queues are empty, so only those with entries have [`Contents`].
+
+use super::{DEAD, Entry, Facts, Note};
+use crate::line::Line;
+use crate::page::Pages;
+use bytes::Bytes;
+use packhorse_model::Sequence;
+use packhorse_store::Runs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
+
+/// Limits the memory that drained queues leave behind.
+const MAX_SPARES: usize = 256;
+
+/// Dereferences to its contents. A mutable borrow allocates them if there are none.
+#[derive(Debug)]
+pub(crate) struct QueueIndex {
+    pub(crate) facts: Facts,
+    contents: Option<Box<Contents>>,
+    /// Entries to be added before the queue is considered for a page; 0 while it is a candidate.
+    pub(super) until_candidate: usize,
+    /// The highest number that an entry had.
+    pub(super) highest: Sequence,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    pub(crate) levels: Vec<(u8, Line<Entry>)>,
+    pub(crate) notes: BTreeMap<Sequence, Box<Note>>,
+    pub(crate) pages: Pages,
+    /// Origins of the entries that arrived over a lane.
+    pub(crate) origins: Runs<Bytes>,
+    /// Entries that branches in doubt remove: live until these are decided, and not loaded.
+    pub(super) held: BTreeSet<Sequence>,
+}
+
+static NO_CONTENTS: Contents = Contents {
+    levels: Vec::new(),
+    notes: BTreeMap::new(),
+    pages: Pages::new(),
+    origins: Runs::new(),
+    held: BTreeSet::new(),
+};
+
+impl Contents {
+    fn is_empty(&self) -> bool {
+        let Contents { levels, notes, pages, origins, held } = self;
+        levels.iter().all(|(_, line)| line.len() == 0)
+            && notes.is_empty()
+            && pages.is_empty()
+            && origins.is_empty()
+            && held.is_empty()
+    }
+}
+
+/// The contents of drained queues, which the next queues to get an entry reuse without allocating.
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "the boxes are what is reused")]
+pub(super) struct Spares(Vec<Box<Contents>>);
+
+impl Spares {
+    /// Takes the contents of a queue if they are empty.
+    #[inline]
+    pub(super) fn reclaim(&mut self, queue: &mut QueueIndex) {
+        let drained = queue.contents.take_if(|contents| contents.is_empty());
+        if self.0.len() < MAX_SPARES {
+            self.0.extend(drained);
+        }
+    }
+}
+
+impl Deref for QueueIndex {
+    type Target = Contents;
+
+    #[inline]
+    fn deref(&self) -> &Contents {
+        self.contents.as_deref().unwrap_or(&NO_CONTENTS)
+    }
+}
+
+impl DerefMut for QueueIndex {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Contents {
+        self.contents.get_or_insert_default()
+    }
+}
+
+impl QueueIndex {
+    pub(super) fn new(facts: Facts, origins: Runs<Bytes>) -> QueueIndex {
+        let contents = (!origins.is_empty()).then(|| Box::new(Contents { origins, ..Contents::default() }));
+        QueueIndex { facts, contents, until_candidate: 1, highest: 0 }
+    }
+
+    /// Returns the contents without allocating them.
+    #[inline]
+    pub(super) fn contents(&mut self) -> Option<&mut Contents> {
+        self.contents.as_deref_mut()
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, entry: Entry, spares: &mut Spares) {
+        let level = entry.head.level();
+        self.highest = self.highest.max(entry.sequence);
+        let levels = &mut self.contents.get_or_insert_with(|| spares.0.pop().unwrap_or_default()).levels;
+        let at = levels.iter().position(|(own, _)| *own == level).unwrap_or_else(|| {
+            levels.reserve_exact(1);
+            levels.push((level, Line::default()));
+            levels.len() - 1
+        });
+        levels[at].1.insert(entry);
+    }
+
+    /// The entries in memory from `from` on, ascending, of one level or of all.
+    pub(crate) fn entries_from(&self, from: Sequence, level: Option<u8>) -> impl Iterator<Item = &Entry> {
+        let lines = self.levels.iter().filter(|(own, _)| level.is_none_or(|level| level == *own));
+        let mut lines: Vec<_> = lines.map(|(_, line)| line.from(from).peekable()).collect();
+        std::iter::from_fn(move || {
+            let heads = lines.iter_mut().filter_map(|line| Some((line.peek()?.sequence, line)));
+            heads.min_by_key(|(sequence, _)| *sequence)?.1.next()
+        })
+    }
+
+    pub(crate) fn note(&self, sequence: Sequence) -> Option<&Note> {
+        self.notes.get(&sequence).map(Box::as_ref)
+    }
+
+    /// The entry of this number, if it is in memory.
+    pub(crate) fn find(&mut self, sequence: Sequence) -> Option<Entry> {
+        self.contents()?.levels.iter_mut().find_map(|(_, line)| line.get_mut(sequence).copied())
+    }
+
+    /// No entry lives below it. One that is reinserted there later brings its own mark.
+    fn floor(&self) -> Sequence {
+        let first = |(_, line): &(u8, Line<Entry>)| line.from(0).next().map(|e| e.sequence);
+        let paged = self.pages.first_in(0, Sequence::MAX, None).map(|(_, page)| page.members.first());
+        self.levels.iter().filter_map(first).chain(paged).min().unwrap_or(self.highest)
+    }
+
+    pub(super) fn take(&mut self, sequence: Sequence) -> Option<(Entry, Option<Box<Note>>)> {
+        let Contents { levels, notes, .. } = self.contents()?;
+        for (_, line) in levels {
+            if let Some(entry) = line.get_mut(sequence).copied() {
+                line.remove(sequence, sequence, |e| e.place.segment = DEAD);
+                return Some((entry, notes.remove(&sequence)));
+            }
+        }
+        None
+    }
+
+    /// Tidies the marks and answers them.
+    pub(crate) fn tidy_marks(&mut self) -> &[(Sequence, Sequence)] {
+        let floor = self.floor();
+        self.facts.marks.tidy(floor);
+        &self.facts.marks.ranges
+    }
+}

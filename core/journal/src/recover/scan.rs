@@ -1,0 +1,304 @@
+//! Reads the log in order, and tells a torn tail from damage.
+
+use super::{Disk, Found, damaged, flipped_bit};
+use crate::block::{self, BlockHeader, HEADER, UNIT};
+use crate::bytes_io::crc;
+use crate::checkpoint::Header;
+use crate::error::JournalError;
+use crate::fold::Fold;
+use crate::head::LogHead;
+use crate::index::Place;
+use crate::io::FileName;
+use crate::record::stop_meta;
+use crate::segment::KNOWN;
+use crate::transactions::Refused;
+use bytes::Bytes;
+use std::collections::VecDeque;
+
+/// Bytes read at once where small blocks follow one another, or nothing is known of what follows.
+const WINDOW: u32 = 128 * 1024;
+
+/// Reading ahead in segments: of big blocks the metadata alone, about as long as that of the block before.
+pub(super) struct Window {
+    name: FileName,
+    start: u64,
+    bytes: Bytes,
+    stride: u32,
+}
+
+impl Default for Window {
+    fn default() -> Window {
+        Window { name: FileName::Store, start: 0, bytes: Bytes::new(), stride: WINDOW }
+    }
+}
+
+impl Window {
+    /// Bytes of a segment; fewer at its end.
+    pub(super) fn bytes(
+        &mut self,
+        disk: &mut Disk<'_>,
+        name: FileName,
+        offset: u64,
+        length: u32,
+    ) -> Result<Bytes, JournalError> {
+        let end = self.start + self.bytes.len() as u64;
+        if self.name == name && self.start <= offset && offset + u64::from(length) <= end {
+            let from = (offset - self.start) as usize;
+            return Ok(self.bytes.slice(from..from + length as usize));
+        }
+        let bytes = disk.read(name, offset, length.max(self.stride))?;
+        (self.name, self.start, self.bytes) = (name, offset, bytes.clone());
+        Ok(bytes.slice(..bytes.len().min(length as usize)))
+    }
+
+    /// This block was read: how much to read at once from now on.
+    pub(super) fn expect(&mut self, header: &BlockHeader) {
+        let metadata = block::padded(u64::from(header.meta) + u64::from(header.meta) / 4 + UNIT) as u32;
+        self.stride = if header.padded() > 2 * u64::from(metadata) { metadata } else { WINDOW.max(metadata) };
+    }
+}
+
+/// A block that is whole as far as headers and metadata tell, and not yet known to have been confirmed.
+pub(super) struct Unproved {
+    pub(super) number: u64,
+    pub(super) previous: u32,
+    pub(super) segment: usize,
+    pub(super) offset: u64,
+    pub(super) header: BlockHeader,
+    pub(super) meta: Bytes,
+}
+
+/// Reading the log in order.
+pub(super) struct Scan<'a, 'd> {
+    pub(super) disk: &'a mut Disk<'d>,
+    pub(super) segments: &'a [Found],
+    pub(super) window: Window,
+    pub(super) fold: Fold,
+    /// The next block's number, and the chain before it.
+    pub(super) number: u64,
+    pub(super) chain: u32,
+    /// Blocks up to here are known to have been confirmed.
+    pub(super) durable: u64,
+    pub(super) unproved: VecDeque<Unproved>,
+    /// Broker and wall time of the last block.
+    pub(super) time: Option<(u64, i64)>,
+    /// The last block ends a run in order.
+    pub(super) stopped: bool,
+    /// Where block `number` should have been.
+    pub(super) stop: (usize, u64),
+    pub(super) torn: Option<(String, u64)>,
+    /// Blocks that were put right: segment and offset.
+    pub(super) mended: Vec<(u32, u64)>,
+    pub(super) blocks: u64,
+    pub(super) ends: Vec<SegmentEnd>,
+    pub(super) head: Option<LogHead>,
+}
+
+/// Where the readable blocks of a segment end.
+pub(super) struct SegmentEnd {
+    /// The first block that is not in the segment.
+    pub(super) block: u64,
+    pub(super) offset: u64,
+}
+
+impl<'a, 'd> Scan<'a, 'd> {
+    /// `fold`: what came before; `checkpoint`: where the first block is, if it is not the log's first.
+    pub(super) fn new(
+        disk: &'a mut Disk<'d>,
+        segments: &'a [Found],
+        fold: Fold,
+        checkpoint: Option<&Header>,
+        head: Option<LogHead>,
+    ) -> Scan<'a, 'd> {
+        // What a start has cut had been read whole by that start, and what a checkpoint knows of is safe.
+        let cut = segments.iter().filter(|s| s.header.cut).map(|s| s.header.first - 1).max().unwrap_or(0);
+        let moment = checkpoint.map(|h| h.moment);
+        let first = moment.map_or(UNIT, |m| u64::from(m.place.offset));
+        Scan {
+            disk,
+            segments,
+            window: Window::default(),
+            fold,
+            number: moment.map_or(1, |m| m.block + 1),
+            chain: moment.map_or(0, |m| m.chain),
+            durable: cut.max(checkpoint.map_or(0, |h| h.seen)),
+            unproved: VecDeque::new(),
+            time: moment.map(|m| (m.broker_ms, m.wall_ms)),
+            stopped: moment.is_some_and(|m| m.stopped),
+            stop: (0, first),
+            torn: None,
+            mended: Vec::new(),
+            blocks: 0,
+            ends: Vec::new(),
+            head,
+        }
+    }
+
+    pub(super) fn run(&mut self) -> Result<(), JournalError> {
+        loop {
+            self.read()?;
+            if !self.judge_tail()? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads on from where it stopped.
+    pub(super) fn read(&mut self) -> Result<(), JournalError> {
+        let from = self.stop.0;
+        self.ends.truncate(from);
+        for at in from..self.segments.len() {
+            let header = self.segments[at].header;
+            if header.cut && self.number < header.first {
+                return Err(self.damage("a block is missing that an earlier start has read"));
+            }
+            let limit = self.limit(at);
+            let mut offset = if at == from { self.stop.1 } else { UNIT };
+            while self.number < limit {
+                let Some(length) = self.block_at(at, offset)? else { break };
+                offset += length;
+                self.stop = (at, offset);
+            }
+            self.ends.push(SegmentEnd { block: self.number, offset });
+        }
+        Ok(())
+    }
+
+    /// The block from which on a later start has cut off this segment.
+    pub(super) fn limit(&self, at: usize) -> u64 {
+        self.segments[at + 1..].iter().find(|s| s.header.cut).map_or(u64::MAX, |s| s.header.first)
+    }
+
+    pub(super) fn bytes(&mut self, at: usize, offset: u64, length: u32) -> Result<Bytes, JournalError> {
+        let name = FileName::Segment(self.segments[at].header.id);
+        self.window.bytes(self.disk, name, offset, length)
+    }
+
+    /// Takes in the block at this place if it is the next one; answers the bytes it takes there.
+    fn block_at(&mut self, at: usize, offset: u64) -> Result<Option<u64>, JournalError> {
+        let segment = self.segments[at];
+        let bytes = self.bytes(at, offset, HEADER as u32)?;
+        let Some((header, sum)) = BlockHeader::decode(&bytes, segment.header.salt) else { return Ok(None) };
+        if header.run != segment.header.run || header.number != self.number || header.previous != self.chain {
+            return Ok(None);
+        }
+        let meta = self.bytes(at, offset + HEADER as u64, header.meta)?;
+        if !BlockHeader::meta_holds(&bytes, &meta, segment.header.salt)
+            || offset + u64::from(header.length) > segment.size
+        {
+            return Ok(None);
+        }
+        self.window.expect(&header);
+        let previous = self.chain;
+        self.unproved.push_back(Unproved { number: header.number, previous, segment: at, offset, header, meta });
+        self.number += 1;
+        self.chain = sum;
+        self.durable = self.durable.max(header.durable);
+        while self.unproved.front().is_some_and(|block| block.number <= self.durable) {
+            let block = self.unproved.pop_front().expect("there is a front");
+            self.take(&block)?;
+        }
+        Ok(Some(header.padded()))
+    }
+
+    pub(super) fn take(&mut self, block: &Unproved) -> Result<(), JournalError> {
+        let id = self.segments[block.segment].header.id;
+        self.fold
+            .apply_with(&block.meta, content_of(id, block), &mut |extent| self.disk.read_page(extent))
+            .map_err(|refused| refusal(refused, id, block.offset, block.number, &self.fold))?;
+        self.time = Some((block.header.broker_ms, block.header.wall_ms));
+        self.stopped = block.meta == stop_meta();
+        self.blocks += 1;
+        Ok(())
+    }
+
+    /// Decides about the first block that is not there, and about the last ones that are. True: it is there now.
+    fn judge_tail(&mut self) -> Result<bool, JournalError> {
+        if self.number <= self.durable {
+            return Err(self.damage("it cannot be read, and is known to have been confirmed"));
+        }
+        let (first, from) = self.stop;
+        self.window.stride = WINDOW;
+        let mut torn = None;
+        for at in first..self.segments.len() {
+            if self.number >= self.limit(at) {
+                continue;
+            }
+            let Found { header: segment, size, .. } = self.segments[at];
+            let mut offset = if at == first { from } else { UNIT };
+            while offset + UNIT <= size {
+                let bytes = self.bytes(at, offset, HEADER as u32)?;
+                if let Some((header, _)) = BlockHeader::decode(&bytes, segment.salt)
+                    && header.run == segment.run
+                    && header.number >= self.number
+                {
+                    if header.number > self.number && header.durable >= self.number {
+                        return Err(self.damage("it cannot be read, and a later block says that it was confirmed"));
+                    }
+                    torn.get_or_insert((FileName::Segment(segment.id).to_string(), offset));
+                }
+                offset += UNIT;
+            }
+        }
+        for at in first..self.segments.len() {
+            if self.number < self.limit(at) && self.mend(at, if at == first { from } else { UNIT })? {
+                return Ok(true);
+            }
+        }
+        self.check_end()?;
+        // Blocks that nothing proves: whole with all their bodies, or the tail begins here.
+        while let Some(block) = self.unproved.pop_front() {
+            if self.was_flushed(block.number) || self.whole(&block)? {
+                self.take(&block)?;
+                continue;
+            }
+            self.number = block.number;
+            self.chain = block.previous;
+            torn = Some((FileName::Segment(self.segments[block.segment].header.id).to_string(), block.offset));
+            self.unproved.clear();
+        }
+        self.torn = torn;
+        Ok(false)
+    }
+
+    pub(super) fn whole(&mut self, block: &Unproved) -> Result<bool, JournalError> {
+        let id = self.segments[block.segment].header.id;
+        let content = content_of(id, block);
+        let bodies = Fold::bodies_of(&block.meta, content).map_err(|_| unknown_record(id, block.number))?;
+        let bytes = self.bytes(block.segment, block.offset, block.header.length)?;
+        Ok(bodies.iter().all(|(place, length, sum)| {
+            let from = (u64::from(place.offset) - block.offset) as usize;
+            let body = bytes.get(from..from + *length as usize);
+            body.is_some_and(|body| crc(0, body) == *sum || flipped_bit(0, body, *sum).is_some())
+        }))
+    }
+}
+
+fn content_of(segment: u32, block: &Unproved) -> Place {
+    content_at(segment, block.offset, &block.header)
+}
+
+pub(super) fn content_at(segment: u32, offset: u64, header: &BlockHeader) -> Place {
+    let offset = offset + HEADER as u64 + u64::from(header.meta);
+    Place { segment, offset: u32::try_from(offset).unwrap_or(u32::MAX) }
+}
+
+/// The error for a block that the fold does not take in.
+pub(super) fn refusal(refused: Refused, segment: u32, offset: u64, block: u64, fold: &Fold) -> JournalError {
+    match refused {
+        Refused::Malformed => unknown_record(segment, block),
+        Refused::Missing(what) => damaged(FileName::Segment(segment), offset, format!("block {block}: {what}"), fold),
+        Refused::Page { place, queue, what } => {
+            let segment = FileName::Segment(place.segment).to_string();
+            JournalError::Damaged { segment, offset: place.offset.into(), what, queues: vec![queue] }
+        }
+    }
+}
+
+pub(super) fn unknown_record(segment: u32, block: u64) -> JournalError {
+    JournalError::OtherFormat {
+        file: FileName::Segment(segment).to_string(),
+        found: format!("a record of another version in block {block}"),
+        known: KNOWN.into(),
+    }
+}
