@@ -57,6 +57,7 @@ pub(crate) const ON_REQUEST: &[Step] = &[
     Step { name: "client-peers", what: "the client on Artemis and RabbitMQ", quick: false, run: harnesses::client },
     Step { name: "monitoring", what: "Prometheus, promtool and schemathesis", quick: false, run: console::monitoring },
     Step { name: "postgres", what: "the PostgreSQL scenarios at full size", quick: false, run: unit::postgres },
+    Step { name: "scenarios", what: "the largest simulator scenarios", quick: false, run: unit::long_scenarios },
     Step { name: "instructions", what: "instruction counts, within 3 %", quick: false, run: harnesses::instructions },
 ];
 

@@ -115,11 +115,19 @@ pub(crate) struct Net {
     streams: Vec<Stream>,
     directions: Vec<Direction>,
     spare: Vec<Vec<u8>>,
+    /// Replaces the drawn latency of every piece.
+    pub(crate) fixed_latency_us: Option<u64>,
 }
 
 impl Net {
     pub(crate) fn new(seed: u64) -> Net {
-        Net { draw: Draw::new(seed, 1), streams: Vec::new(), directions: Vec::new(), spare: Vec::new() }
+        Net {
+            draw: Draw::new(seed, 1),
+            streams: Vec::new(),
+            directions: Vec::new(),
+            spare: Vec::new(),
+            fixed_latency_us: None,
+        }
     }
 
     pub(crate) fn open(&mut self, client: usize, host: usize, shard: u16, life: u32) -> usize {
@@ -235,9 +243,10 @@ impl Net {
     }
 
     fn put(&mut self, now_us: u64, stream: usize, way: Way, piece: Piece) -> Option<u64> {
-        let Net { draw, streams, directions, .. } = self;
+        let Net { draw, streams, directions, fixed_latency_us, .. } = self;
         let direction = &mut directions[streams[stream].direction(way)];
-        let mut delay = if draw.chance(4) { draw.range(500, 8_000) } else { draw.range(20, 250) };
+        let mut delay = fixed_latency_us
+            .unwrap_or_else(|| if draw.chance(4) { draw.range(500, 8_000) } else { draw.range(20, 250) });
         if now_us < direction.slow_until {
             delay += direction.slow_by;
         }

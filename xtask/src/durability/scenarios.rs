@@ -37,6 +37,7 @@ const BINARY: &str = "real binary";
 #[serde(deny_unknown_fields)]
 struct Titles {
     process: BTreeSet<u32>,
+    #[serde(default)]
     rest: BTreeMap<String, String>,
     section: Vec<Section>,
 }

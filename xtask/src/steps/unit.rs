@@ -19,6 +19,8 @@ enum Mode {
     LowPriority,
     /// Only the PostgreSQL scenarios, including those in modules named `long`.
     FullSize,
+    /// Only the tests in modules named `long`.
+    Long,
 }
 
 /// One test executable.
@@ -47,12 +49,13 @@ impl Suite<'_> {
         let mut test =
             if mode == Mode::LowPriority { command::low_priority(self.path) } else { Command::new(self.path) };
         test.arg("--show-output").args(&context.passed_on).current_dir(&folder);
-        if mode == Mode::FullSize {
-            let filters = if context.passed_on.is_empty() { &["pg_", "on_postgres"][..] } else { &[] };
-            test.args(filters).env("PACKHORSE_FULL_SIZE", "1");
-        } else {
-            test.args(["--skip", "::long::"]);
-        }
+        let unless_filtered =
+            |filters: &'static [&'static str]| if context.passed_on.is_empty() { filters } else { &[] };
+        match mode {
+            Mode::FullSize => test.args(unless_filtered(&["pg_", "on_postgres"])).env("PACKHORSE_FULL_SIZE", "1"),
+            Mode::Long => test.args(unless_filtered(&["::long::"])),
+            Mode::Normal | Mode::LowPriority => test.args(["--skip", "::long::"]),
+        };
         test.env("CARGO_MANIFEST_DIR", &folder).env("PACKHORSE_BIN", broker);
         let log = format!("{}-{}", self.package.name, self.path.file_name().unwrap_or_default().display());
         let mut finished = command::run(&mut test, &context.logs.join("unit"), &log)?;
@@ -107,6 +110,15 @@ pub(super) fn postgres(context: &mut Context) -> Result<Outcome, String> {
         suite.run(context, build.program("packhorse")?.0, Mode::FullSize)
     };
     let results = suites(context, built).filter(|suite| !suite.uses_virtual_time()).map(run).collect();
+    sum(context, results)
+}
+
+/// Runs the simulator scenarios that are too large for every run.
+pub(super) fn long_scenarios(context: &mut Context) -> Result<Outcome, String> {
+    let built = context.built()?;
+    let broker = built.program("packhorse")?.0;
+    let simulated = suites(context, built).filter(|suite| suite.package.folder == "testing/sim");
+    let results = simulated.map(|suite| suite.run(context, broker, Mode::Long)).collect();
     sum(context, results)
 }
 

@@ -419,6 +419,11 @@ impl In {
         client.grant(known(self.link)?, credit).map_err(misuse)
     }
 
+    /// Returns whether the broker has answered the attach, and the link has not begun to end.
+    pub(super) fn is_attached(&self) -> bool {
+        self.standing == Standing::Up
+    }
+
     /// Asks for what is ready; its link ends after that.
     pub(crate) fn drain(&mut self, client: &mut Client) -> Result<(), Lost> {
         let Some(link) = self.link.filter(|_| self.standing == Standing::Up) else { return Ok(()) };

@@ -102,6 +102,10 @@ impl Scripted {
         self.outs.get(out).map(Out::producer)
     }
 
+    pub(crate) fn is_attached(&self, input: usize) -> bool {
+        self.ins.get(input).is_some_and(In::is_attached)
+    }
+
     fn identity(&self) -> Identity {
         let session = self.commits.map_or([0; 16], |commits| commits.session);
         Identity { broker: self.broker.unwrap_or_default(), session }

@@ -361,9 +361,22 @@ impl Script {
 
     /// The messages of a link that the broker has taken.
     pub fn confirmed(&self, sender: Sender) -> Vec<u64> {
-        let outcomes = self.scripted(sender.who).outcomes.get(sender.out);
-        let taken = outcomes.into_iter().flatten().filter(|(_, decision)| **decision == Decision::Accepted);
-        taken.map(|(number, _)| *number).collect()
+        self.answered_with(sender, Decision::Accepted)
+    }
+
+    /// Returns the messages of a link that the broker has rejected.
+    pub fn rejected(&self, sender: Sender) -> Vec<u64> {
+        self.answered_with(sender, Decision::Rejected)
+    }
+
+    fn answered_with(&self, sender: Sender, decision: Decision) -> Vec<u64> {
+        let outcomes = self.scripted(sender.who).outcomes.get(sender.out).into_iter().flatten();
+        outcomes.filter(|(_, outcome)| **outcome == decision).map(|(number, _)| *number).collect()
+    }
+
+    /// Returns whether the broker has answered the attach of a link. [`Script::detach`] has no effect before that.
+    pub fn is_attached(&self, receiver: Receiver) -> bool {
+        self.scripted(receiver.who).is_attached(receiver.input)
     }
 
     /// Whether a client is there still.
@@ -396,6 +409,17 @@ impl Script {
     /// Of every shard, what it reports.
     pub fn reports(&mut self) -> Vec<ShardReport> {
         self.world.reports(self.host)
+    }
+
+    /// Returns the size of one of the broker's internal tables, summed over its shards.
+    ///
+    /// # Panics
+    /// If the broker is down or has no such table.
+    pub fn table_size(&self, name: &str) -> usize {
+        let life = self.world.hosts[self.host].life.as_ref().expect("the broker runs");
+        let tables = (0..self.shards).flat_map(|shard| life.node.shard(ShardId(shard)).table_sizes());
+        let sizes = tables.filter(|(table, _)| *table == name).map(|(_, size)| size);
+        sizes.reduce(|sum, size| sum + size).expect("the table exists")
     }
 
     /// Creates a queue with a limit of deliveries.
@@ -452,6 +476,12 @@ impl Script {
         let id = self.world.planted.len() as u64;
         self.world.planted.insert(id, (self.host, fault::Kind::SyncError));
         self.world.hosts[self.host].with_disk(|disk| disk.plant_trouble(Trouble { id, verb, effect, times: 1 }));
+    }
+
+    /// Gives the disk a size, of which another process uses `foreign_bytes`. The broker monitors free space only if the
+    /// disk had a size when it started.
+    pub fn set_volume(&mut self, total_bytes: u64, foreign_bytes: u64) {
+        self.world.hosts[self.host].with_disk(|disk| disk.set_volume(total_bytes, foreign_bytes));
     }
 
     /// The process ends now, and is started again.

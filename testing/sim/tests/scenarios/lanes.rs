@@ -82,6 +82,10 @@ fn eventually(script: &mut Script, what: &str, mut holds: impl FnMut(&mut Script
     });
 }
 
+fn wait_until(script: &mut Script, at_us: u64) {
+    script.wait(at_us.saturating_sub(script.now_us()));
+}
+
 fn producer(script: &mut Script, queue: &str) -> Sender {
     let who = script.client();
     script.producer(who, queue)

@@ -7,7 +7,7 @@ use packhorse_sim::{Branch, Control, Got, Receiver, Script, Sender, Shape};
 
 #[test]
 fn fs_53_returns_in_random_order_stand_in_the_order_of_numbers() {
-    // 500 of 2,000 through a whole broker, whose bodies leave memory; 10,000 of 1,000,000 on one queue elsewhere.
+    // 500 of 2,000 through a whole broker, whose bodies leave memory. The module `long` has the full size.
     worlds(5_300, 2, |script| {
         filled(script, Q, 2_000);
         let who = script.client();
@@ -251,5 +251,38 @@ fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
             assert_eq!(numbers(&all), (0..HALF).collect::<Vec<_>>(), "in the old order, and nothing that was sent");
             assert!(all.iter().all(|got| got.deliveries == 1));
         });
+    }
+}
+
+/// Run by `cargo xtask test scenarios`. `cargo xtask bench returns` measures how long the same returns stall a shard.
+mod long {
+    use super::*;
+
+    #[test]
+    fn fs_53_ten_thousand_returns_among_a_million_are_browsed_in_order() {
+        const MESSAGES: u64 = 1_000_000;
+        const RETURNS: usize = 10_000;
+        let mut script = Script::new(5_310, 1, &[Q]);
+        let who = script.client();
+        let sender = script.producer(who, Q);
+        for _ in 0..MESSAGES / 10_000 {
+            script.send(sender, 10_000);
+            script.rest();
+        }
+        let receiver = script.consumer(who, Q, 2 * RETURNS as u32);
+        let mut held = script.receive(receiver, 0, 2 * RETURNS);
+        script.shuffle(&mut held);
+        let (back, gone) = held.split_at(RETURNS);
+        decide(&mut script, receiver, back, FAILED);
+        decide(&mut script, receiver, gone, Verdict::Accept);
+        script.rest();
+        let mut expected = numbers(back);
+        expected.sort_unstable();
+        expected.extend(held.len() as u64..MESSAGES);
+        assert!(script.browse(Q).iter().map(|(_, number)| number).eq(&expected));
+        let drained = script.drain(Q);
+        assert!(numbers(&drained) == expected);
+        assert!(drained.iter().enumerate().all(|(at, got)| got.deliveries == u32::from(at < RETURNS)));
+        script.finish();
     }
 }

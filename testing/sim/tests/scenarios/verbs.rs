@@ -56,6 +56,49 @@ fn fs_35_an_error_inside_of_a_branch_spoils_it_as_a_whole() {
 }
 
 #[test]
+fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
+    const VOLUME_BYTES: u64 = 32 << 20;
+    let is_disk_full = |script: &mut Script| {
+        script.wait(10_000);
+        script.reports().iter().flat_map(|report| &report.alarms).any(|alarm| alarm.code == "disk-full")
+    };
+    deaths(3_550, |script, death| {
+        script.set_volume(VOLUME_BYTES, 0);
+        script.kill(Death::Kill);
+        restarted(script);
+        let who = script.client();
+        let control = script.control(who);
+        let sender = script.producer(who, Q);
+        let x = script.branch();
+        let tx = script.begin(control, &x);
+        script.send_in(&tx, sender, 1);
+        script.rest();
+
+        // A full disk revokes the producer's credit, so the second send must come before the client learns of that.
+        let held = script.hold_client(who);
+        script.set_volume(VOLUME_BYTES, u64::MAX);
+        script.until("the disk is full", is_disk_full);
+        script.send_in(&tx, sender, 1);
+        script.wait(50_000);
+        script.release(held);
+        script.rest();
+        assert_eq!((script.confirmed(sender), script.rejected(sender)), (vec![0], vec![1]));
+
+        script.set_volume(VOLUME_BYTES, 0);
+        script.until("the disk has space", |script| !is_disk_full(script));
+        script.send_in(&tx, sender, 1);
+        assert_eq!(script.end(control, &x, flags::SUCCESS), Some(0));
+        assert_eq!(script.prepare(control, &x), Some(104), "XA_RBOTHER");
+        assert_eq!(script.counts(Q), [0; 4]);
+        script.kill(death);
+        restarted(script);
+        let manager = finds(script, &[]);
+        assert_eq!(script.counts(Q), [0; 4]);
+        assert_eq!(script.commit(manager, &x), Some(-4));
+    });
+}
+
+#[test]
 fn fs_36_a_branch_that_ended_in_failure_cannot_be_prepared() {
     worlds(3_600, 3, |script| {
         filled(script, Q, 2);

@@ -1,6 +1,6 @@
 //! Scripts with several brokers. Every other verb of a script concerns the broker that [`Script::at`] has selected.
 
-use super::Script;
+use super::{Script, Who};
 use crate::draw::Draw;
 use crate::host::{NodeSetup, Setup};
 use crate::net::Way;
@@ -8,7 +8,7 @@ use crate::seam::Death;
 use packhorse_broker::{Command, NetworkCommand, NetworkReply, Reply};
 use packhorse_journal::sim::{CrashMode, SimDisk};
 
-/// Bytes from one broker to another that are held back.
+/// Bytes from a broker to a peer or a client that are held back.
 #[derive(Debug)]
 pub struct Held(Vec<usize>);
 
@@ -35,6 +35,11 @@ impl Script {
     /// The turns that all brokers have taken for input or timers.
     pub fn turns(&self) -> u64 {
         self.world.turns
+    }
+
+    /// Gives all connections a constant latency, so that the durations of two runs can be compared.
+    pub fn fix_latency(&mut self, us: u64) {
+        self.world.net.fixed_latency_us = Some(us);
     }
 
     /// Runs a command about other brokers.
@@ -65,6 +70,16 @@ impl Script {
         assert!(!held.0.is_empty(), "broker {from} is not connected to broker {to}");
         held.0.iter().for_each(|stream| self.world.net.pause(*stream, Way::ToClient, true));
         held
+    }
+
+    /// Holds back what the broker sends to a client.
+    ///
+    /// # Panics
+    /// If the client is not connected.
+    pub fn hold_client(&mut self, who: Who) -> Held {
+        let stream = self.world.people[who.0].stream.expect("the client is connected");
+        self.world.net.pause(stream, Way::ToClient, true);
+        Held(vec![stream])
     }
 
     /// Ends the held connections for their sender only.

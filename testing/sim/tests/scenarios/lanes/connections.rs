@@ -103,26 +103,49 @@ fn fs_21_a_copied_data_directory_is_refused() {
     });
 }
 
-#[test]
-fn fs_71_a_thousand_cuts_lose_and_double_nothing() {
-    for persistent in [true, false] {
-        run(71, &bridged(8), |script| {
-            let sender = producer(script, Q);
-            for _ in 0..250 {
-                let sent = traffic(script).sent_total;
-                (0..20).for_each(|_| script.send_shaped(sender, Shape { persistent, ..Shape::default() }));
-                eventually(script, "the lane sends", |script| traffic(script).sent_total > sent);
-                let delay_us = script.draw(0, 2 * MS);
-                script.wait(delay_us);
+/// Moves 100,000 messages through 1,000 silent cuts, which only a timeout detects, and 1,000 connection resets.
+fn cut_during_transfers(seed: u64, persistent: bool) {
+    const CUTS: u64 = 2_000;
+    const PER_CUT: u64 = 50;
+    run(seed, &bridged(8), |script| {
+        let sender = producer(script, Q);
+        for cut in 0..CUTS {
+            let (sent, stored) = (traffic(script.at(A)).sent_total, cut * PER_CUT + script.draw(0, PER_CUT - 1));
+            (0..PER_CUT).for_each(|_| script.send_shaped(sender, Shape { persistent, ..Shape::default() }));
+            eventually(script, "the lane reaches the next cut", |script| {
+                counts(script.at(B), Q).0 >= stored && traffic(script.at(A)).sent_total > sent
+            });
+            let delay_us = script.draw(0, MS);
+            script.wait(delay_us);
+            let connects = bridge(script).connects_total;
+            if cut % 2 == 0 {
+                script.hold(A, B);
+                script.hold(B, A);
+            } else {
                 script.partition(A, B);
                 script.reconnect(A, B);
-                script.wait(20 * MS);
             }
-            await_counts(script, Q, (0, 0));
-            assert!(bridge(script).connects_total >= 250 && traffic(script).reclaimed_total > 0);
-            assert_fresh(&script.at(B).drain(Q), 0..5_000);
-        });
-    }
+            script.until("the bridge reconnects", |script| {
+                script.wait(if cut % 2 == 0 { 250 * MS } else { MS });
+                bridge(script).connects_total > connects
+            });
+        }
+        await_counts(script, Q, (0, 0));
+        let (connects, reclaimed) = (bridge(script).connects_total, traffic(script).reclaimed_total);
+        println!("{connects} connections, {reclaimed} messages reclaimed and sent again");
+        assert!(reclaimed >= CUTS / 2, "the cuts hit transfers");
+        assert_fresh(&script.at(B).drain(Q), 0..CUTS * PER_CUT);
+    });
+}
+
+#[test]
+fn fs_71_a_thousand_cuts_lose_and_double_no_persistent_message() {
+    cut_during_transfers(71, true);
+}
+
+#[test]
+fn fs_71_a_thousand_cuts_lose_and_double_no_non_persistent_message() {
+    cut_during_transfers(710, false);
 }
 
 #[test]

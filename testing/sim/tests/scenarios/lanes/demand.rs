@@ -41,25 +41,34 @@ fn fs_13_messages_return_when_the_consumer_changes_brokers_during_a_transfer() {
 
 #[test]
 fn fs_14_a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
-    const MESSAGES: usize = 2_000;
+    const BACKLOG: usize = 10_000;
+    const PER_STAY: usize = BACKLOG / 100;
+    const STAYS: usize = 1_200;
     run(14, &cluster(2), |script| {
-        fill(script, Q, MESSAGES);
-        let mut left = MESSAGES;
-        for stay in 0..300 {
-            let (who, receiver) = consumer(script.at(stay % 2), Q, 100);
-            script.wait(50 * MS);
-            let got: Vec<Got> = script.got(receiver).iter().take(left / 100).cloned().collect();
+        let sender = fill(script, Q, BACKLOG);
+        let (began_us, mut consumed) = (script.now_us(), [0; 2]);
+        for stay in 0..STAYS {
+            // The consumer prefetches more than it accepts, so each stay at B leaves messages that A could claim.
+            let (who, receiver) = consumer(script.at(stay % 2), Q, 2 * PER_STAY as u32);
+            wait_until(script, began_us + (stay as u64 + 1) * 50 * MS);
+            let got: Vec<Got> = script.got(receiver).iter().take(PER_STAY).cloned().collect();
             decide(script, receiver, &got, Verdict::Accept);
-            left -= got.len();
-            leave(script, who);
+            script.close(who);
+            script.send(sender, got.len() as u64);
+            consumed[stay % 2] += got.len();
         }
-        let (sent, returned) = (traffic(script.at(A)).sent_total, traffic(script.at(B)).sent_total);
-        assert!(sent > 0 && sent <= MESSAGES as u64 && returned == 0, "{sent} sent, {returned} returned");
         script.wait(2 * SECOND);
+        let (sent, returned) = (traffic(script.at(A)).sent_total, traffic(script.at(B)).sent_total);
+        println!("consumed at A and B: {consumed:?}; {sent} transfers to B, {returned} back");
+        assert!(consumed.iter().all(|count| *count >= STAYS / 2 * PER_STAY * 95 / 100), "{consumed:?}");
+        let (at_a, at_b) = (counts(script.at(A), Q).0, counts(script.at(B), Q).0);
+        assert_eq!(at_a + at_b, BACKLOG as u64);
+        assert_eq!((sent, returned), (consumed[B] as u64 + at_b, 0), "no message is transferred twice");
+
         let turns = script.turns();
         script.wait(10 * SECOND);
         assert!(script.turns() - turns < 150, "only heartbeats wake idle brokers: {}", script.turns() - turns);
-        consume(script, Q, left, left);
+        consume(script, Q, BACKLOG, 1_000);
     });
 }
 
@@ -143,20 +152,41 @@ fn fs_76_a_ring_delivers_once_and_only_directly_with_one_hop() {
 
 #[test]
 fn fs_77_demand_converges_after_a_storm_of_consumers() {
+    const STORM_MS: u64 = 3_000;
+    const CONSUMERS_PER_MS: usize = 10;
+    let tables = |script: &mut Script| {
+        let names = ["subscribers", "links", "link names", "opening links", "authorized links", "paired queues"];
+        [A, B].map(|host| names.map(|name| (name, script.at(host).table_size(name))))
+    };
     run_on_demand(77, |script| {
         let (sender, who, _) = open_lane(script, 0);
         leave(script, who);
-        let clients: Vec<Who> = (0..20).map(|_| script.at(B).client()).collect();
-        for _ in 0..10 {
-            let receivers: Vec<_> = clients.repeat(10).into_iter().map(|who| script.consumer(who, Q, 10)).collect();
-            script.rest();
-            receivers.into_iter().for_each(|receiver| script.detach(receiver));
-        }
+        let clients: Vec<Who> = (0..CONSUMERS_PER_MS).map(|_| script.at(B).client()).collect();
         script.wait(SECOND);
+        let before = tables(script);
+
+        let (mut open, mut peak_credit) = (Vec::new(), 0);
+        for _ in 0..STORM_MS {
+            // Each consumer leaves in the millisecond after its attach is answered.
+            let attached: Vec<Receiver> = open.extract_if(.., |receiver| script.is_attached(*receiver)).collect();
+            attached.into_iter().for_each(|receiver| script.detach(receiver));
+            open.extend(clients.iter().map(|who| script.at(B).consumer(*who, Q, 10)));
+            assert!(open.len() <= 100 * CONSUMERS_PER_MS, "B answers within 100 ms");
+            script.wait(MS);
+            peak_credit = peak_credit.max(outgoing_lane(script.at(A), Q).unwrap().credit);
+        }
+        println!("peak credit at A: {peak_credit}");
+        assert!(peak_credit >= 100, "the demand of the storm reaches A");
+        script.until("the last consumers attach", |script| open.iter().all(|receiver| script.is_attached(*receiver)));
+        open.into_iter().for_each(|receiver| script.detach(receiver));
+
+        script.wait(SECOND);
+        assert!(clients.iter().all(|who| script.is_there(*who)));
         assert_eq!(outgoing_lane(script.at(A), Q).unwrap().credit, 0);
+        assert_eq!((tables(script), script.at(B).table_size("subscribers")), (before, 0));
         send(script, sender, 10);
         script.wait(SECOND);
-        assert_eq!(counts(script, Q), (10, 0));
+        assert_eq!(counts(script.at(A), Q), (10, 0));
     });
 }
 

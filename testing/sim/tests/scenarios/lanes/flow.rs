@@ -5,17 +5,21 @@ use packhorse_model::OnFull;
 
 /// Whether messages are persistent, and whether they are sent in a transaction.
 const KINDS: [(bool, bool); 4] = [(true, false), (true, true), (false, false), (false, true)];
+const MESSAGES_PER_TRANSACTION: usize = 2_000;
 
 /// Sends so many messages to each queue in turn, over one connection.
 fn publish(script: &mut Script, queues: &[&str], count: u64, size: usize, (persistent, transacted): (bool, bool)) {
-    let (who, shape) = (script.client_of([1; 16], 1), Shape { size, persistent, ..Shape::default() });
+    let session = u128::from(script.now_us()).to_be_bytes();
+    let (who, shape) = (script.client_of(session, 1), Shape { size, persistent, ..Shape::default() });
     let senders: Vec<Sender> = queues.iter().map(|queue| script.producer(who, queue)).collect();
     let messages = (0..count).flat_map(|_| senders.iter().copied());
     if transacted {
         let control = script.control(who);
-        let tx = script.declare(control);
-        messages.for_each(|sender| script.send_shaped_in(&tx, sender, shape));
-        assert_eq!(script.commit_as(control, &tx, 1), Some(true));
+        for (batch, number) in Vec::from_iter(messages).chunks(MESSAGES_PER_TRANSACTION).zip(1..) {
+            let tx = script.declare(control);
+            batch.iter().for_each(|sender| script.send_shaped_in(&tx, *sender, shape));
+            assert_eq!(script.commit_as(control, &tx, number), Some(true));
+        }
     } else {
         messages.for_each(|sender| script.send_shaped(sender, shape));
         eventually(script, "all is confirmed", |script| {
@@ -24,20 +28,37 @@ fn publish(script: &mut Script, queues: &[&str], count: u64, size: usize, (persi
     }
 }
 
-/// Every second queue takes only half of its messages at B. The others must pass completely.
-fn half_are_full(script: &mut Script, queues: &[&str], count: u64, window: u32, kind: (bool, bool)) {
+/// Limits the queues at even positions to half of `count` at B.
+fn limit_half(script: &mut Script, queues: &[&str], count: u64) {
     queues.iter().step_by(2).for_each(|queue| limit(script.at(B), queue, max_messages(count / 2)));
-    publish(script.at(A), queues, count, 1_024, kind);
+}
+
+/// Waits until A has sent all but `kept` messages of a queue.
+fn await_lane(script: &mut Script, queue: &str, kept: u64, window: u32) {
+    let has_sent = |script: &mut Script| {
+        let (ready, moving) = counts(script, queue);
+        assert!(moving <= u64::from(window));
+        (ready, moving) == (kept, 0)
+    };
+    if !has_sent(script.at(A)) {
+        eventually(script, "the lane has sent what fits", has_sent);
+    }
+}
+
+/// Checks that half of the messages of the limited queues pass, and all of the others. Then consumes everything.
+fn assert_half_are_full(script: &mut Script, queues: &[&str], count: u64, window: u32) {
     for (queue, kept) in queues.iter().zip([count / 2, 0].into_iter().cycle()) {
-        eventually(script.at(A), "the lane has sent what fits", |script| {
-            let (ready, moving) = counts(script, queue);
-            assert!(moving <= u64::from(window));
-            (ready, moving) == (kept, 0)
-        });
+        await_lane(script, queue, kept, window);
         assert_eq!(script.queue(queue).unwrap().counters.moved_total, count - kept);
         assert_eq!(counts(script.at(B), queue), (count - kept, 0));
     }
     queues.iter().rev().for_each(|queue| assert_fresh(&consume(script, queue, count as usize, 10), 0..count));
+}
+
+fn half_are_full(script: &mut Script, queues: &[&str], count: u64, window: u32, kind: (bool, bool)) {
+    limit_half(script, queues, count);
+    publish(script.at(A), queues, count, 1_024, kind);
+    assert_half_are_full(script, queues, count, window);
 }
 
 #[test]
@@ -45,17 +66,21 @@ fn fs_65_a_full_queue_does_not_block_the_bridge() {
     run(65, &bridged(1), |script| half_are_full(script, &[Q, OTHER], 1_000, 1, KINDS[0]));
 }
 
-#[test]
-fn fs_66_fifty_full_queues_block_no_other_for_any_kind_of_message_or_window() {
+/// Calls `scenario` with a seed and a hundred queue names, for each kind of message and each window.
+fn for_each_setting(mut scenario: impl FnMut(u64, &[&str], (bool, bool), u32)) {
     let names: Vec<String> = (0..100).map(|n| format!("net.{n}")).collect();
     let queues: Vec<&str> = names.iter().map(String::as_str).collect();
-    for ((kind, window), seed) in
-        KINDS.into_iter().flat_map(|kind| [1, 10, 1_000].map(|window| (kind, window))).zip(660..)
-    {
-        let mut script = Script::network(seed, 1 + (seed % 2) as u16, &queues, &bridged(window));
-        half_are_full(&mut script, &queues, 12, window, kind);
+    let settings = KINDS.into_iter().flat_map(|kind| [1, 10, 1_000].map(|window| (kind, window)));
+    settings.zip(660..).for_each(|((kind, window), seed)| scenario(seed, &queues, kind, window));
+}
+
+#[test]
+fn fs_66_fifty_full_queues_block_no_other_for_any_kind_of_message_or_window() {
+    for_each_setting(|seed, queues, kind, window| {
+        let mut script = Script::network(seed, 1 + (seed % 2) as u16, queues, &bridged(window));
+        half_are_full(&mut script, queues, 12, window, kind);
         script.finish();
-    }
+    });
 }
 
 #[test]
@@ -157,16 +182,75 @@ fn fs_19_a_backlog_twenty_times_the_memory_moves_in_order() {
 
 #[test]
 fn fs_82_data_flows_within_its_credit_while_control_frames_are_not_read() {
-    run(82, &bridged(100), |script| {
-        let (sender, _, receiver) = open_lane(script, 100);
-        let held = script.hold(B, A);
-        for count in 2..10 {
-            script.wait(800 * MS);
-            send(script, sender, 1);
-            assert_fresh(&accept(script, receiver, count), 0..count as u64);
+    run(82, &bridged(1_000), |script| {
+        let (sender, _, receiver) = open_lane(script, 200);
+        let (held, began_us) = (script.hold(B, A), script.now_us());
+        let mut longest_us = 0;
+        for number in 1..=100 {
+            let due_us = began_us + (number as u64 - 1) * 100 * MS;
+            wait_until(script, due_us);
+            // A hears no heartbeats either, and replaces the connection 10 s after the last frame that it has read.
+            if number <= 98 {
+                assert_eq!((bridge(script).connects_total, counts(script, Q)), (1, (0, number as u64 - 1)));
+            }
+            script.send(sender, 1);
+            accept(script, receiver, number + 1);
+            longest_us = longest_us.max(script.now_us() - due_us);
         }
+        println!("slowest message: {longest_us} µs");
+        assert!(longest_us < 500 * MS);
+        wait_until(script, began_us + 10 * SECOND);
         script.release(held);
+        send(script, sender, 10);
+        assert_fresh(&accept(script, receiver, 111), 0..111);
         await_counts(script, Q, (0, 0));
-        assert_eq!(bridge(script).connects_total, 1);
     });
+}
+
+/// Run by `cargo xtask test scenarios`.
+mod long {
+    use super::*;
+
+    const COUNT: u64 = 1_000;
+    const SIZE: usize = 100;
+
+    /// Sends to every second queue, and returns the virtual time until A has sent all but `kept` messages of each.
+    fn time_lanes(script: &mut Script, queues: &[&str], kept: u64, kind: (bool, bool), window: u32) -> u64 {
+        let (queues, began_us) = (Vec::from_iter(queues.iter().copied().step_by(2)), script.now_us());
+        publish(script.at(A), &queues, COUNT, SIZE, kind);
+        queues.iter().for_each(|queue| await_lane(script, queue, kept, window));
+        script.now_us() - began_us
+    }
+
+    #[test]
+    fn fs_66_fast_lanes_keep_ninety_percent_of_their_throughput_beside_fifty_full_queues() {
+        let mut percentages = Vec::new();
+        for_each_setting(|seed, queues, kind, window| {
+            let (mut alone_us, mut beside_full_us) = (0, 0);
+            // A run with the largest window is so short that a few slow flushes distort it.
+            for run in 0..if window == 1_000 { 4 } else { 1 } {
+                let start = || {
+                    let mut script = Script::network(seed + 100 * run, 1 + (seed % 2) as u16, queues, &bridged(window));
+                    script.fix_latency(MS);
+                    script.wait(SECOND);
+                    script
+                };
+                alone_us += time_lanes(&mut start(), &queues[1..], 0, kind, window);
+                let mut script = start();
+                limit_half(&mut script, queues, COUNT);
+                time_lanes(&mut script, queues, COUNT / 2, kind, window);
+                beside_full_us += time_lanes(&mut script, &queues[1..], 0, kind, window);
+                if run == 0 {
+                    assert_half_are_full(&mut script, queues, COUNT, window);
+                    script.finish();
+                }
+            }
+            let percent = 100 * alone_us / beside_full_us;
+            println!(
+                "{kind:?}, window {window}: {alone_us} µs alone, {beside_full_us} µs beside full queues, {percent} %"
+            );
+            percentages.push(percent);
+        });
+        assert!(percentages.iter().all(|percent| *percent >= 90), "{percentages:?}");
+    }
 }
