@@ -3,6 +3,7 @@
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
+use crate::topology::virtual_topic_of;
 use packhorse_model::{Pattern, QueueName};
 use packhorse_openwire::{Destination, DestinationKind};
 use std::borrow::Cow;
@@ -72,6 +73,14 @@ impl<'a> Member<'a> {
     fn has_wildcards(&self) -> bool {
         !self.is_temporary()
             && (self.name.rsplit('.').next() == Some(">") || self.name.split('.').any(|part| part == "*"))
+            && !self.is_virtual_topic_queue()
+    }
+
+    /// `Consumer.A.VirtualTopic.>` is one queue. Its wildcards select the topics that it subscribes to.
+    fn is_virtual_topic_queue(&self) -> bool {
+        self.kind == DestinationKind::Queue
+            && self.name.split('.').nth(1) != Some("*")
+            && QueueName::new(&self.name).is_ok_and(|name| virtual_topic_of(&name).is_some())
     }
 
     pub(super) fn pattern(&self) -> Option<Pattern> {

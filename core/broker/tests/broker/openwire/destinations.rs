@@ -195,3 +195,21 @@ fn a_virtual_topic_is_delivered_under_the_name_of_each_queue() {
         );
     });
 }
+
+#[test]
+fn a_wildcard_in_the_topic_of_a_virtual_topics_queue_names_one_queue() {
+    for queue in ["Consumer.A.VirtualTopic.>", "Consumer.A.VirtualTopic.*"] {
+        each(|world| {
+            let mut jms = Jms::connect(world, "c");
+            world.declare("Consumer.A.VirtualTopic.T");
+            jms.ok(world, consume(queue, 9));
+            jms.fill(world, "topic://VirtualTopic.T", [1]);
+            assert_eq!(jms.events(world), "1");
+            jms.ok(world, close_consumer(-1));
+            jms.fill(world, "topic://VirtualTopic.U", [2]);
+            // A network connector forwards the queue's backlog under this name.
+            jms.fill(world, queue, [3]);
+            assert_eq!([peek(world, queue), peek(world, "Consumer.*.VirtualTopic.T")], ["1 2 3", "1"]);
+        });
+    }
+}
