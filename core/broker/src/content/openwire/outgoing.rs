@@ -1,6 +1,8 @@
 //! Prepares a stored message of either format for an OpenWire consumer.
 
-use super::{FAILURE_CAUSE, SCHEDULED_JOB_ID, check_destination, from_amqp10, mapping, temporary_reply_to};
+use super::{
+    FAILURE_CAUSE, SCHEDULED_DELAY, SCHEDULED_JOB_ID, check_destination, from_amqp10, mapping, temporary_reply_to,
+};
 use crate::content::amqp10::has_stale_expiry;
 use crate::error::Error;
 use packhorse_model::{BrokerId, ContentFormat, DeadLetter, EntryKey, Head, Overlay, Temporary};
@@ -55,8 +57,9 @@ pub(crate) fn outgoing<'a>(
         source.wall_ms.saturating_sub_unsigned(source.broker_ms.saturating_sub(source.head.arrived_ms));
     let letter = source.overlay.and_then(|overlay| overlay.dead_letter.as_deref());
     set_destination(&mut message, source.destination, letter);
-    if letter.is_some() || source.head.due_ms().is_some() {
-        message.marshalled_properties = Some(with_history(&message, source.head, letter, &mut scratch.properties)?);
+    let needs_job_id = needs_job_id(&message);
+    if letter.is_some() || needs_job_id {
+        message.marshalled_properties = Some(with_history(&message, needs_job_id, letter, &mut scratch.properties)?);
     }
     if has_stale_expiry(source.head) {
         message.expiration = 0;
@@ -78,11 +81,20 @@ fn set_destination<'a>(message: &mut Message<'a>, consumed: Destination<'a>, let
     message.original_destination = message.original_destination.or(earlier);
 }
 
+/// Returns whether forwarding the message would delay it again. Its head cannot tell, because a queue clears the delay
+/// when that ends.
+fn needs_job_id(message: &Message<'_>) -> bool {
+    message.properties().is_ok_and(|properties| {
+        let has = |name| properties.get(name).is_some_and(|value| value != Primitive::Null);
+        has(SCHEDULED_DELAY) && !has(SCHEDULED_JOB_ID)
+    })
+}
+
 /// Returns the properties with those that Classic adds to dead letters and to scheduled messages.
 #[cold]
 fn with_history<'a>(
     message: &Message<'_>,
-    head: &Head,
+    needs_job_id: bool,
     letter: Option<&DeadLetter>,
     out: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], Error> {
@@ -90,14 +102,14 @@ fn with_history<'a>(
     let mut properties = MapWriter::new(out);
     properties.copy_from(message.properties()?, |name| match &*name.to_str() {
         FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_none(),
-        SCHEDULED_JOB_ID => head.due_ms().is_none(),
+        SCHEDULED_JOB_ID => !needs_job_id,
         _ => true,
     });
     if let Some(letter) = letter {
         properties.put_utf8(FAILURE_CAUSE, mapping::failure_cause(letter));
         properties.put(ORIGINAL_EXPIRATION, Primitive::Long(message.expiration));
     }
-    if head.due_ms().is_some() {
+    if needs_job_id {
         properties.put_utf8(SCHEDULED_JOB_ID, &message.message_id.to_string());
     }
     Ok(out)

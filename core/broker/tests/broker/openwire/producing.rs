@@ -198,6 +198,9 @@ fn artemis_3711_a_scheduled_delay_holds_the_message_back() {
             world.pass(900);
             assert_eq!(jms.events(world), expected);
         }
+        let received = jms.messages()[0].marshalled_properties.map(<[u8]>::to_vec);
+        jms.ok(world, Message { marshalled_properties: received.as_deref(), ..message("q", 4) });
+        assert_eq!(jms.events(world), "4", "a forwarded message is not delayed again");
     });
 }
 
