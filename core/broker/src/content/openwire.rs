@@ -19,7 +19,7 @@ use super::FIELDS_BYTES;
 use super::amqp10::{self, DUPLICATE_ID};
 use crate::error::{Error, ErrorKind};
 use packhorse_model::{BrokerId, ContentFormat, DuplicateId, Head, HeadFlags, QueueName, Temporary};
-use packhorse_openwire::{self as wire, Array, Destination, DestinationKind, Map, Message, Primitive, Text};
+use packhorse_openwire::{self as wire, Array, Destination, DestinationKind, Map, MapWriter, Message, Primitive, Text};
 
 /// Marks a message that has served its delay.
 const SCHEDULED_JOB_ID: &str = "scheduledJobId";
@@ -27,6 +27,8 @@ const SCHEDULED_DELAY: &str = "AMQ_SCHEDULED_DELAY";
 const REPEATING_SCHEDULES: [&str; 3] = ["AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"];
 /// Why a dead letter failed.
 const FAILURE_CAUSE: &str = "dlqDeliveryFailureCause";
+const USER_ID: &str = "JMSXUserID";
+const ORIGINAL_USER_ID: &str = "originalUserID";
 
 /// Validates a message that arrives now, and returns its head. The body is not examined.
 pub(crate) fn read(message: &Message<'_>, broker_ms: u64, wall_ms: i64) -> Result<Head, Error> {
@@ -98,7 +100,18 @@ pub(crate) fn duplicate_id(message: &Message<'_>) -> Result<Option<DuplicateId>,
 
 /// Returns what a consumer would read as `JMSXUserID`.
 pub(crate) fn user_id<'m>(message: &Message<'m>) -> Option<&'m [u8]> {
-    message.user_id.or_else(|| message.properties().ok()?.get("JMSXUserID")?.as_text()).map(Text::as_bytes)
+    message.user_id.or_else(|| message.properties().ok()?.get(USER_ID)?.as_text()).map(Text::as_bytes)
+}
+
+/// Returns the message with its user id moved to an ordinary property, for which the broker does not vouch.
+#[cold]
+pub(crate) fn with_unverified_user_id<'m>(message: &Message<'m>, out: &'m mut Vec<u8>) -> Result<Message<'m>, Error> {
+    let mut properties = MapWriter::new(out);
+    properties.copy_from(message.properties()?, |name| name != USER_ID && name != ORIGINAL_USER_ID);
+    if let Some(user) = user_id(message) {
+        properties.put(ORIGINAL_USER_ID, Primitive::String(Text::from_bytes(user)?));
+    }
+    Ok(Message { user_id: None, marshalled_properties: Some(out), ..*message })
 }
 
 /// Appends the part of the stored form that precedes `message.content`. Fails if that part is too large.

@@ -2,7 +2,7 @@
 
 use super::mapping::*;
 use super::values::{self, Scalar};
-use super::{Source, check_destination, invalid};
+use super::{Source, USER_ID, check_destination, invalid};
 use crate::content::amqp10::{jms_correlation_id, jms_message_id};
 use crate::error::Error;
 use packhorse_amqp10::Limits;
@@ -136,7 +136,7 @@ fn properties<'a>(map: codec::Map<'_>, out: &'a mut Vec<u8>) -> Result<&'a [u8],
     let mut writer = MapWriter::new(out);
     for (name, value) in map.iter() {
         // An OpenWire consumer would take this property for the user id, which the broker checks.
-        if let Some(name) = field("property name", name.as_text())?.filter(|name| *name != "JMSXUserID") {
+        if let Some(name) = field("property name", name.as_text())?.filter(|name| *name != USER_ID) {
             put_entry(&mut writer, name, values::property(value.data()));
         }
     }

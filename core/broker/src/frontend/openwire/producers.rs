@@ -190,7 +190,12 @@ impl Connection {
         let identity = self.identify(broker, message)?;
         let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
         let link = senders.get_mut(&sending.via).and_then(|sender| sender.link.as_mut()).expect("the link is open");
-        broker.check_user_id(link, || content::user_id(message))?;
+        let mut properties = Vec::new();
+        let message = match broker.check_user_id(link, || content::user_id(message)) {
+            // A network connector would retry a refused message forever.
+            Err(_) if self.peer.is_broker => &content::with_unverified_user_id(message, &mut properties)?,
+            result => result.map(|()| message)?,
+        };
         if link.is_relay() {
             broker.address_message(link, &Member::only(message.destination).target(broker)?, false)?;
         }

@@ -40,8 +40,23 @@ pub(super) struct Replies {
     pub(super) current: Expects,
     current_tag: Option<usize>,
     pending: slab::Slab<Pending>,
-    /// The kind of the latest reported error, and when it may be reported again.
-    muted: Option<(ErrorKind, u64)>,
+    logged: Throttle,
+    /// Limits the errors that go to the client's exception listener.
+    reported: Throttle,
+}
+
+/// The kind of the latest admitted error, and when that kind is admitted again.
+#[derive(Debug, Default)]
+struct Throttle(Option<(ErrorKind, u64)>);
+
+impl Throttle {
+    fn admit(&mut self, kind: ErrorKind, now_ms: u64) -> bool {
+        let is_due = self.0.is_none_or(|(latest, until_ms)| latest != kind || now_ms >= until_ms);
+        if is_due {
+            self.0 = Some((kind, now_ms + REPORT_INTERVAL_MS));
+        }
+        is_due
+    }
 }
 
 impl Replies {
@@ -117,12 +132,10 @@ impl Connection {
     #[cold]
     pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<i32>, error: &Error) {
         let now_ms = broker.mono_ms();
-        let is_due = self.replies.muted.is_none_or(|(kind, until_ms)| kind != error.kind || now_ms >= until_ms);
-        if is_due {
-            self.replies.muted = Some((error.kind, now_ms + REPORT_INTERVAL_MS));
+        if self.replies.logged.admit(error.kind, now_ms) {
             broker.log(Level::Warn, self.id, format!("a command from {} failed: {}", self.peer.address, error.text));
         }
-        if is_due || command.is_some() {
+        if command.is_some() || self.replies.reported.admit(error.kind, now_ms) {
             self.output.error(command, error);
         }
     }

@@ -117,6 +117,8 @@ fn artemis_4963_and_3827_producers_and_their_sends_need_permission() {
             assert_eq!(jms.call(world, consume(to, 1)), DENIED);
         }
         assert_eq!(jms.call(world, consume(">", 1)), DENIED);
+        jms.tell(world, message("secret", 1));
+        assert_eq!(jms.events(world), DENIED, "failed requests do not suppress the report of an asynchronous send");
         jms.fill(world, "a.1", [2]);
         jms.fill(world, "a.2", [3]);
         assert_eq!(["a.1", "a.2", "secret"].map(|queue| world.counts(queue).0), [1, 1, 0]);
@@ -130,6 +132,32 @@ fn artemis_4963_and_3827_producers_and_their_sends_need_permission() {
         world.set_users(users(&[("ann", "b.#=send")]));
         assert_eq!(jms.events(world), format!("2 closed {DENIED}"));
         assert_eq!(jms.call(world, message("a.1", 4)), DENIED);
+    });
+}
+
+#[test]
+fn another_users_id_is_refused_except_that_a_network_connector_forwards_it_unverified() {
+    each(|world| {
+        world.set_users(users(&[("ann", "#=send,receive,create")]));
+        let mut properties = Vec::new();
+        MapWriter::new(&mut properties).put("JMSXUserID", Primitive::String("eve".into()));
+        let in_field = Message { user_id: Some("bob".into()), ..message("q", 1) };
+        let in_property = Message { marshalled_properties: Some(&properties), ..message("q", 2) };
+        let mut jms = Jms::connect_with(world, "c", as_user("c", "ann", "secret"));
+        let mut bridge = Jms::negotiated(world, "bridge");
+        bridge.tell(world, BrokerInfo { network_connection: true, ..BrokerInfo::default() });
+        bridge.ok(world, as_user("bridge", "ann", "secret"));
+        for message in [in_field, in_property] {
+            assert_eq!(jms.call(world, message), DENIED);
+            bridge.ok(world, message);
+        }
+        jms.ok(world, consume("q", 9));
+        assert_eq!(jms.events(world), "1 2");
+        for (message, user) in jms.messages().into_iter().zip(["bob", "eve"]) {
+            assert_eq!(message.user_id, None);
+            let properties: Vec<_> = message.properties().unwrap().iter().collect();
+            assert_eq!(properties, [("originalUserID".into(), Primitive::String(user.into()))]);
+        }
     });
 }
 
