@@ -27,6 +27,17 @@ fn covered(deliveries: &Deliveries, ack: &MessageAck<'_>, needs_first: bool) -> 
     }
 }
 
+/// Returns whether the client has hidden a redelivery from its application, which had the message before a failover.
+fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
+    let cause = ack.poison_cause.and_then(|cause| cause.message);
+    match ack.kind {
+        AckKind::Poison => cause.is_some_and(|text| text.as_bytes().starts_with(b"Suppressing duplicate delivery")),
+        // The open transaction has received it already. The client's other acks of this kind name a first message.
+        AckKind::Delivered => ack.first_message_id.is_none(),
+        _ => false,
+    }
+}
+
 impl Connection {
     pub(super) fn on_ack(&mut self, broker: &mut Broker<'_>, ack: &MessageAck<'_>) -> Result<(), Error> {
         let key = ack.consumer_id.into();
@@ -49,6 +60,11 @@ impl Connection {
                 }
                 discarded?;
             }
+        }
+        if suppresses_duplicate(ack)
+            && let Some(subscriber) = self.consumers.touch(key)
+        {
+            subscriber.resume_pull();
         }
         if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
             self.respond_when_durable(broker);

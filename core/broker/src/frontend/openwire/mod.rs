@@ -8,6 +8,7 @@ mod connection;
 mod consumers;
 mod deliveries;
 mod destinations;
+mod groups;
 mod input;
 mod inspect;
 mod links;

@@ -6,6 +6,7 @@
 use super::Key;
 use super::connection::MEMORY_RETRY_MS;
 use super::deliveries::Deliveries;
+use super::groups::Groups;
 use super::members::Member;
 use super::output::Output;
 use crate::content;
@@ -50,10 +51,13 @@ pub(super) struct Subscriber {
     pub(super) browses: bool,
     pub(super) sources: BTreeMap<u32, Source>,
     pub(super) deliveries: Deliveries,
+    groups: Groups,
     /// Links that must open before the first dispatch.
     pub(super) unopened: usize,
     prefetch: u32,
     pull: Option<Pull>,
+    /// The latest pull that a message has answered.
+    answered_pull: Option<Pull>,
     /// Links with pending deliveries, in the order of their turns.
     ready: VecDeque<u32>,
     /// The large message that is being read, and its link.
@@ -74,9 +78,11 @@ impl Subscriber {
             browses,
             sources: BTreeMap::new(),
             deliveries: Deliveries::default(),
+            groups: Groups::default(),
             unopened: 0,
             prefetch: prefetch.max(0) as u32,
             pull: None,
+            answered_pull: None,
             ready: VecDeque::new(),
             loading: None,
             load_at_ms: None,
@@ -110,6 +116,13 @@ impl Subscriber {
         if self.prefetch == 0 {
             let until_ms = (timeout_ms != 0).then(|| now_ms + timeout_ms.max(0) as u64);
             self.set_pull(Some(Pull::Waiting { until_ms }));
+        }
+    }
+
+    /// Reopens the latest pull with its original deadline, because the client has discarded the answer and still waits.
+    pub(super) fn resume_pull(&mut self) {
+        if self.prefetch == 0 && self.pull.is_none() {
+            self.set_pull(self.answered_pull);
         }
     }
 
@@ -336,6 +349,7 @@ impl Subscriber {
         let mut scratch = std::mem::take(&mut output.scratch);
         let mut message = content::openwire::outgoing(&source, content, &mut scratch)?;
         message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
+        message.group_first_for_consumer = !self.browses && !member.is_topic() && self.groups.record(link, &message);
         if let Some(reply_to) = message.reply_to.as_mut().filter(|to| to.name.as_bytes().starts_with(b"$temp."))
             && let Some(alias) = broker.temporary_alias(&reply_to.name.to_str())
         {
@@ -345,6 +359,7 @@ impl Subscriber {
         self.deliveries.push(output.sequence, link, id, &message.message_id);
         output.scratch = scratch;
         if self.pull.is_some() {
+            self.answered_pull = self.pull;
             self.set_pull(None);
         }
         Ok(())

@@ -136,6 +136,36 @@ fn artemis_3110_a_pull_gets_one_message_or_an_empty_dispatch() {
 }
 
 #[test]
+fn a_pull_continues_when_the_client_suppresses_its_answer_as_a_duplicate() {
+    let poison = |number, text: &'static str| {
+        let cause = Throwable { class: "java.lang.Throwable".into(), message: Some(text.into()) };
+        MessageAck { poison_cause: Some(cause), ..ack(AckKind::Poison, number, number) }
+    };
+    let duplicate = "Suppressing duplicate delivery on connection, consumer ID:test:1:1";
+    each(|world| {
+        let mut jms = consuming(world, 4, 0);
+        jms.tell(world, pull(1000));
+        assert_eq!(jms.events(world), "1");
+        for (ack, expected) in [
+            (poison(1, duplicate), "2"),
+            (MessageAck { first_message_id: None, ..ack(AckKind::Delivered, 2, 2) }, "3"),
+            (ack(AckKind::Delivered, 3, 3), ""),
+            (poison(3, "Delivery[7] exceeds redelivery policy limit"), ""),
+        ] {
+            jms.tell(world, ack);
+            assert_eq!(jms.events(world), expected);
+        }
+        jms.tell(world, pull(1000));
+        assert_eq!(jms.events(world), "4");
+        world.pass(600);
+        jms.tell(world, poison(4, duplicate));
+        assert_eq!(jms.events(world), "");
+        world.pass(400);
+        assert_eq!(jms.events(world), "end", "the pull keeps its deadline");
+    });
+}
+
+#[test]
 fn a_crash_flags_only_pulled_messages_unless_they_were_pulled_quickly() {
     for (pause_ms, flagged) in [(50, 25), (0, 30)] {
         each(|world| {
@@ -211,4 +241,22 @@ fn artemis_3916_selectors_priorities_and_exclusivity_choose_the_consumer() {
             assert_eq!([plain.events(world), special.events(world)], expected);
         });
     }
+}
+
+#[test]
+fn a_consumers_first_message_of_a_group_is_flagged() {
+    each(|world| {
+        let mut producer = Jms::connect(world, "p");
+        for (number, (group, group_sequence)) in (1..).zip([("a", 0), ("b", 0), ("a", 0), ("a", -1), ("a", 0)]) {
+            producer.ok(world, Message { group_id: Some(group.into()), group_sequence, ..message("q", number) });
+        }
+        producer.ok(world, Message { group_first_for_consumer: true, ..message("q", 6) });
+        for name in ["first", "successor"] {
+            let mut jms = Jms::connect(world, name);
+            jms.ok(world, consume("q", 9));
+            jms.close(world);
+            let flags: Vec<_> = jms.messages().iter().map(|message| message.group_first_for_consumer).collect();
+            assert_eq!(flags, [true, true, false, false, true, false]);
+        }
+    });
 }
