@@ -227,8 +227,11 @@ mod long {
         let mut percentages = Vec::new();
         for_each_setting(|seed, queues, kind, window| {
             let (mut alone_us, mut beside_full_us) = (0, 0);
-            // A run with the largest window is so short that a few slow flushes distort it.
-            for run in 0..if window == 1_000 { 4 } else { 1 } {
+            // A few slow flushes distort a short run, so it is repeated with other seeds.
+            for run in 0.. {
+                if alone_us >= 3 * SECOND {
+                    break;
+                }
                 let start = || {
                     let mut script = Script::network(seed + 100 * run, 1 + (seed % 2) as u16, queues, &bridged(window));
                     script.fix_latency(MS);
