@@ -29,6 +29,7 @@ mod transact;
 mod txn_access;
 mod txn_work;
 
+pub(crate) use crate::topology::virtual_topic_of;
 pub(crate) use consumer::{Assembled, Consumer, DeliveryId, Window};
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;

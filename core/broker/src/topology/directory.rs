@@ -126,7 +126,7 @@ mod tests {
     fn pages_go_by_name_and_owner() {
         let mut directory = Directory::new(2, Seed::fixed(1));
         for (id, text) in [(1, "c"), (2, "a"), (3, "b"), (5, "d")] {
-            directory.insert(QueueId(id), name(text), QueueSettings::default());
+            directory.insert(QueueId(id), name(text), Arc::default());
         }
         let page = |after| -> Vec<_> { directory.owned(ShardId(1), after).map(|k| k.name.as_str()).collect() };
         assert_eq!(page(None), ["b", "c", "d"]);
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn a_name_declared_again_is_another_queue() {
         let mut directory = Directory::new(1, Seed::fixed(1));
-        directory.insert(QueueId(1), name("q"), QueueSettings::default());
-        directory.insert(QueueId(2), name("q"), QueueSettings::default());
+        directory.insert(QueueId(1), name("q"), Arc::default());
+        directory.insert(QueueId(2), name("q"), Arc::default());
         directory.remove(QueueId(1));
         assert_eq!(directory.by_name("q").map(|k| k.id), Some(QueueId(2)));
         assert_eq!(directory.by_id(QueueId(1)), None);

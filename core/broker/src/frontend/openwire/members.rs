@@ -2,8 +2,7 @@
 
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
-use crate::links::Broker;
-use crate::topology::virtual_topic_of;
+use crate::links::{Broker, virtual_topic_of};
 use packhorse_model::{Pattern, QueueName};
 use packhorse_openwire::{Destination, DestinationKind};
 use std::borrow::Cow;
