@@ -313,7 +313,8 @@ fn damage_behind_a_checkpoint_is_told_from_a_torn_tail() {
     let disk = sim.disk().crash(CrashMode::Lose, 0);
     let (_, report) = started(disk.clone());
     assert!(report.blocks <= 1, "a checkpoint was taken after a minute: {report:?}");
-    flow(&sim, 40, 44, never, &mut |_| {});
+    // No segment becomes empty, so no early checkpoint covers these blocks.
+    flow(&sim, 40, 44, |_| true, &mut |_| {});
     let disk = sim.disk().crash(CrashMode::Lose, 0);
     let mut blocks = Vec::new();
     for name in disk.names().filter(|n| n.dir() == Dir::Journal) {
