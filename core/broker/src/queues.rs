@@ -72,10 +72,10 @@ struct QueueSlot {
     watch: Lazy<Watch>,
     /// Set if the queue fans out.
     source: Option<Box<Source>>,
-    auto_delete: AutoDelete,
+    auto_delete: Option<Box<AutoDelete>>,
     /// Its share of the entries that [`Paging`] counts as used.
     resident: u32,
-    footprint: Footprint,
+    footprint: Lazy<Footprint>,
 }
 
 pub(crate) struct QueueSet {
@@ -174,9 +174,9 @@ impl QueueSet {
             overflow: None,
             watch: Lazy::default(),
             source: None,
-            auto_delete: AutoDelete::default(),
+            auto_delete: None,
             resident: 0,
-            footprint: Footprint::default(),
+            footprint: Lazy::default(),
         });
         self.by_id.insert(id, slot);
         if id.kind() == QueueKind::Topic {
@@ -227,8 +227,8 @@ impl QueueSet {
         self.end_paging(cx, slot);
         cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(id)));
         self.retired.add(&self.slots[slot].queue);
-        let QueueSlot { scheduled, mut waiting, footprint, .. } = self.slots.remove(slot);
-        self.memory.remove(cx, footprint);
+        let QueueSlot { scheduled, mut waiting, mut footprint, .. } = self.slots.remove(slot);
+        self.memory.remove(cx, &mut footprint);
         self.schedule.remove(slot, &scheduled);
         self.changed.push(id);
         self.reject_deleted(cx, id, std::mem::take(&mut *waiting));
@@ -410,7 +410,7 @@ impl QueueSet {
                 .into_iter()
                 .chain(producers.next_deadline())
                 .chain(retry_us)
-                .chain(auto_delete.check(cx, queue))
+                .chain(AutoDelete::check(auto_delete, cx, queue))
                 .min();
             self.schedule.dispatched(slot, scheduled, queue, has_more, deadline);
         }

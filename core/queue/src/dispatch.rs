@@ -411,7 +411,7 @@ impl Queue {
     pub(crate) fn set_aside(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let sequence = self.list(level).slot(place).sequence;
         self.must(level, place, Event::Damage, turn);
-        self.damaged.insert((level, sequence));
+        self.rare.damaged.insert((level, sequence));
         out.push(Effect::Damaged { level, sequence });
     }
 }

@@ -82,8 +82,8 @@ impl Queue {
     pub fn has_work_in_progress(&self) -> bool {
         self.counts.of(State::Removing) > 0
             || self.transactions().next().is_some()
-            || !self.doomed.is_empty()
-            || !self.purges.is_empty()
-            || !self.moves.is_empty()
+            || !self.rare.doomed.is_empty()
+            || !self.rare.purges.is_empty()
+            || !self.rare.moves.is_empty()
     }
 }

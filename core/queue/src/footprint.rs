@@ -1,10 +1,15 @@
 //! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
 
-use crate::queue::Queue;
+use crate::moves::Mover;
+use crate::purge::Purge;
+use crate::queue::{Level, Queue};
+use crate::relocate::Doomed;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::ops::{Deref, DerefMut};
+use packhorse_model::{IdentityKey, Sequence, TxnId};
+use packhorse_store::Ticket;
 
 /// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
 const HISTORY_BYTES: u64 = 192;
@@ -71,7 +76,46 @@ impl<T: Empty> DerefMut for Lazy<T> {
     }
 }
 
-const _: () = assert!(size_of::<Queue>() <= 432, "an empty queue must stay small");
+impl Empty for [Option<Box<Level>>; 10] {
+    const EMPTY: &'static Self = &[const { None }; 10];
+}
+
+/// The collections of a queue that are empty while messages simply flow. They share one allocation.
+#[derive(Debug, Default)]
+pub(crate) struct Rare {
+    /// Messages in transactions that are not decided, by what tells that they are sent again: as many as these have such messages.
+    pub(crate) claims: BTreeMap<IdentityKey, TxnId>,
+    /// Entries that wait for their record, because they came back or are suspects: ticket, level, number. Tickets ascend.
+    pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
+    /// Entries on their way to other queues.
+    pub(crate) doomed: BTreeMap<(u8, Sequence), Doomed>,
+    /// Their bytes.
+    pub(crate) doomed_bytes: u64,
+    pub(crate) damaged: BTreeSet<(u8, Sequence)>,
+    pub(crate) purges: VecDeque<Purge>,
+    pub(crate) moves: VecDeque<Mover>,
+}
+
+impl Empty for Rare {
+    const EMPTY: &'static Rare = &Rare {
+        claims: BTreeMap::new(),
+        held: VecDeque::new(),
+        doomed: BTreeMap::new(),
+        doomed_bytes: 0,
+        damaged: BTreeSet::new(),
+        purges: VecDeque::new(),
+        moves: VecDeque::new(),
+    };
+}
+
+impl Rare {
+    fn is_empty(&self) -> bool {
+        let Rare { claims, held, doomed, doomed_bytes: _, damaged, purges, moves } = self;
+        claims.len() + held.len() + doomed.len() + damaged.len() + purges.len() + moves.len() == 0
+    }
+}
+
+const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
 
 impl Queue {
     /// Estimates the memory of the entries and their indexes, without bodies.
@@ -88,7 +132,7 @@ impl Queue {
     /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
     pub fn shrink_to_fit(&mut self) {
         let is_empty = self.counts.live().0 == 0 && self.pager.is_none();
-        for (level, lists) in self.levels.iter_mut().enumerate() {
+        for (level, lists) in self.levels.allocated().into_iter().flatten().enumerate() {
             if lists.take_if(|lists| is_empty && lists.loading.is_none() && !lists.list.returns.has_cursors()).is_some()
             {
                 self.used &= !(1 << level);
@@ -108,11 +152,7 @@ impl Queue {
         self.timers.release_if(|_| is_empty);
         self.retries.release_if(|_| is_empty);
         self.suspects.release_if(|_| is_empty);
-        self.claims.release_if(BTreeMap::is_empty);
-        self.doomed.release_if(BTreeMap::is_empty);
-        self.damaged.release_if(BTreeSet::is_empty);
-        self.held.release_if(VecDeque::is_empty);
-        self.purges.release_if(VecDeque::is_empty);
-        self.moves.release_if(VecDeque::is_empty);
+        self.rare.release_if(Rare::is_empty);
+        self.levels.release_if(|_| self.used == 0);
     }
 }

@@ -85,12 +85,12 @@ impl Queue {
 
     /// Returns one of the entries that are set aside as unreadable.
     pub fn any_damaged(&self) -> Option<Sequence> {
-        self.damaged.first().map(|(_, sequence)| *sequence)
+        self.rare.damaged.first().map(|(_, sequence)| *sequence)
     }
 
     /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.
     pub fn leaves_for(&self, entry: &EntryView<'_>) -> Option<Reason> {
-        self.doomed.get(&(entry.head.level(), entry.sequence))?.reason()
+        self.rare.doomed.get(&(entry.head.level(), entry.sequence))?.reason()
     }
 
     /// Returns the attached consumers, without browsers.

@@ -227,7 +227,7 @@ impl Queue {
 
     /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
     pub fn is_doomed(&self, sequence: Sequence) -> bool {
-        (0..10).any(|level| self.doomed.contains_key(&(level, sequence)))
+        (0..10).any(|level| self.rare.doomed.contains_key(&(level, sequence)))
     }
 
     /// How many entries wait because their dead-letter queue cannot take them.
@@ -237,7 +237,7 @@ impl Queue {
 
     /// Whether the dead-letter queue cannot take what is dropped, or the expiry queue what has expired.
     fn stuck(&self) -> bool {
-        (self.jammed && !self.doomed.is_empty()) || self.waiting_for_expiry_queue() > 0
+        (self.jammed && !self.rare.doomed.is_empty()) || self.waiting_for_expiry_queue() > 0
     }
 
     /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
@@ -260,7 +260,7 @@ impl Queue {
     /// Whether it holds too much, without what is on its way to other queues.
     fn overflows(&self) -> bool {
         let (messages, bytes) = self.counts.live();
-        let messages = messages - self.doomed.len() as u64;
-        messages > self.limits.messages || bytes - self.doomed_bytes > self.limits.bytes
+        let messages = messages - self.rare.doomed.len() as u64;
+        messages > self.limits.messages || bytes - self.rare.doomed_bytes > self.limits.bytes
     }
 }

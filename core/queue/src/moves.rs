@@ -51,7 +51,7 @@ impl Queue {
     #[cold]
     pub(crate) fn begin_move(&mut self, token: u64, limit: u64, strip_ttl: bool) {
         let left = limit.min(self.counts.of(State::Available));
-        self.moves.push_back(Mover {
+        self.rare.moves.push_back(Mover {
             token,
             below: self.next,
             left,
@@ -72,7 +72,7 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        self.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
+        self.rare.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
         self.errands = true;
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = self.find_live(sequence) {
@@ -84,7 +84,7 @@ impl Queue {
 
     /// Goes on with moves as far as `work` goes.
     pub(crate) fn move_on(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Taken {
-        while let Some(&Mover { token, below, left, window, under_way, moved, .. }) = self.moves.front() {
+        while let Some(&Mover { token, below, left, window, under_way, moved, .. }) = self.rare.moves.front() {
             let oldest = self.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
                 if left > 0 && self.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
@@ -94,7 +94,7 @@ impl Queue {
                     self.mover(token).end();
                     return Taken::Waits;
                 }
-                self.moves.pop_front();
+                self.rare.moves.pop_front();
                 out.push(Effect::Moved { token, count: moved });
                 continue;
             };
@@ -121,15 +121,15 @@ impl Queue {
 
     /// Whether something was offered that may still come back.
     pub(crate) fn move_is_open(&self) -> bool {
-        self.moves.iter().any(|mover| mover.under_way > 0)
+        self.rare.moves.iter().any(|mover| mover.under_way > 0)
     }
 
     fn mover(&mut self, token: u64) -> &mut Mover {
-        self.moves.iter_mut().find(|m| m.token == token).expect("it is under way")
+        self.rare.moves.iter_mut().find(|m| m.token == token).expect("it is under way")
     }
 
     pub(crate) fn move_kind(&self, token: u64) -> MoveKind {
-        self.moves.iter().find(|mover| mover.token == token).expect("a move outlasts its entries").kind
+        self.rare.moves.iter().find(|mover| mover.token == token).expect("a move outlasts its entries").kind
     }
 
     /// An entry that was offered is there now, or cannot be taken: then the move ends.

@@ -43,10 +43,10 @@ impl Queue {
         else {
             return false;
         };
-        if self.doomed.get(&(level, sequence)).is_some_and(|doomed| doomed.reason().is_none()) {
+        if self.rare.doomed.get(&(level, sequence)).is_some_and(|doomed| doomed.reason().is_none()) {
             return false;
         }
-        self.damaged.remove(&(level, sequence));
+        self.rare.damaged.remove(&(level, sequence));
         self.undoom(level, sequence, place);
         self.must(level, place, Event::Purge, turn);
         true

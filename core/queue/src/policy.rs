@@ -22,8 +22,8 @@ impl Queue {
         self.counts.live().0 == 0
             && self.consumers.len() + self.browsers.len() == 0
             && self.transactions().next().is_none()
-            && self.purges.is_empty()
-            && self.moves.is_empty()
+            && self.rare.purges.is_empty()
+            && self.rare.moves.is_empty()
     }
 
     /// Gives a newly published message the queue's delay and time to live, where it has none of its own.

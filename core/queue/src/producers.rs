@@ -209,7 +209,7 @@ impl Queue {
 
     #[cold]
     pub(crate) fn look_for(&mut self, identity: &Identity, txn: Option<TxnId>, turn: &Turn<'_>) -> Known {
-        match self.claims.get(&identity.key()) {
+        match self.rare.claims.get(&identity.key()) {
             // What becomes of the transaction becomes of both.
             Some(claimed) if txn == Some(*claimed) => return Known::Stored,
             Some(claimed) => return Known::Undecided(*claimed),
@@ -257,13 +257,13 @@ impl Queue {
             self.know(numbered, turn);
             numbered.lowest = self.producers.floor(numbered);
         }
-        self.claims.insert(identity.key(), txn);
+        self.rare.claims.insert(identity.key(), txn);
         identity
     }
 
     /// The transaction that has this one is committed, or rolled back.
     pub(crate) fn decide_identity(&mut self, identity: &Identity, commit: bool, at_ms: u64) {
-        self.claims.remove(&identity.key());
+        self.rare.claims.remove(&identity.key());
         match identity {
             Identity::Number(numbered) if commit => {
                 self.producers.expire(at_ms);
@@ -284,7 +284,7 @@ impl Queue {
 
     /// Whether these are claimed for these transactions, and no others for any.
     pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
-        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == *self.claims
+        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == self.rare.claims
     }
 
     /// A new number: if its producer was forgotten meanwhile, this is the highest that it has sent.

@@ -24,13 +24,13 @@ pub(crate) struct Purge {
 impl Queue {
     #[cold]
     pub(crate) fn begin_purge(&mut self, token: u64) {
-        self.purges.push_back(Purge { token, below: self.next, count: 0, delayed: Timer::default() });
+        self.rare.purges.push_back(Purge { token, below: self.next, count: 0, delayed: Timer::default() });
         self.errands = true;
     }
 
     /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
     pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
-        let purge = self.purges.iter_mut().find(|purge| purge.token == token)?;
+        let purge = self.rare.purges.iter_mut().find(|purge| purge.token == token)?;
         if stop {
             purge.below = 0;
         }
@@ -39,7 +39,7 @@ impl Queue {
 
     /// Goes on with purges as far as `work` goes.
     pub(crate) fn purge(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Taken {
-        while let Some(&purge) = self.purges.front() {
+        while let Some(&purge) = self.rare.purges.front() {
             while let Some((level, sequence)) = self.purgeable(purge.below) {
                 let place = self.find(level, sequence).expect("what is ready or set aside is in its list");
                 let ready = self.list(level).slot(place).packed.state() == State::Available;
@@ -50,15 +50,15 @@ impl Queue {
                     return Taken::Work;
                 }
                 *work -= 1;
-                self.damaged.remove(&(level, sequence));
+                self.rare.damaged.remove(&(level, sequence));
                 self.undoom(level, sequence, place);
                 self.must(level, place, Event::Purge, turn);
-                self.purges.front_mut().expect("it is under way").count += 1;
+                self.rare.purges.front_mut().expect("it is under way").count += 1;
             }
             if self.want_page_below(purge.below) {
                 return Taken::Waits;
             }
-            let done = self.purges.pop_front().expect("it is under way");
+            let done = self.rare.purges.pop_front().expect("it is under way");
             out.push(Effect::Purged { token: done.token, count: done.count });
         }
         Taken::All
@@ -66,8 +66,8 @@ impl Queue {
 
     /// Follows the loading of entries whose timers a purge may have passed.
     pub(crate) fn restart_purge_of_delayed(&mut self) {
-        if !self.purges.is_empty() {
-            self.purges[0].delayed = Timer::default();
+        if !self.rare.purges.is_empty() {
+            self.rare.purges[0].delayed = Timer::default();
         }
     }
 
@@ -76,9 +76,10 @@ impl Queue {
         if let Some((level, sequence, _)) = self.oldest_ready().filter(|(_, sequence, _)| *sequence < below) {
             return Some((level, sequence));
         }
-        let delayed = self.timers.delayed_below(below, &mut self.purges.front_mut()?.delayed);
+        let delayed = self.timers.delayed_below(below, &mut self.rare.purges.front_mut()?.delayed);
         let leaving = || [&*self.retries, &self.timers.expired].iter().find_map(|retries| retries.waiting_below(below));
         let scheduled = delayed.or_else(leaving).map(|(sequence, level)| (level, sequence));
-        scheduled.or_else(|| (0..10).find_map(|level| self.damaged.range((level, 0)..(level, below)).next().copied()))
+        scheduled
+            .or_else(|| (0..10).find_map(|level| self.rare.damaged.range((level, 0)..(level, below)).next().copied()))
     }
 }

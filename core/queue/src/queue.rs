@@ -8,7 +8,7 @@ use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::{PackedCounts, Stats};
 use crate::entry::{Event, Illegal, Record, State, Transition};
 use crate::exclusions::Exclusions;
-use crate::footprint::Lazy;
+use crate::footprint::{Lazy, Rare};
 use crate::history::{Histories, NONE};
 use crate::ids::Ids;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
@@ -17,12 +17,9 @@ use crate::limits::Limits;
 use crate::list::{List, Place};
 use crate::marks::Marks;
 use crate::matching::Matcher;
-use crate::moves::Mover;
 use crate::options::ConsumerOptions;
 use crate::paging::Pager;
 use crate::producers::Producers;
-use crate::purge::Purge;
-use crate::relocate::Doomed;
 use crate::retries::Retries;
 use crate::single_marks::SingleMarks;
 use crate::slot::{Flag, Packed, Slot};
@@ -30,11 +27,10 @@ use crate::suspects::{Doubt, Suspects};
 use crate::timers::Timers;
 use crate::transactions::Transactions;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use packhorse_model::{
-    Content, Head, IdentityKey, Overlay, Planted, Policy, QueueId, QueueName, QueueSettings, Seed, Sequence, TxnId,
-    planted,
+    Content, Head, Overlay, Planted, Policy, QueueId, QueueName, QueueSettings, Seed, Sequence, planted,
 };
 use packhorse_store::{Load, Op, RESERVE, RecoveredEntry, Stored, Ticket};
 
@@ -68,7 +64,7 @@ pub struct Queue {
     reserved: Sequence,
     /// A reservation on its way.
     reserving: Option<(Ticket, Sequence)>,
-    pub(crate) levels: [Option<Box<Level>>; 10],
+    pub(crate) levels: Lazy<[Option<Box<Level>>; 10]>,
     /// Which of them there are, a bit each.
     pub(crate) used: u16,
     pub(crate) histories: Lazy<Histories>,
@@ -84,21 +80,11 @@ pub struct Queue {
     pub(crate) transactions: Lazy<Transactions>,
     pub(crate) producers: Lazy<Producers>,
     pub(crate) ids: Lazy<Ids>,
-    /// Messages in transactions that are not decided, by what tells that they are sent again: as many as these have such messages.
-    pub(crate) claims: Lazy<BTreeMap<IdentityKey, TxnId>>,
-    /// Entries that wait for their record, because they came back or are suspects: ticket, level, number. Tickets ascend.
-    pub(crate) held: Lazy<VecDeque<(Ticket, u8, Sequence)>>,
-    /// Entries on their way to other queues.
-    pub(crate) doomed: Lazy<BTreeMap<(u8, Sequence), Doomed>>,
-    /// Their bytes.
-    pub(crate) doomed_bytes: u64,
+    pub(crate) rare: Lazy<Rare>,
     pub(crate) retries: Lazy<Retries>,
     pub(crate) timers: Lazy<Timers>,
     /// The dead-letter queue had no room the last time it was asked.
     pub(crate) jammed: bool,
-    pub(crate) damaged: Lazy<BTreeSet<(u8, Sequence)>>,
-    pub(crate) purges: Lazy<VecDeque<Purge>>,
-    pub(crate) moves: Lazy<VecDeque<Mover>>,
     pub(crate) browsers: Lazy<Browsers>,
     pub(crate) lanes: Lazy<Lanes>,
     pub(crate) limits: Limits,
@@ -135,7 +121,7 @@ impl Queue {
             reserved,
             reserving: None,
             paused: false,
-            levels: Default::default(),
+            levels: Lazy::default(),
             used: 0,
             histories: Lazy::default(),
             consumers: Lazy::default(),
@@ -150,16 +136,10 @@ impl Queue {
             transactions: Lazy::default(),
             producers: Lazy::default(),
             ids: Lazy::default(),
-            claims: Lazy::default(),
-            held: Lazy::default(),
-            doomed: Lazy::default(),
-            damaged: Lazy::default(),
-            doomed_bytes: 0,
+            rare: Lazy::default(),
             retries: Lazy::default(),
             timers: Lazy::default(),
             jammed: false,
-            purges: Lazy::default(),
-            moves: Lazy::default(),
             browsers: Lazy::default(),
             lanes: Lazy::default(),
             limits: Limits::default(),
@@ -296,7 +276,7 @@ impl Queue {
     pub fn awaits(&self) -> Option<Ticket> {
         let levels = self.used_levels().filter_map(|l| l.staged.front().map(|(ticket, _)| *ticket));
         let reserving = self.reserving.map(|(ticket, _)| ticket);
-        let others = [reserving, self.held.front().map(|h| h.0), self.marks.awaits(), self.transactions.awaits()];
+        let others = [reserving, self.rare.held.front().map(|h| h.0), self.marks.awaits(), self.transactions.awaits()];
         levels.chain(others.into_iter().flatten()).min()
     }
 
@@ -305,7 +285,7 @@ impl Queue {
     pub fn waits(&self) -> bool {
         self.used_levels().any(|l| !l.staged.is_empty())
             || self.reserving.is_some()
-            || !self.held.is_empty()
+            || !self.rare.held.is_empty()
             || self.marks.awaits().is_some()
             || self.transactions.awaits().is_some()
     }
@@ -609,10 +589,10 @@ impl Queue {
                 self.must(level, place, Event::Durable, turn);
             }
         }
-        while let Some(&(ticket, level, sequence)) = self.held.front()
+        while let Some(&(ticket, level, sequence)) = self.rare.held.front()
             && ticket <= up_to
         {
-            self.held.pop_front();
+            self.rare.held.pop_front();
             // It may have been purged meanwhile.
             if let Some(place) = self.find(level, sequence) {
                 self.list_mut(level).slot_mut(place).packed.set(Flag::Held, false);
@@ -705,7 +685,7 @@ impl Queue {
                 (h.doubt, h.crashes, h.passed) = (Doubt::No, 0, 0);
                 if stored && persistent && transition.record == Record::Redeliver {
                     slot.packed.set(Flag::Held, true);
-                    self.held.push_back((turn.ticket, level, sequence));
+                    self.rare.held.push_back((turn.ticket, level, sequence));
                     let forgets = h.deliveries > 1 && planted(Planted::ForgetCount);
                     let recorded = h.deliveries - u32::from(forgets);
                     turn.batch.push(Op::Redeliver {
@@ -771,7 +751,7 @@ impl Queue {
     pub(crate) fn hold(&mut self, level: u8, sequence: Sequence, turn: &Turn<'_>) {
         let place = self.find(level, sequence).expect("what is ready is in its list");
         self.list_mut(level).slot_mut(place).packed.set(Flag::Held, true);
-        self.held.push_back((turn.ticket, level, sequence));
+        self.rare.held.push_back((turn.ticket, level, sequence));
     }
 
     /// What [`Queue::errands`] must say.
@@ -779,15 +759,15 @@ impl Queue {
         let ending = !self.transactions.ending.is_empty();
         ending
             || self.limits.drops()
-            || !self.purges.is_empty()
-            || !self.moves.is_empty()
+            || !self.rare.purges.is_empty()
+            || !self.rare.moves.is_empty()
             || self.browsers.len() > 0
             || self.keeps_last_values()
     }
 
     /// Whether the record that holds this entry back is in this turn's batch.
     pub(crate) fn held_by(&self, turn: &Turn<'_>) -> bool {
-        self.held.back().is_some_and(|(ticket, ..)| *ticket == turn.ticket)
+        self.rare.held.back().is_some_and(|(ticket, ..)| *ticket == turn.ticket)
     }
 
     /// Whether a body stored for memory's sake may still be on its way into the store.
@@ -831,8 +811,9 @@ impl Queue {
         if self.errands != self.has_errands() {
             return Err("what is to be done in a dispatch is not known");
         }
-        let doomed = self.doomed.keys().filter_map(|(level, s)| Some(self.list(*level).slot(self.find(*level, *s)?)));
-        if self.doomed_bytes != doomed.map(|slot| slot.packed.length()).sum::<u64>() {
+        let doomed =
+            self.rare.doomed.keys().filter_map(|(level, s)| Some(self.list(*level).slot(self.find(*level, *s)?)));
+        if self.rare.doomed_bytes != doomed.map(|slot| slot.packed.length()).sum::<u64>() {
             return Err("the bytes on their way to other queues are miscounted");
         }
         if histories != self.histories.len() {

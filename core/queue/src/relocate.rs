@@ -87,25 +87,25 @@ impl Queue {
         let sequence = self.list(level).slot(place).sequence;
         let doomed = Doomed { epoch: self.epoch, cause: Cause::Letter { reason, detail } };
         self.epoch = self.epoch.wrapping_add(1);
-        self.doomed_bytes += self.list(level).slot(place).packed.length();
-        self.doomed.insert((level, sequence), doomed);
+        self.rare.doomed_bytes += self.list(level).slot(place).packed.length();
+        self.rare.doomed.insert((level, sequence), doomed);
     }
 
     /// Begins the way to another queue of an entry that nobody holds.
     pub(crate) fn doom(&mut self, key: DeliveryKey, place: Place, cause: Cause, out: &mut Vec<Effect>) {
         let doomed = Doomed { epoch: key.epoch, cause };
         let relocation = self.relocation(key, place, &doomed);
-        self.doomed.insert((key.level, key.sequence), doomed);
-        self.doomed_bytes += relocation.content.length();
+        self.rare.doomed.insert((key.level, key.sequence), doomed);
+        self.rare.doomed_bytes += relocation.content.length();
         out.push(Effect::Relocate(Box::new(relocation)));
     }
 
     /// It is no longer on its way, if it was.
     pub(crate) fn undoom(&mut self, level: u8, sequence: Sequence, place: Place) -> Option<Doomed> {
-        let doomed = self.doomed.remove(&(level, sequence))?;
+        let doomed = self.rare.doomed.remove(&(level, sequence))?;
         self.retries.remove((sequence, level));
         self.timers.expired.remove((sequence, level));
-        self.doomed_bytes -= self.list(level).slot(place).packed.length();
+        self.rare.doomed_bytes -= self.list(level).slot(place).packed.length();
         Some(doomed)
     }
 
@@ -154,7 +154,7 @@ impl Queue {
     }
 
     fn doomed_place(&self, key: DeliveryKey) -> Option<Place> {
-        let doomed = self.doomed.get(&(key.level, key.sequence))?;
+        let doomed = self.rare.doomed.get(&(key.level, key.sequence))?;
         if doomed.epoch != key.epoch {
             return None;
         }
@@ -199,7 +199,7 @@ impl Queue {
 
     pub(crate) fn postpone(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
         let Some(place) = self.doomed_place(key) else { return };
-        if let Cause::Move { token } = self.doomed[&(key.level, key.sequence)].cause {
+        if let Cause::Move { token } = self.rare.doomed[&(key.level, key.sequence)].cause {
             self.undoom(key.level, key.sequence, place);
             self.move_answered(token, false);
             self.must(key.level, place, Event::Stay, turn);
@@ -208,7 +208,7 @@ impl Queue {
         if self.list(key.level).slot(place).packed.state() == State::Acquired {
             self.must(key.level, place, Event::Postpone, turn);
         }
-        let (retries, is_full) = match self.doomed[&(key.level, key.sequence)].cause {
+        let (retries, is_full) = match self.rare.doomed[&(key.level, key.sequence)].cause {
             Cause::Letter { reason: Reason::Expired, .. } => {
                 let timers = &mut *self.timers;
                 (&mut timers.expired, &mut timers.expiry_queue_full)
@@ -229,7 +229,7 @@ impl Queue {
     }
 
     pub(crate) fn offer_relocation(&self, level: u8, sequence: Sequence, out: &mut Vec<Effect>) {
-        let doomed = &self.doomed[&(level, sequence)];
+        let doomed = &self.rare.doomed[&(level, sequence)];
         let key = DeliveryKey { sequence, epoch: doomed.epoch, level };
         let place = self.find(level, sequence).expect("a postponed entry is in its list");
         out.push(Effect::Relocate(Box::new(self.relocation(key, place, doomed))));

@@ -226,7 +226,7 @@ impl Queue {
         let is_scheduled =
             |&&(level, sequence): &&_| slot(level, sequence).is_some_and(|s| s.state() == State::Scheduled);
         if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(level, sequence) != Some(at_ms))
-            || (delayed.len() + self.doomed.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
+            || (delayed.len() + self.rare.doomed.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
                 != self.counts.of(State::Scheduled)
             || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count()
                 != backoffs.keys().filter(|sequence| !self.is_paged(**sequence)).count()

@@ -205,7 +205,7 @@ impl Queue {
             // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
             if holder.is_some()
                 && numbers.0 > 0
-                && let Some(&(ticket, ..)) = self.held.back()
+                && let Some(&(ticket, ..)) = self.rare.held.back()
             {
                 self.transactions.wait(txn, ticket);
             }
@@ -408,11 +408,11 @@ impl Queue {
             }
             RecoveredWork::Number { producer, number, floor } => {
                 let identity = Identity::Number(Numbered { producer, number, lowest: floor, fresh: false });
-                self.claims.insert(identity.key(), txn);
+                self.rare.claims.insert(identity.key(), txn);
                 part.identities.push(identity);
             }
             RecoveredWork::DuplicateId(id) => {
-                self.claims.insert(Identity::Id(id).key(), txn);
+                self.rare.claims.insert(Identity::Id(id).key(), txn);
                 part.identities.push(Identity::Id(id));
             }
             RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {

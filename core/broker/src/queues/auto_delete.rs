@@ -24,15 +24,20 @@ pub(super) struct AutoDelete {
 impl AutoDelete {
     /// Looks at the queue after a dispatch. Returns when to look again.
     #[inline]
-    pub(super) fn check(&mut self, cx: &mut Context, queue: &Queue) -> Option<u64> {
+    pub(super) fn check(state: &mut Option<Box<AutoDelete>>, cx: &mut Context, queue: &Queue) -> Option<u64> {
+        if !queue.policy().auto_delete {
+            *state = None;
+            return None;
+        }
+        let state = state.get_or_insert_default();
         if !is_deletable(queue) {
-            *self = AutoDelete::default();
+            **state = AutoDelete::default();
             return None;
         }
         let delay_us = queue.policy().auto_delete_delay_ms.max(MIN_DELAY_MS) * 1000;
-        let since_us = self.since_us.get_or_insert(cx.now.mono_us);
+        let since_us = state.since_us.get_or_insert(cx.now.mono_us);
         if cx.now.mono_us >= *since_us + delay_us {
-            (*since_us, self.is_probed) = (cx.now.mono_us, true);
+            (*since_us, state.is_probed) = (cx.now.mono_us, true);
             cx.outbox.send(ShardId(0), Body::Links(LinksMail::Probe(queue.id())));
         }
         Some(*since_us + delay_us)
@@ -49,7 +54,8 @@ impl QueueSet {
     pub(super) fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
         let Some(QueueSlot { queue, auto_delete, .. }) = self.slot(id).map(|slot| &self.slots[slot]) else { return };
         let is_subscribed = id.kind() == QueueKind::Topic && self.exact_subscriptions(queue.name()).next().is_some();
-        if auto_delete.is_probed && !is_subscribed && is_deletable(queue) && !self.has_record_in_flight(id) {
+        let is_probed = auto_delete.as_ref().is_some_and(|state| state.is_probed);
+        if is_probed && !is_subscribed && is_deletable(queue) && !self.has_record_in_flight(id) {
             cx.outbox.log(Level::Info, None, format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
             self.delete(cx, id);
         }

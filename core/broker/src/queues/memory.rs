@@ -4,7 +4,7 @@ use super::{QueueSet, QueueSlot};
 use crate::context::Context;
 use crate::idle::IdleSlots;
 use crate::storage::CacheClaim;
-use packhorse_queue::Queue;
+use packhorse_queue::{Empty, Queue};
 use packhorse_store::Loaded;
 
 /// Estimated memory of an empty queue and of a duplicate id, each with its part in the store.
@@ -16,6 +16,10 @@ const DUPLICATE_ID_BYTES: u64 = 272;
 pub(super) struct Footprint {
     claim: CacheClaim,
     index_bytes: u64,
+}
+
+impl Empty for Footprint {
+    const EMPTY: &'static Footprint = &Footprint { claim: CacheClaim::NONE, index_bytes: 0 };
 }
 
 #[derive(Debug, Default)]
@@ -35,7 +39,7 @@ impl Memory {
         self.idle.mark_used(slot, cx.now.mono_us);
     }
 
-    pub(super) fn remove(&mut self, cx: &mut Context, mut footprint: Footprint) {
+    pub(super) fn remove(&mut self, cx: &mut Context, footprint: &mut Footprint) {
         cx.storage.update_claim(&mut footprint.claim, (0, 0));
         self.index_bytes -= footprint.index_bytes;
     }
@@ -68,10 +72,13 @@ impl QueueSet {
 
     pub(super) fn shrink_idle(&mut self, cx: &Context) {
         self.memory.idle.sweep(cx.now.mono_us, |slot| {
-            let Some(QueueSlot { queue, producers, waiting, watch, .. }) = self.slots.get_mut(slot) else { return };
+            let Some(QueueSlot { queue, producers, waiting, watch, footprint, .. }) = self.slots.get_mut(slot) else {
+                return;
+            };
             queue.shrink_to_fit();
             producers.release_if(|producers| producers.is_unused());
             waiting.release_if(|waiting| waiting.is_unused());
+            footprint.release_if(|footprint| footprint.index_bytes == 0 && footprint.claim.is_empty());
             watch.release_if(|watch| watch.is_unused());
         });
     }

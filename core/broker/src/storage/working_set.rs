@@ -23,6 +23,14 @@ pub(crate) struct CacheClaim {
     live_bytes: u64,
 }
 
+impl CacheClaim {
+    pub(crate) const NONE: CacheClaim = CacheClaim { bytes: 0, buffer: 0, live_bytes: 0 };
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0 && self.live_bytes == 0
+    }
+}
+
 impl Storage {
     /// Updates a queue's claim from the number and size of its messages.
     #[inline]

@@ -32,7 +32,7 @@ impl Source {
 impl QueueSet {
     /// Publishes to a topic outside a transaction. Returns whether the confirm must wait for durability.
     pub(in crate::queues) fn publish_to_topic(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) -> bool {
-        self.slots[slot].auto_delete = AutoDelete::default();
+        self.slots[slot].auto_delete.iter_mut().for_each(|state| **state = AutoDelete::default());
         if self.slots[slot].queue.has_backlog() {
             self.pass_on_backlog(cx, slot);
         }
