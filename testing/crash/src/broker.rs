@@ -205,7 +205,15 @@ impl Broker {
 
     /// A request with a body: status and body of the answer.
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
-        crate::http::request(self.http(), method, path, body).unwrap_or_else(|e| panic!("{e}\n{}", self.log_tail()))
+        self.try_request(method, path, body).unwrap_or_else(|e| panic!("{e}\n{}", self.log_tail()))
+    }
+
+    /// As [`Broker::request`], for a request that may end the broker.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub fn try_request(&self, method: &str, path: &str, body: &str) -> Result<(u16, Value), String> {
+        crate::http::request(self.http(), method, path, body)
     }
 
     /// The broker's totals and counts.

@@ -61,6 +61,8 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
     };
     let (what, also) = match op {
         DiskOp::CreateDir { .. } | DiskOp::Create { .. } => (Some("disk.create"), None),
+        // Pre-writing follows the clock, and would make the count of a point unpredictable.
+        DiskOp::Write { name: FileName::PoolTemp(_), .. } => (None, None),
         DiskOp::Write { sync, .. } => (Some("disk.write"), sync.then_some("disk.sync")),
         DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => (Some("disk.sync"), None),
         DiskOp::Rename { .. } => (Some("disk.rename"), None),

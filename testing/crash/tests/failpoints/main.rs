@@ -385,7 +385,10 @@ fn fs_64_a_flush_that_fails_once_ends_it_all_and_nothing_confirmed_is_missing() 
         let worker = produce(&broker, producer(usize::MAX));
         broker.until("confirms come", |_| worker.count() > 500);
         let (name, what) = action.split_once('=').unwrap();
-        ask(&broker, "PUT", &format!("/{name}"), what);
+        // The broker may exit before it has answered.
+        if let Ok((status, answer)) = broker.try_request("PUT", &format!("/api/v1/failpoints/{name}"), what) {
+            assert_eq!(status, 200, "{action}: {answer}");
+        }
         let ended = broker.end();
         assert_eq!(ended.code, Some(70), "{action}: {}", ended.log);
         assert!(ended.last().contains("the storage failed") && ended.last().contains(name), "{}", ended.last());

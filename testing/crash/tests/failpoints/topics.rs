@@ -40,8 +40,10 @@ fn fs_45_a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_eac
         assert_eq!(bench.broker().request("PUT", &format!("/api/v1/queues/q{nth}"), "").0, 201);
     }
     let (mut expected, mut in_doubt) = (0, 0);
-    for n in 1.. {
-        let (branch, mut manager) = (format!("topic-{n}"), bench.client("application"));
+    let mut n = 0;
+    for round in 1..200 {
+        n += 1;
+        let (branch, mut manager) = (format!("topic-{round}"), bench.client("application"));
         ask(bench.broker(), "PUT", "/disk.write", &format!("crash@{n}"));
         let result = publish(&mut manager, &mut bench.ledger, &branch);
         match &result {
@@ -65,8 +67,12 @@ fn fs_45_a_branch_over_queues_and_durable_subscriptions_is_all_or_nothing_at_eac
             depths(broker) == [[expected; HALF]; 2] && broker.get("/api/v1/topics/t").1["pending"] == 0
         });
         if result.is_ok() {
-            break;
+            if in_doubt > 0 {
+                return assert!(expected > 2 * in_doubt, "{in_doubt} {expected}");
+            }
+            // Writes of checkpoints shift the count, so a sweep can miss the write of the commit.
+            n = 0;
         }
     }
-    assert!(in_doubt > 0 && expected > 2 * in_doubt, "{in_doubt} {expected}");
+    panic!("no sweep both left a branch in doubt and ran to its end");
 }

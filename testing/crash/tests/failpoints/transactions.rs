@@ -309,7 +309,8 @@ fn over_fifty(manager: &mut Manager, ledger: &mut Ledger, branch: &str, taken: &
 fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
     const ALL: u64 = HALF as u64;
     let dir = tempfile::tempdir().expect("a folder");
-    let mut bench = Bench::new(dir.path(), &SMALL);
+    // Small segments, but no frequent checkpoints: their writes would shift the count.
+    let mut bench = Bench::new(dir.path(), &SMALL[..2]);
     let (mut in_doubt, mut committed, mut nothing) = (0, 0, 0);
     // Killed before its n-th write (each is synced), until there are no more.
     for n in 1.. {
