@@ -64,7 +64,7 @@ pub fn workloads() -> Vec<Workload> {
             name: "big-blocks-overlapping",
             segment_bytes: 1 << 20,
             slow: 8,
-            turns: 5,
+            turns: 7,
             turn: big_blocks,
             ..base
         },

@@ -9,7 +9,7 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     assert!(all.len() >= 6);
     for workload in &all {
         let tally = crash_everywhere(workload, 1, Points::All);
-        assert!(tally.disk_ops >= 20, "{}: {tally:?}", workload.name);
+        assert!(tally.disk_ops > 20, "{}: {tally:?}", workload.name);
         assert!(!workload.name.starts_with("compaction") || tally.compacted >= 4, "{}: {tally:?}", workload.name);
         recoveries += tally.recoveries;
         checkpoints += tally.checkpoints;
