@@ -33,6 +33,18 @@ fn fs_34_one_branch_acknowledges_what_another_one_has() {
     });
 }
 
+/// Ends a failed branch, and checks that nothing of it exists before or after a crash.
+fn assert_prepare_rolls_back(script: &mut Script, control: Control, x: &Branch, death: Death) {
+    assert_eq!(script.end(control, x, flags::SUCCESS), Some(0));
+    assert_eq!(script.prepare(control, x), Some(104), "XA_RBOTHER");
+    assert_eq!(script.counts(Q), [0; 4]);
+    script.kill(death);
+    restarted(script);
+    let manager = finds(script, &[]);
+    assert_eq!(script.counts(Q), [0; 4]);
+    assert_eq!(script.commit(manager, x), Some(-4));
+}
+
 #[test]
 fn fs_35_an_error_inside_of_a_branch_spoils_it_as_a_whole() {
     deaths(3_500, |script, death| {
@@ -44,14 +56,7 @@ fn fs_35_an_error_inside_of_a_branch_spoils_it_as_a_whole() {
         script.send_in(&tx, sender, 1);
         script.spoil(&tx, sender);
         script.send_in(&tx, sender, 1);
-        assert_eq!(script.end(control, &x, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(control, &x), Some(104), "XA_RBOTHER");
-        assert_eq!(script.counts(Q), [0; 4]);
-        script.kill(death);
-        restarted(script);
-        let manager = finds(script, &[]);
-        assert_eq!(script.counts(Q), [0; 4]);
-        assert_eq!(script.commit(manager, &x), Some(-4));
+        assert_prepare_rolls_back(script, control, &x, death);
     });
 }
 
@@ -87,14 +92,7 @@ fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
         script.set_volume(VOLUME_BYTES, 0);
         script.until("the disk has space", |script| !is_disk_full(script));
         script.send_in(&tx, sender, 1);
-        assert_eq!(script.end(control, &x, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(control, &x), Some(104), "XA_RBOTHER");
-        assert_eq!(script.counts(Q), [0; 4]);
-        script.kill(death);
-        restarted(script);
-        let manager = finds(script, &[]);
-        assert_eq!(script.counts(Q), [0; 4]);
-        assert_eq!(script.commit(manager, &x), Some(-4));
+        assert_prepare_rolls_back(script, control, &x, death);
     });
 }
 
