@@ -11,6 +11,8 @@ use crate::system::System;
 use std::time::Duration;
 
 const QUEUE: &str = "backlog";
+/// Two sets of this size stay below the default limit of queues.
+const MAX_EMPTY_QUEUES: u32 = 40_000;
 const MAX_BACKLOG_MIB: f64 = 512.0;
 
 /// The cost of filling a queue, killing and restarting the broker, and draining the queue in order.
@@ -76,7 +78,7 @@ pub(super) async fn run(options: &Options, system: &System, results: &mut Result
     check("Ratio of the two restart times", restarts[1] / restarts[0], 2.0);
     check("RSS after steady load, MiB", steady_load(start()?, options).await?, 64.0);
     check("Idle connection with two links, KiB", idle_connection(start()?, options.connections).await?, 16.0);
-    check("Empty queue, KiB", empty_queue(start()?, 4 * options.queues).await?, 1.0);
+    check("Empty queue, KiB", empty_queue(start()?, (4 * options.queues).min(MAX_EMPTY_QUEUES)).await?, 1.0);
     check("Disk of a new broker, MiB", new_broker_disk(start()?).await?, DRAINED_LIMIT_MIB);
     for (count, scattered_measure, drained_measure) in [
         (1, "Disk with 40 messages waiting, MiB", "Disk after consuming the 40, MiB"),

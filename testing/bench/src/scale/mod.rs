@@ -64,7 +64,7 @@ pub(crate) struct Options {
     /// MiB of consumed traffic in the disk cases of memory
     #[arg(long, default_value_t = 2560, value_parser = value_parser!(u32).range(320..=1 << 20))]
     traffic: u32,
-    /// Queues for B9; memory uses two sets of four times as many
+    /// Queues for B9; memory uses two sets of four times as many, up to 40,000 each
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..=100_000))]
     queues: u32,
     /// Connections for B10 and memory
