@@ -83,9 +83,9 @@ impl Empty for [Option<Box<Level>>; 10] {
 /// The collections of a queue that are empty while messages simply flow. They share one allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
-    /// Messages in transactions that are not decided, by what tells that they are sent again: as many as these have such messages.
+    /// The undecided transaction that holds each duplicate id or producer number.
     pub(crate) claims: BTreeMap<IdentityKey, TxnId>,
-    /// Entries that wait for their record, because they came back or are suspects: ticket, level, number. Tickets ascend.
+    /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
     pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
     /// Entries on their way to other queues.
     pub(crate) doomed: BTreeMap<(u8, Sequence), Doomed>,
