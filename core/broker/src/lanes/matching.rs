@@ -78,8 +78,10 @@ impl Station {
         for (at, pairing) in self.pairings.iter().enumerate() {
             let (peer, has_selectors) =
                 (pairing.session.peer(), !pairing.pushes() && !pairing.remote.selectors.is_empty());
-            let takes_some = !pairing.evacuates && (pairing.pushes() || pairing.has_demand());
-            if (has_groups || has_selectors) && takes_some && self.route_to(env, peer) == Some(at) {
+            // A peer that gets no messages must not keep its groups, or they would wait forever.
+            let takes_some = pairing.pushes() || pairing.has_demand() && !self.is_bypassed(env, pairing);
+            if (has_groups || has_selectors) && takes_some && !pairing.evacuates && self.route_to(env, peer) == Some(at)
+            {
                 let (all, is_confirmed) = ([(String::new(), u64::MAX)], self.moving_to(peer) == Some(0));
                 let demand = if has_selectors { &pairing.remote.selectors[..] } else { &all };
                 env.update_peer(|queue| queue.set_peer_demand(peer, demand, is_confirmed, now_ms));

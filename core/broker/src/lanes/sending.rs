@@ -178,7 +178,7 @@ impl Station {
         if pairing.pushes() {
             return env.ready();
         }
-        if self.is_exclusive_elsewhere(env, pairing) {
+        if self.is_bypassed(env, pairing) {
             return 0;
         }
         let refuses = self.activity.refusing_ms.is_some();
@@ -188,6 +188,17 @@ impl Station {
             _ if pairing.session.terms.prefer_local => BRIDGE_DELAY_MS,
             _ => 0,
         };
+        let is_due = surplus > 0
+            && self
+                .activity
+                .refusing_ms
+                .or(self.activity.kept_up_ms)
+                .is_none_or(|at_ms| env.has_reached(at_ms + delay_ms));
+        if is_due { surplus } else { 0 }
+    }
+
+    /// Returns whether a peer's demand is ignored, in favor of a shorter path or of an exclusive consumer.
+    pub(super) fn is_bypassed(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
         let path = &pairing.remote.demand;
         let is_shorter = |p: &Pairing| {
             p.may_send
@@ -195,14 +206,7 @@ impl Station {
                 && p.remote.demand.len() < path.len()
                 && covers(&p.remote.selectors, &pairing.remote.selectors)
         };
-        let is_detour = path.len() > 1 && self.pairings.iter().any(is_shorter);
-        let is_due = surplus > 0
-            && self
-                .activity
-                .refusing_ms
-                .or(self.activity.kept_up_ms)
-                .is_none_or(|at_ms| env.has_reached(at_ms + delay_ms));
-        if is_due && !is_detour { surplus } else { 0 }
+        path.len() > 1 && self.pairings.iter().any(is_shorter) || self.is_exclusive_elsewhere(env, pairing)
     }
 
     /// Returns how long messages have had a reason to return to a peer, if they have one now.

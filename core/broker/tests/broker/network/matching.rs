@@ -22,12 +22,16 @@ fn networks(test: impl Fn(&mut Mesh)) {
             }
             mesh.pass(1_000);
             test(mesh);
-            // Groups wait a while for a peer that has gone.
-            mesh.isolated = vec![A, B, C];
-            [A, B, C].into_iter().for_each(|node| mesh.cut(node));
-            mesh.pass(3_000);
+            disconnect(mesh);
         });
     }
+}
+
+fn disconnect(mesh: &mut Mesh) {
+    mesh.isolated = vec![A, B, C];
+    [A, B, C].into_iter().for_each(|node| mesh.cut(node));
+    // Groups wait a while for a peer that has gone.
+    mesh.pass(3_000);
 }
 
 #[derive(Clone, Copy)]
@@ -148,6 +152,36 @@ fn a_group_leaves_a_peer_whose_remaining_consumers_do_not_select_it() {
         send(&mut mesh[A], [grouped(1, "g")]);
         mesh.pass(5_000);
         assert_eq!(local.numbers(mesh), [1]);
+    });
+}
+
+#[test]
+fn a_group_leaves_a_relay_when_a_shorter_route_appears() {
+    meshes(3, |mesh| {
+        [A, C].into_iter().for_each(|node| bridge(mesh, B, node));
+        let owner = Consumer::new(mesh, C, "", 100);
+        send(&mut mesh[A], (0..5).map(|n| grouped(n, "g")));
+        mesh.pass(500);
+        bridge(mesh, A, C);
+        mesh.pass(500);
+        send(&mut mesh[A], (5..10).map(|n| grouped(n, "g")));
+        mesh.pass(5_000);
+        assert_eq!(owner.numbers(mesh), Vec::from_iter(0..10));
+        disconnect(mesh);
+    });
+}
+
+#[test]
+fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
+    networks(|mesh| {
+        configure(&mut mesh[A], "exclusive", "true");
+        let remote = Consumer::new(mesh, B, "", 100);
+        send(&mut mesh[A], [grouped(0, "g")]);
+        mesh.pass(500);
+        let local = Consumer::new(mesh, A, "", 100);
+        send(&mut mesh[A], [grouped(1, "g")]);
+        mesh.pass(5_000);
+        assert_eq!([remote.numbers(mesh), local.numbers(mesh)], [[0], [1]]);
     });
 }
 
