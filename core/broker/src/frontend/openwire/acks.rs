@@ -1,5 +1,6 @@
 //! Acks, and what the outcome of a transaction means for the deliveries that were acknowledged in it.
 
+use super::deferred;
 use super::deliveries::{Deliveries, State};
 use super::subscriber::Subscriber;
 use super::{Connection, Key};
@@ -47,6 +48,9 @@ impl Connection {
         let txn = ack.transaction_id.filter(|_| consumes && !browses);
         let needs_first = txn.is_some() && self.peer.has_reconnected;
         let range = subscriber.and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
+        if ack.kind != AckKind::Delivered {
+            self.note_backlog(key, range.as_ref().filter(|_| txn.is_some()));
+        }
         match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
             (None, Some(range)) if browses => self.settle(broker, key, range, &MessageAck::default()),
             (None, Some(range)) => self.settle(broker, key, range, ack),
@@ -70,6 +74,19 @@ impl Connection {
             self.respond_when_durable(broker);
         }
         Ok(())
+    }
+
+    /// Decides whether the consumer's next messages are deferred, from what it has `acknowledged` in a transaction.
+    fn note_backlog(&mut self, key: Key, acknowledged: Option<&RangeInclusive<i64>>) {
+        let Some(Subscriber { deliveries, has_backlog, .. }) = self.consumers.touch(key) else { return };
+        let unsent = self.output.deferred.first_sequence().unwrap_or(i64::MAX);
+        *has_backlog = acknowledged.is_some_and(|range| {
+            let count = deliveries.count(*range.start(), *range.end() + 1);
+            deferred::can_wait(count, deliveries.count(*range.end() + 1, unsent))
+        });
+        if !*has_backlog {
+            self.output.send_deferred();
+        }
     }
 
     fn settle(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, ack: &MessageAck<'_>) {

@@ -175,6 +175,9 @@ impl Connection {
             self.heartbeats.on_received(broker.mono_ms());
         }
         self.check_heartbeats(broker);
+        if self.output.deferred.deadline_ms().is_some_and(|at_ms| at_ms <= broker.mono_ms()) {
+            self.output.send_deferred();
+        }
         self.consumers.wake_due(broker.mono_ms());
         self.serve_consumers(broker);
     }
@@ -197,7 +200,13 @@ impl Connection {
             return Status::Closed;
         }
         let retry_ms = self.update_reading(broker);
-        let deadlines = [retry_ms, self.phase_deadline_ms, self.heartbeats.deadline_ms(), self.consumers.deadline_ms()];
+        let deadlines = [
+            retry_ms,
+            self.phase_deadline_ms,
+            self.heartbeats.deadline_ms(),
+            self.consumers.deadline_ms(),
+            self.output.deferred.deadline_ms(),
+        ];
         Status::Open { deadline_ms: deadlines.into_iter().flatten().min() }
     }
 

@@ -300,6 +300,7 @@ impl Connection {
 
     pub(super) fn close_consumer(&mut self, broker: &mut Broker<'_>, key: Key, departure: Departure) {
         let Some(Subscriber { mut sources, mut deliveries, .. }) = self.consumers.remove(key) else { return };
+        self.output.send_deferred();
         self.cancel_openings(broker, key);
         self.temporaries.stop_advising(key);
         let (last_seen, mut reason) = match departure {

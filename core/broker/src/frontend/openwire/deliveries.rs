@@ -63,7 +63,17 @@ impl Deliveries {
             .map(|delivery| delivery.sequence)
     }
 
+    /// Returns how many deliveries have a sequence number from `start` up to, but excluding, `end`.
+    pub(super) fn count(&self, start: i64, end: i64) -> usize {
+        self.index_of(end).saturating_sub(self.index_of(start))
+    }
+
     fn index_of(&self, sequence: i64) -> usize {
+        let (Some(first), Some(last)) = (self.list.front(), self.list.back()) else { return 0 };
+        // The numbers of a connection's only consumer usually have no gaps.
+        if (last.sequence - first.sequence) as usize == self.list.len() - 1 {
+            return (sequence.clamp(first.sequence, last.sequence + 1) - first.sequence) as usize;
+        }
         self.list.partition_point(|delivery| delivery.sequence < sequence)
     }
 

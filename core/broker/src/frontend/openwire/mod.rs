@@ -6,6 +6,7 @@
 mod acks;
 mod connection;
 mod consumers;
+mod deferred;
 mod deliveries;
 mod destinations;
 mod groups;

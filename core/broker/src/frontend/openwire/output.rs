@@ -1,9 +1,12 @@
 //! The frames that wait to be written, and the Java exceptions that errors become.
 
 use super::Key;
+use super::deferred::Deferred;
 use crate::content::openwire::Scratch;
 use crate::error::{Error, ErrorKind};
-use packhorse_openwire::{Command, ConnectionError, ExceptionResponse, Frame, Message, MessageDispatch, Throwable};
+use packhorse_openwire::{
+    Command, ConnectionError, ConsumerId, ExceptionResponse, Frame, Message, MessageDispatch, Throwable,
+};
 use packhorse_txn::Code;
 use std::sync::Arc;
 
@@ -14,6 +17,7 @@ pub(super) const KEPT_BYTES: usize = 4 << 20;
 pub(super) struct Output {
     bytes: Vec<u8>,
     written: usize,
+    pub(super) deferred: Deferred,
     /// No message is dispatched while this many bytes wait.
     limit: usize,
     /// Bytes of other frames than messages that were added since the output became full.
@@ -46,6 +50,7 @@ impl Output {
 
     pub(super) fn shrink(&mut self) {
         self.bytes.shrink_to_fit();
+        self.deferred.shrink();
         self.scratch = Scratch::default();
     }
 
@@ -69,18 +74,35 @@ impl Output {
     }
 
     /// Delivers a message under the next sequence number. `None` ends a pull or a browse.
-    pub(super) fn dispatch(&mut self, to: Key, mut message: Option<Message<'_>>) {
+    pub(super) fn dispatch(&mut self, to: Key, message: Option<Message<'_>>) {
+        self.send_deferred();
+        let connection_id = self.connection_id.clone();
+        let command = self.number(to.consumer_id(&connection_id), message);
+        self.send(command);
+    }
+
+    /// As [`Output::dispatch`], but adds the message to the deferred batch.
+    pub(super) fn defer(&mut self, to: Key, message: Message<'_>, now_ms: u64) {
+        let connection_id = self.connection_id.clone();
+        let command = self.number(to.consumer_id(&connection_id), Some(message));
+        Frame::new(command).encode(self.deferred.buffer(self.sequence, now_ms));
+    }
+
+    pub(super) fn send_deferred(&mut self) {
+        self.deferred.move_to(&mut self.bytes);
+    }
+
+    fn number<'a>(&mut self, consumer_id: ConsumerId<'a>, mut message: Option<Message<'a>>) -> MessageDispatch<'a> {
         if let Some(message) = &mut message {
             self.sequence += 1;
             message.message_id.broker_sequence_id = self.sequence;
         }
-        let connection_id = self.connection_id.clone();
-        self.send(MessageDispatch {
-            consumer_id: to.consumer_id(&connection_id),
+        MessageDispatch {
+            consumer_id,
             destination: message.map(|message| message.destination),
             redelivery_counter: message.map_or(0, |message| message.redelivery_counter),
             message,
-        });
+        }
     }
 
     /// Fails the command with this id, or else notifies the client's exception listener.

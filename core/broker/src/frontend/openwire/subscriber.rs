@@ -51,6 +51,8 @@ pub(super) struct Subscriber {
     pub(super) browses: bool,
     pub(super) sources: BTreeMap<u32, Source>,
     pub(super) deliveries: Deliveries,
+    /// Its latest ack has shown that further messages can be deferred.
+    pub(super) has_backlog: bool,
     groups: Groups,
     /// Links that must open before the first dispatch.
     pub(super) unopened: usize,
@@ -78,6 +80,7 @@ impl Subscriber {
             browses,
             sources: BTreeMap::new(),
             deliveries: Deliveries::default(),
+            has_backlog: false,
             groups: Groups::default(),
             unopened: 0,
             prefetch: prefetch.max(0) as u32,
@@ -355,7 +358,11 @@ impl Subscriber {
         {
             reply_to.name = alias.into();
         }
-        output.dispatch(self.key, Some(message));
+        if self.has_backlog && self.prefetch > 0 && output.deferred.has_room(content.len()) {
+            output.defer(self.key, message, broker.mono_ms());
+        } else {
+            output.dispatch(self.key, Some(message));
+        }
         self.deliveries.push(output.sequence, link, id, &message.message_id);
         output.scratch = scratch;
         if self.pull.is_some() {

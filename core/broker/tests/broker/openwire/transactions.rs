@@ -171,3 +171,72 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
         assert_eq!((peek(world, "out").as_str(), world.queue("q").counters.depth), ("9 8 9", 0));
     });
 }
+
+/// Commits the receipt of these messages.
+fn commit(world: &mut World, jms: &mut Jms, first: i64, last: i64) {
+    jms.tell(world, txn(Begin, local(last)));
+    jms.tell(world, MessageAck { transaction_id: local(last), ..ack(Standard, first, last) });
+    jms.ok(world, txn(CommitOnePhase, local(last)));
+}
+
+/// Returns a consumer that has committed one message and holds 17 more.
+fn with_backlog(world: &mut World) -> Jms {
+    let mut jms = consuming(world, 18, 1000);
+    commit(world, &mut jms, 1, 1);
+    jms.events(world);
+    jms
+}
+
+#[test]
+fn messages_behind_a_backlog_are_batched_until_the_consumer_catches_up() {
+    each(|world| {
+        let mut jms = with_backlog(world);
+        jms.fill(world, "q", [19, 20]);
+        commit(world, &mut jms, 2, 2);
+        assert_eq!(jms.events(world), "");
+        commit(world, &mut jms, 3, 3);
+        assert_eq!(jms.events(world), "19 20");
+        jms.fill(world, "q", [21]);
+        assert_eq!(jms.events(world), "21");
+    });
+}
+
+#[test]
+fn a_batch_is_limited_in_time_and_size() {
+    each(|world| {
+        let mut jms = with_backlog(world);
+        jms.fill(world, "q", [19]);
+        world.pass(50);
+        assert_eq!(jms.events(world), "19");
+        jms.fill(world, "q", [20]);
+        jms.ok(world, Message { content: Some(&[0; 64 << 10]), ..message("q", 21) });
+        assert_eq!(jms.events(world), "20 21");
+    });
+}
+
+#[test]
+fn nothing_is_batched_after_a_large_transaction_or_a_plain_ack() {
+    for is_transacted in [true, false] {
+        each(|world| {
+            let mut jms = consuming(world, 25, 1000);
+            if is_transacted {
+                commit(world, &mut jms, 1, 6)
+            } else {
+                jms.tell(world, ack(Standard, 1, 1))
+            }
+            jms.events(world);
+            jms.fill(world, "q", [26]);
+            assert_eq!(jms.events(world), "26");
+        });
+    }
+}
+
+#[test]
+fn a_batched_message_returns_in_order_when_its_consumer_closes() {
+    each(|world| {
+        let mut jms = with_backlog(world);
+        jms.fill(world, "q", [19]);
+        jms.ok(world, close_consumer(1));
+        assert_eq!(peek(world, "q"), Vec::from_iter((2..20).map(|n| n.to_string())).join(" "));
+    });
+}
