@@ -123,7 +123,9 @@ impl Connection {
 
     /// Makes an asynchronous send return its share of the producer's window, whatever its result.
     fn charge_window(&mut self, key: Key, size: i32) {
-        let has_window = || self.producers.senders.get(&key).is_some_and(|sender| sender.has_window);
+        // A failover client keeps using a producer whose replay has failed, and ignores an ack that it does not need.
+        let is_replayed = self.peer.has_reconnected;
+        let has_window = || self.producers.senders.get(&key).map_or(is_replayed, |sender| sender.has_window);
         if self.replies.current == Expects::Nothing && has_window() {
             self.replies.current = Expects::Window(key, size);
         }

@@ -243,3 +243,13 @@ fn a_network_connector_forwards_once_per_queue_and_not_in_duplex() {
         assert!(duplex.is_closed(world) && duplex.error.contains("duplex"));
     });
 }
+
+#[test]
+fn a_producer_whose_replay_failed_gets_its_window_back() {
+    each(|world| {
+        let (mut jms, name) = (super::failover::reconnect(world), "temp-queue://other:1");
+        assert_eq!(jms.call(world, windowed(name)), NO_DESTINATION);
+        jms.tell(world, Message { producer_id: producer(2), content: Some(b"abc"), ..message(name, 1) });
+        assert!(jms.events(world).starts_with("window+1027"));
+    });
+}
