@@ -723,6 +723,8 @@ impl Queue {
                 }
             }
             State::Gone => {
+                // Lookups still find the tombstone, whereas its history is freed or reused.
+                list.slot_mut(place).packed.history = NONE;
                 list.bury(place);
                 if let Some(lanes) = self.lanes.allocated() {
                     lanes.remove_origin(sequence);

@@ -429,3 +429,20 @@ fn a_poison_one_that_takes_its_time_is_found_too() {
         assert!(delay_ms > 400 || dead.len() == 1, "after {delay_ms} ms: {dead:?}");
     }
 }
+
+#[test]
+fn a_suspect_may_be_purged_before_its_mark_is_durable() {
+    let mut rig = Rig::new(2);
+    rig.send_all(1);
+    assert!(life(&mut rig, 1, 0).1);
+    let mut rig = rig.crash(1);
+    let consumer = rig.subscribe(Q, 1);
+    rig.credit(Q, consumer, 1);
+    rig.turns();
+    rig.handle(Q, Input::Purge { token: 1 });
+    rig.send(Q, 1, 4, true);
+    rig.turns();
+    rig.shrink(Q);
+    rig.flush();
+    assert_eq!(Vec::from_iter(rig.take(consumer).iter().map(Got::number)), [1]);
+}

@@ -224,9 +224,13 @@ impl Rig {
             more |= self.lend(id, |queue, turn, _| queue.page_out(window, turn));
             let load = self.lend(id, |queue, _, _| queue.take_page_load(window));
             self.page_loads.extend(load);
-            self.lend(id, |queue, _, _| queue.shrink_to_fit());
+            self.shrink(id);
         }
         more
+    }
+
+    pub(crate) fn shrink(&mut self, id: QueueId) {
+        self.lend(id, |queue, _, _| queue.shrink_to_fit());
     }
 
     fn run_effects(&mut self, id: QueueId) {
