@@ -376,13 +376,12 @@ impl Transactions {
         if committed != Some(false) && transaction.commit_from.is_none() {
             return Err(format!("an answer to the commit of transaction {id}, which was not asked for"));
         }
-        if transaction.committed.is_some() || transaction.rolled_back.is_some() {
-            return Err(format!("a second answer for transaction {id}"));
-        }
-        match committed {
-            Some(true) => transaction.committed = Some(moment),
-            Some(false) => transaction.rolled_back = Some(moment),
-            None => {}
+        // A client that is killed after recording an outcome may ask again. The first answer counts.
+        match (committed, transaction.committed, transaction.rolled_back) {
+            (Some(true), first, None) => transaction.committed = first.or(Some(moment)),
+            (Some(false), None, first) => transaction.rolled_back = first.or(Some(moment)),
+            (Some(_), ..) => return Err(format!("a second answer for transaction {id} contradicts the first")),
+            (None, ..) => {}
         }
         Ok(())
     }

@@ -349,6 +349,7 @@ fn a_history_that_contradicts_itself_is_refused() {
         (Story::of(1).at(1, 0, commit(1)).at(2, 0, commit(1)), "is asked for again"),
         (Story::of(1).at(1, 0, branch(1, "x")).at(2, 0, commit(1)), "is a branch"),
         (Story::of(1).at(1, 0, commit(1)).at(2, 0, commit_ok(1)).at(3, 0, rollback_ok(1)), "a second answer"),
+        (Story::of(1).at(1, 0, commit(1)).at(2, 0, rollback_ok(1)).at(3, 0, commit_ok(1)), "a second answer"),
         (Story::of(2).at(1, 0, xa(XaVerb::Commit, "x")).at(2, 1, answer(XaVerb::Commit, "x", 0)), "nothing like it"),
         (Story::of(1).at(1, 0, xa(XaVerb::Commit, "x")).at(2, 0, answer(XaVerb::Prepare, "x", 0)), "nothing like it"),
         (Story::of(2).at(1, 0, recover()).at(2, 1, listed("x")), "was not asked for"),
@@ -361,6 +362,14 @@ fn a_history_that_contradicts_itself_is_refused() {
         let sources: Vec<_> = files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
         let error = check(&sources).expect_err(what);
         assert!(error.what.contains(what), "{error}");
+    }
+}
+
+#[test]
+fn a_successor_may_learn_the_outcome_of_a_commit_again() {
+    for outcome in [commit_ok, rollback_ok] {
+        let story = Story::of(2).at(1, 0, begin(1)).at(2, 0, commit(1)).at(3, 0, outcome(1));
+        assert_eq!(story.at(4, 1, commit_unknown(1)).at(5, 1, outcome(1)).broken(), []);
     }
 }
 
