@@ -179,11 +179,13 @@ fn commit(world: &mut World, jms: &mut Jms, first: i64, last: i64) {
     jms.ok(world, txn(CommitOnePhase, local(last)));
 }
 
-/// Returns a consumer that has committed one message and holds 17 more.
+/// Returns a consumer that has committed message 1 and holds 17 more, while message 19 waits in a batch.
 fn with_backlog(world: &mut World) -> Jms {
     let mut jms = consuming(world, 18, 1000);
     commit(world, &mut jms, 1, 1);
     jms.events(world);
+    jms.fill(world, "q", [19]);
+    assert_eq!(jms.events(world), "");
     jms
 }
 
@@ -191,7 +193,7 @@ fn with_backlog(world: &mut World) -> Jms {
 fn messages_behind_a_backlog_are_batched_until_the_consumer_catches_up() {
     each(|world| {
         let mut jms = with_backlog(world);
-        jms.fill(world, "q", [19, 20]);
+        jms.fill(world, "q", [20]);
         commit(world, &mut jms, 2, 2);
         assert_eq!(jms.events(world), "");
         commit(world, &mut jms, 3, 3);
@@ -205,10 +207,10 @@ fn messages_behind_a_backlog_are_batched_until_the_consumer_catches_up() {
 fn a_batch_is_limited_in_time_and_size() {
     each(|world| {
         let mut jms = with_backlog(world);
-        jms.fill(world, "q", [19]);
         world.pass(50);
         assert_eq!(jms.events(world), "19");
         jms.fill(world, "q", [20]);
+        assert_eq!(jms.events(world), "");
         jms.ok(world, Message { content: Some(&[0; 64 << 10]), ..message("q", 21) });
         assert_eq!(jms.events(world), "20 21");
     });
@@ -235,7 +237,6 @@ fn nothing_is_batched_after_a_large_transaction_or_a_plain_ack() {
 fn a_batched_message_returns_in_order_when_its_consumer_closes() {
     each(|world| {
         let mut jms = with_backlog(world);
-        jms.fill(world, "q", [19]);
         jms.ok(world, close_consumer(1));
         assert_eq!(peek(world, "q"), Vec::from_iter((2..20).map(|n| n.to_string())).join(" "));
     });
