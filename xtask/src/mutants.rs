@@ -52,7 +52,9 @@ const SUBJECTS: [Subject; 3] = [
         name: "settle",
         file: "core/queue/src/settle.rs",
         judges: &[
-            &["--package", "packhorse-queue", "--test", "it", "--", "scenarios::", "browse::", "poison::"],
+            &["--package", "packhorse-queue", "--test", "it", "--", "outcomes::", "browse::", "poison::"],
+            &["--package", "packhorse-queue", "--test", "it", "scenarios::"],
+            &["--package", "packhorse-queue", "--test", "it", "transactions::"],
             &["--package", "packhorse-queue", "--test", "it", "model::"],
         ],
     },
@@ -211,6 +213,8 @@ impl Yard {
         // Built once, run for a moment.
         cargo.env("CARGO_TARGET_DIR", &self.target).env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
         cargo.env("CARGO_PROFILE_DEV_DEBUG", "none").env("RUSTFLAGS", "-Awarnings");
+        // Nobody reads the failing case.
+        cargo.env("PROPTEST_MAX_SHRINK_ITERS", "0");
         cargo
     }
 }
@@ -249,7 +253,7 @@ mod tests {
     fn every_subject_exists_and_yields_mutants() {
         for subject in SUBJECTS {
             let source = fs::read_to_string(workspace::root().join(subject.file)).expect(subject.file);
-            assert!(changes(&source).len() >= 5, "{}", subject.file);
+            assert!(changes(&source).len() >= source.lines().count() / 10, "{}", subject.file);
         }
     }
 }

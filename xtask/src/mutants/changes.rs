@@ -73,23 +73,21 @@ const NAMES: &[(&[&str], &[&str])] = &[
 /// All changes of a file's lines.
 pub(super) fn changes(text: &str) -> Vec<Change> {
     let mut all: Vec<Change> = Vec::new();
-    let mut in_function = false;
+    // The line that closes the current function.
+    let mut closing: Option<String> = None;
     for (at, line) in text.lines().enumerate() {
         if line.starts_with("#[cfg(test)]") {
             break;
         }
         let code = line.trim();
-        let begins = ["fn ", "pub fn ", "pub(crate) fn ", "pub(super) fn "].iter().any(|word| code.starts_with(word));
-        if begins {
-            in_function = true;
+        let indent = &line[..line.len() - line.trim_start().len()];
+        if begins_function(code) {
+            closing.get_or_insert_with(|| format!("{indent}}}"));
             continue;
         }
-        // The end of a function of a type, or of a free one.
-        if line == "    }" || line == "}" {
-            in_function = false;
-        }
+        closing.take_if(|closing| closing == line);
         let skipped = code.is_empty() || ["//", "#[", "use ", "debug_assert", "}"].iter().any(|w| code.starts_with(w));
-        if !in_function || skipped {
+        if closing.is_none() || skipped {
             continue;
         }
         let mut add = |after: Option<String>| {
@@ -115,7 +113,6 @@ pub(super) fn changes(text: &str) -> Vec<Change> {
         if let Some(condition) = code.strip_prefix("if ").and_then(|rest| rest.strip_suffix(" {"))
             && !condition.starts_with("let ")
         {
-            let indent = &line[..line.len() - line.trim_start().len()];
             add(Some(format!("{indent}if !({condition}) {{")));
         }
         let statement = code.ends_with(';') && !code.starts_with("let ") && !code.starts_with("return");
@@ -130,6 +127,11 @@ pub(super) fn changes(text: &str) -> Vec<Change> {
         }
     }
     all
+}
+
+fn begins_function(code: &str) -> bool {
+    let is_qualifier = |word: &str| matches!(word, "pub" | "const" | "async" | "unsafe") || word.starts_with("pub(");
+    code.split(' ').find(|word| !is_qualifier(word)) == Some("fn")
 }
 
 /// Each name that stands behind one of the prefixes becomes the next one in the list.
@@ -180,6 +182,14 @@ mod tests {
             ]
         );
         assert!(of("        matches!(x, A | B)").contains(&"matches!(x, A)".to_owned()));
+    }
+
+    #[test]
+    fn the_whole_body_of_each_kind_of_function_is_mutated() {
+        for start in ["fn", "const fn", "pub(crate) const fn", "pub async fn"] {
+            let text = format!("{start} f() {{\n    loop {{\n    }}\n    g();\n}}\nconst A: u8 = 1;\n");
+            assert_eq!(changes(&text).iter().map(|change| change.line).collect::<Vec<_>>(), [4], "{start}");
+        }
     }
 
     #[test]
