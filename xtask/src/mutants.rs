@@ -210,9 +210,7 @@ impl Yard {
 
     fn cargo(&self) -> Command {
         let mut cargo = command::cargo(&self.tree);
-        // Built once, run for a moment.
-        cargo.env("CARGO_TARGET_DIR", &self.target).env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
-        cargo.env("CARGO_PROFILE_DEV_DEBUG", "none").env("RUSTFLAGS", "-Awarnings");
+        cargo.env("CARGO_TARGET_DIR", &self.target).env("RUSTFLAGS", "-Awarnings");
         // Nobody reads the failing case.
         cargo.env("PROPTEST_MAX_SHRINK_ITERS", "0");
         cargo
