@@ -27,6 +27,7 @@ pub(crate) struct Got {
     pub(crate) key: DeliveryKey,
     pub(crate) body: Vec<u8>,
     pub(crate) deliveries: u32,
+    pub(crate) has_overlay: bool,
 }
 
 impl Got {
@@ -245,7 +246,8 @@ impl Rig {
                         _ => Vec::new(),
                     };
                     *self.given.entry(d.consumer).or_default() += 1;
-                    let got = Got { queue: id, key: d.key(), body, deliveries: d.deliveries };
+                    let got =
+                        Got { queue: id, key: d.key(), body, deliveries: d.deliveries, has_overlay: d.has_overlay() };
                     self.got.entry(d.consumer).or_default().push_back(got);
                 }
                 Effect::Load(load) => {

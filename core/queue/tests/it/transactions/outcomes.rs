@@ -84,6 +84,28 @@ fn a_commit_carries_them_out() {
 }
 
 #[test]
+fn a_redelivery_carries_the_annotations_of_a_committed_outcome() {
+    let mut rig = ended();
+    rig.commit(txn(1));
+    let consumer = rig.subscribe(Q, 2);
+    let annotated = rig.receive(Q, consumer, 7).into_iter().filter(|got| got.has_overlay);
+    assert_eq!(numbers(&annotated.collect::<Vec<_>>()), [2, 4]);
+}
+
+#[test]
+fn a_delivery_limit_of_one_allows_no_second_attempt() {
+    let mut rig = Rig::new(1);
+    rig.send_all(2);
+    let consumer = rig.subscribe(Q, 1);
+    let got = rig.receive(Q, consumer, 2);
+    assert!(rig.settle(&got[0], seen()));
+    assert!(rig.settle_in(txn(1), &got[1], seen()));
+    rig.commit(txn(1));
+    assert_eq!(rig.drain(Q, 2), []);
+    assert_eq!(rig.drain(DLQ, 3).iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1]);
+}
+
+#[test]
 fn a_commit_is_carried_out_by_the_next_start_if_the_broker_dies_right_after_it() {
     for prepares in [false, true] {
         for fault in FAULTS.into_iter().skip(1) {
