@@ -60,8 +60,10 @@ const SUBJECTS: [Subject; 3] = [
     },
 ];
 
-/// A build or a test that takes longer stands still, which is noticed as well.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// A build from scratch fits in this time.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
+/// A test that takes longer hangs, which kills the mutant.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What became of a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,21 +189,21 @@ impl Yard {
     fn judge(&self, arguments: &[&str]) -> Result<Verdict, String> {
         let mut build = self.cargo();
         build.arg("test").args(&arguments[..arguments.len().min(4)]).arg("--no-run");
-        if !within(&mut build, PATIENCE)? {
+        if !within(&mut build, BUILD_TIMEOUT)? {
             return Ok(Verdict::DoesNotCompile);
         }
-        let passed = within(self.cargo().arg("test").args(arguments), PATIENCE)?;
+        let passed = within(self.cargo().arg("test").args(arguments), TEST_TIMEOUT)?;
         Ok(if passed { Verdict::Passed } else { Verdict::Failed })
     }
 
     /// Whether simulated worlds are clean.
     fn worlds(&self, seeds: u64) -> Result<bool, String> {
-        if !within(self.cargo().args(["build", "--package", "packhorse-sim"]), PATIENCE * 2)? {
+        if !within(self.cargo().args(["build", "--package", "packhorse-sim"]), BUILD_TIMEOUT)? {
             return Err("the simulator does not build with a change that compiles".to_owned());
         }
         for seed in 1..=seeds {
             let mut sim = Command::new(self.target.join("debug").join("packhorse-sim"));
-            if !within(sim.args(["--seed", &seed.to_string()]), PATIENCE)? {
+            if !within(sim.args(["--seed", &seed.to_string()]), TEST_TIMEOUT)? {
                 return Ok(false);
             }
         }
