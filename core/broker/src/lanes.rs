@@ -25,9 +25,6 @@ mod stranded;
 mod topics;
 mod transit;
 
-pub(crate) use forwarders::FORWARDER_KIND;
-pub(crate) use interests::INTEREST_KIND;
-
 pub(crate) use reports::outgoing_lane_id;
 
 use crate::command::Traffic;

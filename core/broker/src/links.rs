@@ -32,7 +32,6 @@ mod txn_access;
 mod txn_work;
 
 pub(crate) use crate::topology::{check_not_service, virtual_topic_of};
-pub(crate) use ack_modes::ORDERED_SESSION_KIND;
 pub(crate) use consumer::{Consumer, DeliveryId, Window};
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;

@@ -29,9 +29,8 @@ mod topics;
 mod waiting;
 mod watch;
 
-pub(crate) use operator::PAUSED_KIND;
 pub(crate) use relocation::Move;
-pub(crate) use topics::{PUBLISHER_KIND, subscribes_to};
+pub(crate) use topics::subscribes_to;
 pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers};
 
 use crate::context::Context;

@@ -14,17 +14,12 @@ use crate::command::{Command, Counters, Reply, ShardReport};
 use crate::config::Config;
 use crate::frontend::{Closing, Frontend};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
-use crate::lanes::{FORWARDER_KIND, INTEREST_KIND};
-use crate::links::ORDERED_SESSION_KIND;
 use crate::mail::{AdminMail, Body, FrontendMail, QueueDefinition, REGISTRY};
 use crate::options::Options;
-use crate::queues::{PAUSED_KIND, PUBLISHER_KIND};
-use crate::topology::{CREATOR_KIND, SETTINGS_KIND, SUBSCRIPTION_KIND};
 use connections::Connections;
 use owners::Owners;
 use packhorse_model::{ConnectionId, Now, Pattern, Seed, ShardId};
-use packhorse_queue::BACKOFF_KIND;
-use packhorse_store::{Op, Recovered, Store};
+use packhorse_store::{MetaKind, Op, Recovered, Store};
 use std::sync::Arc;
 use store_events::StoreEvents;
 
@@ -142,18 +137,19 @@ impl<S: Store> Shard<S> {
                     }
                     self.owners.deliver_events(&mut self.connections);
                 }
-                Recovered::Meta(meta) if meta.kind == CREATOR_KIND => topology.recover_creator(cx, &meta),
-                Recovered::Meta(meta) if meta.kind == SETTINGS_KIND => topology.recover_own_settings(cx, &meta),
-                Recovered::Meta(meta) if meta.kind == BACKOFF_KIND => queues.recover_backoff(cx, &meta),
-                Recovered::Meta(meta) if meta.kind == SUBSCRIPTION_KIND => topology.recover_subscription(cx, &meta),
-                Recovered::Meta(meta) if meta.kind == PUBLISHER_KIND => queues.recover_publisher(&meta),
-                Recovered::Meta(meta) if matches!(meta.kind, INTEREST_KIND | FORWARDER_KIND) => {
-                    lanes.recover_topics(cx, queues, &meta)
-                }
-                Recovered::Meta(meta) if meta.kind == PAUSED_KIND => queues.recover_paused(&meta),
-                Recovered::Meta(meta) if meta.kind == ORDERED_SESSION_KIND => links.recover_ordered_session(&meta),
+                Recovered::Meta(meta) => match MetaKind::from_number(meta.kind) {
+                    Some(MetaKind::Creator) => topology.recover_creator(cx, &meta),
+                    Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, &meta),
+                    Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
+                    Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
+                    Some(MetaKind::Publisher) => queues.recover_publisher(&meta),
+                    Some(MetaKind::Paused) => queues.recover_paused(&meta),
+                    Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
+                    Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
+                    Some(kind) => peers.recover(cx, kind, &meta),
+                    None => {}
+                },
                 Recovered::NextQueueId(id) => topology.recover_next_id(id),
-                Recovered::Meta(meta) => peers.recover(cx, &meta),
                 Recovered::Lane(lane) => lanes.recover(cx, queues, &lane),
                 Recovered::Entry(_)
                 | Recovered::Page(_)

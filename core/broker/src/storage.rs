@@ -22,7 +22,7 @@ use confirms::Confirms;
 use large::LargeBodies;
 use packhorse_model::{BrokerClock, BrokerId, Head, Now, Planted, ShardId, planted};
 use packhorse_queue::Turn;
-use packhorse_store::{Batch, Capacity, Load, Meta, Op, Store, Ticket};
+use packhorse_store::{Batch, Capacity, Load, MetaKind, Op, Store, Ticket};
 use pages::PageLoads;
 use std::collections::VecDeque;
 
@@ -152,8 +152,8 @@ impl Storage {
     }
 
     /// Sets or deletes a keyed value.
-    pub(crate) fn set_meta(&mut self, kind: u8, key: Vec<u8>, value: Option<Vec<u8>>) {
-        self.batch.push(Op::Meta(Box::new(Meta { kind, key: key.into(), value: value.map(Into::into) })));
+    pub(crate) fn set_meta(&mut self, kind: MetaKind, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.batch.push(Op::meta(kind, key.into(), value.map(Into::into)));
     }
 
     pub(crate) fn cache(&self) -> &Ring {

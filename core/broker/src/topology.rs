@@ -11,11 +11,8 @@ mod routing;
 mod subscriptions;
 mod transient;
 
-pub(crate) use creators::CREATOR_KIND;
 pub(crate) use names::{check_new_name, check_not_service};
-pub(crate) use policies::SETTINGS_KIND;
 pub(crate) use routing::{Route, check_publishable, virtual_topic_of};
-pub(crate) use subscriptions::SUBSCRIPTION_KIND;
 
 use crate::command::Alarm;
 use crate::config::Config;

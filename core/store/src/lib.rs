@@ -35,7 +35,7 @@ pub use event::{
 pub use import::{ImportTarget, Importer};
 pub use lane::{Handover, HandoverRun, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
 pub use memory::{Memory, MemoryStore};
-pub use meta::Meta;
+pub use meta::{Meta, MetaKind};
 pub use migration::{Migration, Phase, Predecessor};
 pub use op::{Body, LargeOp, Op, Stored};
 pub use outbox::{OtherNode, OutboxEvent, OutboxRequest, OutboxRow};

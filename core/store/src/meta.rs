@@ -1,17 +1,87 @@
 //! Keyed values that the store keeps for the broker without interpreting them, such as bridges and cluster members.
 
+use crate::Op;
+use alloc::boxed::Box;
 use bytes::Bytes;
 use core::fmt;
+
+/// Declares [`MetaKind`] and its decoder from one list.
+macro_rules! meta_kinds {
+    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
+        /// The namespaces of keyed values. The numbers are stored, so they must never change or be reused.
+        ///
+        /// A store keeps values of every kind, including kinds that are not listed here. Keys and values are specified
+        /// in `docs/formats`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        #[repr(u8)]
+        pub enum MetaKind {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        impl MetaKind {
+            /// Returns the kind with this number, or `None` if this version does not know it.
+            pub fn from_number(number: u8) -> Option<MetaKind> {
+                match number {
+                    $($number => Some(MetaKind::$name),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+meta_kinds! {
+    /// The user who created a queue.
+    Creator = 1,
+    /// This broker's incarnations.
+    Lineage = 16,
+    /// A broker that has completed a handshake.
+    Peer = 17,
+    /// The definition of a bridge, including its password.
+    Bridge = 18,
+    /// Whether an operator has enabled or disabled a bridge.
+    BridgeSwitch = 19,
+    /// The name of the cluster, and whether this node has joined it.
+    JoinedCluster = 20,
+    /// The definition of a durable subscription.
+    Subscription = 32,
+    /// The publisher of a range of a topic's messages.
+    Publisher = 33,
+    /// The topics that a neighbor is interested in.
+    Interests = 34,
+    /// The audience of a queue that forwards topic messages to a peer.
+    Forwarder = 35,
+    /// A queue's own settings.
+    QueueSettings = 40,
+    /// The time at which an entry's redelivery delay ends.
+    Backoff = 41,
+    /// Only ever deleted, to force a write after the system clock jumps.
+    ClockJump = 42,
+    /// An OpenWire failover session that acknowledges in order.
+    OrderedSession = 43,
+    /// Marks a paused queue. The key is the queue id, and the value is the byte 1.
+    Paused = 52,
+    /// Only ever deleted, to remove a row from the store's outbox.
+    OutboxRow = 56,
+}
 
 /// Sets or deletes one value. All changes of one key must come from the same shard, because only its batches are ordered.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Meta {
-    /// The namespace of the key.
+    /// The namespace of the key: the number of a [`MetaKind`], or one that a later version defines.
     pub kind: u8,
     /// The key.
     pub key: Bytes,
     /// The new value. `None` deletes the key, and is never recovered.
     pub value: Option<Bytes>,
+}
+
+impl Op {
+    /// Returns the operation that sets a keyed value, or deletes it if `value` is `None`.
+    pub fn meta(kind: MetaKind, key: Bytes, value: Option<Bytes>) -> Op {
+        Op::Meta(Box::new(Meta { kind: kind as u8, key, value }))
+    }
 }
 
 /// Omits the value, which may contain a password.

@@ -3,15 +3,11 @@
 //! The store offers an address to shard 0, which then alternates [`OutboxRequest::Fetch`] and [`OutboxRequest::Finish`]
 //! until it closes the address. A row is deleted in the batch that enqueues its message; see [`Op::outbox_taken`].
 
-use crate::{Meta, Op};
-use alloc::boxed::Box;
+use crate::{MetaKind, Op};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::BrokerId;
-
-/// The kind of keyed value that stands for a row of the outbox.
-const ROW_KIND: u8 = 56;
 
 /// A row's id, and its message as an AMQP 1.0 producer would send it or the reason why it has none.
 pub type OutboxRow = (u64, Result<Vec<u8>, String>);
@@ -63,13 +59,15 @@ pub enum OutboxRequest {
 impl Op {
     /// Returns the operation that deletes a fetched row. For a store without an outbox it deletes a key that was never set.
     pub fn outbox_taken(row: u64) -> Op {
-        Op::Meta(Box::new(Meta { kind: ROW_KIND, key: Bytes::copy_from_slice(&row.to_be_bytes()), value: None }))
+        Op::meta(MetaKind::OutboxRow, Bytes::copy_from_slice(&row.to_be_bytes()), None)
     }
 
     /// The inverse of [`Op::outbox_taken`].
     pub fn taken_outbox_row(&self) -> Option<u64> {
         match self {
-            Op::Meta(meta) if meta.kind == ROW_KIND => meta.key[..].try_into().ok().map(u64::from_be_bytes),
+            Op::Meta(meta) if meta.kind == MetaKind::OutboxRow as u8 => {
+                meta.key[..].try_into().ok().map(u64::from_be_bytes)
+            }
             _ => None,
         }
     }

@@ -13,12 +13,9 @@ use packhorse_lane::wire::{Audience, Terms, Wire};
 use packhorse_model::{BrokerId, QueueId, QueueName};
 use packhorse_queue::{DiscardReason, Queue};
 use packhorse_selector::Selector;
-use packhorse_store::Meta;
+use packhorse_store::{Meta, MetaKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The kind of the stored audiences (`docs/formats/topics.md`).
-pub(crate) const FORWARDER_KIND: u8 = 35;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -59,7 +56,11 @@ impl Forwarder {
     }
 
     fn store(&self, cx: &mut Context, id: QueueId) {
-        cx.storage.set_meta(FORWARDER_KIND, id.encode(), Some((self.audience, (self.is_kept, self.next_hop)).encode()));
+        cx.storage.set_meta(
+            MetaKind::Forwarder,
+            id.encode(),
+            Some((self.audience, (self.is_kept, self.next_hop)).encode()),
+        );
     }
 
     /// Returns the session as this forwarder uses it: always pushing, and only to the next hop.
@@ -154,7 +155,7 @@ impl Forwarders {
         let mut others = self.by_topic.remove(queue.name()).unwrap_or_default();
         others.remove(&forwarder.audience);
         self.by_topic.extend((!others.is_empty()).then(|| (queue.name().clone(), others)));
-        cx.storage.set_meta(FORWARDER_KIND, id.encode(), None);
+        cx.storage.set_meta(MetaKind::Forwarder, id.encode(), None);
         queues.delete(cx, id, reason);
     }
 

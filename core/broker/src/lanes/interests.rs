@@ -10,11 +10,8 @@ use packhorse_access::Right;
 use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
 use packhorse_model::{BrokerId, Pattern, QueueName};
-use packhorse_store::Meta;
+use packhorse_store::{Meta, MetaKind};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The kind of the stored interests (`docs/formats/topics.md`).
-pub(crate) const INTEREST_KIND: u8 = 34;
 
 /// How long non-durable interests outlast their session, and unused forwarders their last use.
 pub(super) const GRACE_MS: u64 = 60_000;
@@ -151,7 +148,7 @@ impl Interests {
         let user = from.principal.user().map(ToString::to_string);
         let (old, new) = (self.0.remove(&neighbor), Received { terms: from.terms.clone(), user, interests });
         if old.as_ref().and_then(|old| old.received.stored()) != new.stored() {
-            cx.storage.set_meta(INTEREST_KIND, neighbor.encode(), new.stored());
+            cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
         }
         let before: BTreeSet<_> =
             old.iter().flat_map(|old| old.received.interests.iter().map(|it| (old.session, it))).collect();
@@ -190,7 +187,7 @@ impl Interests {
         let table = self.0.entry(neighbor.clone()).or_insert(Table { received, session: None, expires_ms: None });
         table.received.interests = interests;
         sort(&mut table.received.interests);
-        cx.storage.set_meta(INTEREST_KIND, neighbor.encode(), table.received.stored());
+        cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), table.received.stored());
         true
     }
 
@@ -220,7 +217,7 @@ impl Interests {
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: impl Fn(&Neighbor) -> bool) -> bool {
         let before = self.0.len();
         for (neighbor, _) in self.0.extract_if(.., |neighbor, _| is_gone(neighbor)) {
-            cx.storage.set_meta(INTEREST_KIND, neighbor.encode(), None);
+            cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), None);
         }
         self.0.len() < before
     }

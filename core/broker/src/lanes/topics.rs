@@ -1,6 +1,5 @@
 //! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers. Registry only.
 
-use super::forwarders::FORWARDER_KIND;
 use super::hearsay::Hearsay;
 use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
 use super::propagation::Propagation;
@@ -16,7 +15,7 @@ use packhorse_lane::wire::{
 };
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 use packhorse_queue::DiscardReason;
-use packhorse_store::Meta;
+use packhorse_store::{Meta, MetaKind};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +74,7 @@ impl Env<'_> {
 
 impl Lanes {
     pub(crate) fn recover_topics(&mut self, cx: &Context, queues: &QueueSet, meta: &Meta) {
-        if meta.kind == FORWARDER_KIND {
+        if meta.kind == MetaKind::Forwarder as u8 {
             self.shared.forwarders.recover(queues, meta);
         } else if cx.shard() == REGISTRY {
             self.topics.interests.recover(meta);

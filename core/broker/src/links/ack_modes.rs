@@ -5,10 +5,8 @@
 
 use super::{Broker, Links};
 use packhorse_model::DuplicateId;
-use packhorse_store::Meta;
+use packhorse_store::{Meta, MetaKind};
 use std::collections::BTreeMap;
-
-pub(crate) const ORDERED_SESSION_KIND: u8 = 43;
 
 /// Sessions share this many stored values, so none has to be deleted. A displaced session only counts as unknown.
 const SLOTS: u16 = 4096;
@@ -32,7 +30,11 @@ impl Broker<'_> {
     /// Records that the session with this digest acknowledges in order.
     pub(crate) fn note_ordered_session(&mut self, session: DuplicateId) {
         if self.links.ordered_sessions.0.insert(slot(session), session) != Some(session) {
-            self.cx.storage.set_meta(ORDERED_SESSION_KIND, slot(session).to_be_bytes().into(), Some(session.0.into()));
+            self.cx.storage.set_meta(
+                MetaKind::OrderedSession,
+                slot(session).to_be_bytes().into(),
+                Some(session.0.into()),
+            );
         }
     }
 

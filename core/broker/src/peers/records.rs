@@ -5,17 +5,10 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::REGISTRY;
 use crate::options::{Bridge, BridgeDirection, BridgeMode, BridgeProtocol, DialTls, Secret};
-use bytes::Bytes;
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::{Lineage, wire_struct};
 use packhorse_model::{BrokerId, QueueName};
-use packhorse_store::{Meta, Op};
-
-const LINEAGE: u8 = 16;
-const PEER: u8 = 17;
-const BRIDGE: u8 = 18;
-const SWITCH: u8 = 19;
-const JOINED: u8 = 20;
+use packhorse_store::{Meta, MetaKind};
 
 wire_struct! {
     /// A broker that has completed a handshake, until it is abandoned.
@@ -48,33 +41,33 @@ pub(super) enum Record<'a> {
 
 pub(super) fn write(cx: &mut Context, record: Record<'_>) {
     let (kind, key, value) = match record {
-        Record::Lineage(lineage) => (LINEAGE, Vec::new(), Some(lineage.encode())),
-        Record::Peer(id, peer) => (PEER, id.encode(), peer.map(Wire::encode)),
-        Record::Bridge(name, bridge) => (BRIDGE, name.encode(), bridge.map(encode_bridge)),
-        Record::Switch(name, enabled) => (SWITCH, name.encode(), enabled.as_ref().map(Wire::encode)),
-        Record::Joined(joined) => (JOINED, Vec::new(), Some(joined.encode())),
+        Record::Lineage(lineage) => (MetaKind::Lineage, Vec::new(), Some(lineage.encode())),
+        Record::Peer(id, peer) => (MetaKind::Peer, id.encode(), peer.map(Wire::encode)),
+        Record::Bridge(name, bridge) => (MetaKind::Bridge, name.encode(), bridge.map(encode_bridge)),
+        Record::Switch(name, enabled) => (MetaKind::BridgeSwitch, name.encode(), enabled.as_ref().map(Wire::encode)),
+        Record::Joined(joined) => (MetaKind::JoinedCluster, Vec::new(), Some(joined.encode())),
     };
-    cx.storage.batch().push(Op::Meta(Box::new(Meta { kind, key: key.into(), value: value.map(Bytes::from) })));
+    cx.storage.set_meta(kind, key, value);
 }
 
 impl Peers {
     /// Restores a stored value, unless it belongs to another owner.
-    pub(crate) fn recover(&mut self, cx: &mut Context, meta: &Meta) {
-        cx.has_peers |= meta.kind == PEER;
+    pub(crate) fn recover(&mut self, cx: &mut Context, kind: MetaKind, meta: &Meta) {
+        cx.has_peers |= kind == MetaKind::Peer;
         if cx.shard() == REGISTRY
-            && let Err(malformed) = self.restore(meta.kind, &meta.key, meta.value.as_deref().unwrap_or_default())
+            && let Err(malformed) = self.restore(kind, &meta.key, meta.value.as_deref().unwrap_or_default())
         {
             cx.outbox.log(Level::Error, None, format!("a stored bridge or peer is ignored: {malformed}"));
         }
     }
 
-    fn restore(&mut self, kind: u8, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
+    fn restore(&mut self, kind: MetaKind, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
         match kind {
-            LINEAGE => self.lineage = Wire::decode(value)?,
-            PEER => drop(self.known.insert(Wire::decode(key)?, Wire::decode(value)?)),
-            BRIDGE => self.bridges.recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
-            SWITCH => self.bridges.recover_switch(Wire::decode(key)?, Wire::decode(value)?),
-            JOINED => self.join.stored = Some(Wire::decode(value)?),
+            MetaKind::Lineage => self.lineage = Wire::decode(value)?,
+            MetaKind::Peer => drop(self.known.insert(Wire::decode(key)?, Wire::decode(value)?)),
+            MetaKind::Bridge => self.bridges.recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
+            MetaKind::BridgeSwitch => self.bridges.recover_switch(Wire::decode(key)?, Wire::decode(value)?),
+            MetaKind::JoinedCluster => self.join.stored = Some(Wire::decode(value)?),
             _ => return Ok(()),
         }
         self.wake();

@@ -9,10 +9,7 @@ use crate::mail::Payload;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
 use packhorse_queue::{Enqueue, Input, Limit, Queue};
-use packhorse_store::{Meta, Op};
-
-/// The kind of the stored values that mark paused queues. The key is the queue's id, and the value is the byte 1.
-pub(crate) const PAUSED_KIND: u8 = 52;
+use packhorse_store::{Meta, MetaKind, Op};
 
 impl QueueSet {
     pub(crate) fn set_paused(&mut self, cx: &mut Context, id: QueueId, paused: bool) {
@@ -22,7 +19,7 @@ impl QueueSet {
         self.change(cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
             let (key, value) = (Bytes::copy_from_slice(&id.0.to_be_bytes()), paused.then(|| Bytes::from_static(&[1])));
-            cx.storage.batch().push(Op::Meta(Box::new(Meta { kind: PAUSED_KIND, key, value })));
+            cx.storage.batch().push(Op::meta(MetaKind::Paused, key, value));
         }
     }
 

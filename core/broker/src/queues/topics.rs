@@ -11,8 +11,6 @@ mod overlaps;
 mod publishers;
 mod subscriptions;
 
-pub(crate) use publishers::PUBLISHER_KIND;
-
 use super::{QueueSet, QueueSlot};
 use crate::command::TopicReport;
 use crate::context::Context;

@@ -4,12 +4,9 @@ use crate::context::Context;
 use crate::mail::{Body, REGISTRY, TopologyMail};
 use bytes::Bytes;
 use packhorse_model::QueueId;
-use packhorse_store::{Meta, Op};
+use packhorse_store::{Meta, MetaKind, Op};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The kind of the stored values (`docs/formats/users.md`).
-pub(crate) const CREATOR_KIND: u8 = 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Creators {
@@ -61,5 +58,5 @@ fn store(cx: &mut Context, queue: QueueId, user: Option<&str>) {
         return;
     }
     let (key, value) = (Bytes::copy_from_slice(&queue.0.to_be_bytes()), user.map(|user| user.to_string().into()));
-    cx.storage.batch().push(Op::Meta(Box::new(Meta { kind: CREATOR_KIND, key, value })));
+    cx.storage.batch().push(Op::meta(MetaKind::Creator, key, value));
 }

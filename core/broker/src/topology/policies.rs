@@ -12,12 +12,9 @@ use packhorse_access::Right;
 use packhorse_model::{
     AddressRule, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, Reason, SettingKind,
 };
-use packhorse_store::{Meta, Op};
+use packhorse_store::{Meta, MetaKind, Op};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The kind of the keyed values that hold a queue's own settings (`docs/formats/journal.md`).
-pub(crate) const SETTINGS_KIND: u8 = 40;
 
 /// Follows the name of a setting in the stored line that says who chose it.
 const CHOOSER_SUFFIX: &str = ".by";
@@ -264,7 +261,7 @@ pub(super) fn stored_settings(config: &Config, own: &PolicyPatch) -> QueueSettin
 fn store(cx: &mut Context, queue: QueueId, value: Option<Bytes>) {
     if !queue.is_transient() {
         let key = Bytes::copy_from_slice(&queue.0.to_be_bytes());
-        cx.storage.batch().push(Op::Meta(Box::new(Meta { kind: SETTINGS_KIND, key, value })));
+        cx.storage.batch().push(Op::meta(MetaKind::QueueSettings, key, value));
     }
 }
 

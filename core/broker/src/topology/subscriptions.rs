@@ -7,12 +7,9 @@ use crate::io::Level;
 use crate::mail::{Binding, Body, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName};
-use packhorse_store::{Meta, Op};
+use packhorse_store::{Meta, MetaKind, Op};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The kind of the stored definitions (`docs/formats/topics.md`).
-pub(crate) const SUBSCRIPTION_KIND: u8 = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
@@ -55,7 +52,7 @@ impl Topology {
     /// Sets or removes a definition. The registry also stores the change and passes it on.
     pub(crate) fn define_subscription(&mut self, cx: &mut Context, id: QueueId, binding: Option<Arc<Binding>>) {
         if self.subscriptions.set(id, binding.clone()) != binding && cx.shard() == REGISTRY && !id.is_transient() {
-            cx.storage.set_meta(SUBSCRIPTION_KIND, id.encode(), binding.as_ref().map(|binding| binding.encode()));
+            cx.storage.set_meta(MetaKind::Subscription, id.encode(), binding.as_ref().map(|binding| binding.encode()));
             cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Subscription(id, binding.clone())));
         }
     }

@@ -4,13 +4,12 @@ use crate::entry::State;
 use crate::input::Turn;
 use crate::list::Place;
 use crate::queue::Queue;
-use alloc::boxed::Box;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, QueueId, Sequence};
-use packhorse_store::{Meta, Op};
+use packhorse_store::{Meta, MetaKind, Op};
 
 /// The kind of the keyed values that hold a [`Backoff`] (`docs/formats/journal.md`).
-pub const BACKOFF_KIND: u8 = 41;
+pub const BACKOFF_KIND: u8 = MetaKind::Backoff as u8;
 
 /// A recovered redelivery delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +32,7 @@ impl Backoff {
 pub(super) fn record(queue: QueueId, sequence: Sequence, due_ms: Option<u64>) -> Op {
     let key = Bytes::copy_from_slice([queue.0, sequence].map(u64::to_be_bytes).as_flattened());
     let value = due_ms.map(|due_ms| Bytes::copy_from_slice(&due_ms.to_be_bytes()));
-    Op::Meta(Box::new(Meta { kind: BACKOFF_KIND, key, value }))
+    Op::meta(MetaKind::Backoff, key, value)
 }
 
 impl Queue {

@@ -6,12 +6,9 @@ use crate::mail::ClientKey;
 use crate::queues::{QueueSet, QueueSlot};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueId, Sequence, TxnId};
-use packhorse_store::{Meta, Numbers};
+use packhorse_store::{Meta, MetaKind, Numbers};
 use std::collections::BTreeMap;
 use std::ops::Range;
-
-/// The kind of the stored notes (`docs/formats/topics.md`).
-pub(crate) const PUBLISHER_KIND: u8 = 33;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Messages {
@@ -63,7 +60,7 @@ impl Publishers {
 
     fn remove(&mut self, cx: &mut Context, topic: QueueId, messages: Messages) {
         if self.0.remove(&messages).is_some_and(|note| note.is_stored) {
-            cx.storage.set_meta(PUBLISHER_KIND, messages.key(topic), None);
+            cx.storage.set_meta(MetaKind::Publisher, messages.key(topic), None);
         }
     }
 }
@@ -93,7 +90,7 @@ impl Source {
         let concerned = self.targets.values().filter(|target| target.no_local == Some(publisher));
         let Some(is_stored) = concerned.map(|target| !target.id.is_transient()).max() else { return };
         if is_stored {
-            cx.storage.set_meta(PUBLISHER_KIND, messages.key(topic), Some(publisher.0.encode()));
+            cx.storage.set_meta(MetaKind::Publisher, messages.key(topic), Some(publisher.0.encode()));
         }
         self.publishers.0.insert(messages, Note { publisher, is_stored });
     }
