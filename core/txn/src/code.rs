@@ -1,64 +1,64 @@
-//! The codes of XA, and why a transaction was rolled back.
+//! XA return codes and rollback causes.
 
 use crate::Limit;
 use core::fmt;
 
-/// What a verb of XA answers.
+/// The return code of an XA verb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i8)]
 pub enum Code {
     /// `XA_OK`.
     Ok = 0,
-    /// `XA_RDONLY`: there was nothing to prepare, the branch is gone.
+    /// `XA_RDONLY`: the branch had no work to prepare and is complete.
     ReadOnly = 3,
-    /// `XA_RETRY`: nothing was decided, ask again.
+    /// `XA_RETRY`: nothing was decided, and the caller should retry.
     Retry = 4,
-    /// `XA_HEURMIX`: a part was committed and a part rolled back.
+    /// `XA_HEURMIX`: the branch was partly committed and partly rolled back.
     HeuristicMixed = 5,
-    /// `XA_HEURRB`: an operator rolled it back.
+    /// `XA_HEURRB`: an operator rolled the branch back.
     HeuristicRolledBack = 6,
-    /// `XA_HEURCOM`: an operator committed it.
+    /// `XA_HEURCOM`: an operator committed the branch.
     HeuristicCommitted = 7,
-    /// `XA_HEURHAZ`; never answered by this broker.
+    /// `XA_HEURHAZ`: never returned by this broker.
     HeuristicHazard = 8,
-    /// `XA_NOMIGRATE`; never answered by this broker.
+    /// `XA_NOMIGRATE`: never returned by this broker.
     NoMigrate = 9,
-    /// `XA_RBROLLBACK`: rolled back, as asked.
+    /// `XA_RBROLLBACK`: rolled back on request.
     RolledBack = 100,
-    /// `XA_RBCOMMFAIL`: a connection that worked in it was lost.
+    /// `XA_RBCOMMFAIL`: rolled back because a participating connection was lost.
     RolledBackCommunication = 101,
-    /// `XA_RBDEADLOCK`; never answered by this broker.
+    /// `XA_RBDEADLOCK`: never returned by this broker.
     RolledBackDeadlock = 102,
-    /// `XA_RBINTEGRITY`: something in it was not as the application assumed.
+    /// `XA_RBINTEGRITY`: rolled back because the branch acknowledged a delivery that the consumer no longer held.
     RolledBackIntegrity = 103,
-    /// `XA_RBOTHER`.
+    /// `XA_RBOTHER`: rolled back for a reason that has no code of its own.
     RolledBackOther = 104,
-    /// `XA_RBPROTO`; never answered by this broker.
+    /// `XA_RBPROTO`: never returned by this broker.
     RolledBackProtocol = 105,
-    /// `XA_RBTIMEOUT`: it took too long.
+    /// `XA_RBTIMEOUT`: rolled back because the branch timed out.
     RolledBackTimeout = 106,
-    /// `XA_RBTRANSIENT`: it may succeed at another time.
+    /// `XA_RBTRANSIENT`: rolled back, but a retry may succeed.
     RolledBackTransient = 107,
-    /// `XAER_ASYNC`; never answered by this broker.
+    /// `XAER_ASYNC`: never returned by this broker.
     Async = -2,
-    /// `XAER_RMERR`: refused by a limit of the broker.
+    /// `XAER_RMERR`: the request exceeds a broker limit.
     ResourceError = -3,
     /// `XAER_NOTA`: there is no such branch.
     NotThere = -4,
-    /// `XAER_INVAL`: the question makes no sense.
+    /// `XAER_INVAL`: the request has invalid arguments.
     Invalid = -5,
-    /// `XAER_PROTO`: not in this state.
+    /// `XAER_PROTO`: the verb is not allowed in the branch's current state.
     Protocol = -6,
-    /// `XAER_RMFAIL`: the broker is going down, and the outcome is not known.
+    /// `XAER_RMFAIL`: the broker is going down, and the outcome is unknown.
     ResourceFailure = -7,
-    /// `XAER_DUPID`: the branch is there already.
+    /// `XAER_DUPID`: a branch with this xid already exists.
     Duplicate = -8,
-    /// `XAER_OUTSIDE`: the asker has work in a local transaction.
+    /// `XAER_OUTSIDE`: the caller has work in a local transaction.
     Outside = -9,
 }
 
 impl Code {
-    /// All of them.
+    /// Every code.
     pub const ALL: [Code; 24] = [
         Code::Ok,
         Code::ReadOnly,
@@ -86,13 +86,13 @@ impl Code {
         Code::Outside,
     ];
 
-    /// The number that XA gives it.
+    /// Returns the numeric value from the XA specification.
     #[must_use]
     pub fn wire(self) -> i32 {
         i32::from(self as i8)
     }
 
-    /// The name that XA gives it.
+    /// Returns the name from the XA specification.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -133,36 +133,38 @@ impl fmt::Display for Code {
 /// Why a transaction was rolled back, or will be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Whoever may do so asked for it.
+    /// A rollback was requested.
     Asked,
-    /// The application said that its work failed.
+    /// The application marked its work as failed.
     WorkFailed,
-    /// A connection or session that worked in it was lost.
+    /// A participating connection or session was lost.
     Lost,
-    /// It took too long.
+    /// The transaction timed out.
     Timeout,
-    /// It acknowledged a delivery that it did not hold any more.
+    /// The transaction acknowledged a delivery that the consumer no longer held.
     Stale,
-    /// A queue or the disk had no room.
+    /// A queue or the disk was full.
     Full,
-    /// Bodies of messages that wait in transactions fill their part of the memory.
+    /// Message bodies staged in open transactions exceed their memory budget.
     Memory,
-    /// A queue with work in it was deleted.
+    /// A queue that the transaction used was deleted.
     QueueGone,
-    /// A message of it is damaged, or another operation in it failed.
+    /// One of the transaction's messages is corrupt, or another of its operations failed.
     OperationFailed,
-    /// It has reached a limit of the broker.
+    /// The transaction reached a broker limit.
     Limit(Limit),
-    /// The outcome of its commit was asked for before it had one, so that it must not get another.
+    /// The client queried the commit's outcome before the commit was admitted. The commit is refused so that the answer
+    /// stays true.
     Fenced,
-    /// It sends a message again that may have been stored: nobody knows any more.
+    /// The transaction resends a numbered message that may already be stored, and the queue no longer remembers that
+    /// number.
     NumberLost,
-    /// It sends a message again that is in another transaction, which is not decided.
+    /// The transaction resends a numbered message that belongs to another, undecided transaction.
     NumberUndecided,
 }
 
 impl Cause {
-    /// What XA calls it.
+    /// Returns the XA code for this cause.
     #[must_use]
     pub fn code(self) -> Code {
         match self {

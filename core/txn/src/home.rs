@@ -1,4 +1,4 @@
-//! A home: the transactions of one shard, and what happens to them.
+//! The transactions of one shard: their state, and the dispatch of inputs.
 
 mod branch;
 mod local;
@@ -23,63 +23,64 @@ use alloc::vec::Vec;
 use packhorse_model::{BrokerId, ConnectionId, QueueId, Recent, ShardId, Token, TxnId, Xid};
 use packhorse_store::Ticket;
 
-/// The transactions whose state this shard keeps. `P` is a queue's part of a record: its operations with their bodies.
+/// Holds the transactions whose home is this shard. `P` is one queue's part of a record: its operations with their
+/// bodies.
 #[derive(Debug)]
 pub struct Home<P> {
     config: Config,
-    /// The number of the latest transaction.
+    /// The number of the most recently created transaction.
     last: u64,
     txns: Recent<TxnId, Txn<P>>,
     names: BTreeMap<Xid, TxnId>,
-    /// Connections that work or worked in what is not prepared.
+    /// The unprepared transactions that each connection takes or took part in.
     owners: BTreeSet<(ConnectionId, TxnId)>,
-    /// Connections whose starts, joins or resumes wait for a branch that is on its way.
+    /// Connections with a start, join or resume that waits for a branch in a transitional state.
     knocking: BTreeSet<(ConnectionId, TxnId)>,
-    /// The branch that a control works in.
+    /// The branch that each control is actively associated with.
     active: BTreeMap<Control, TxnId>,
     deadlines: BTreeSet<(u64, TxnId)>,
-    /// Records written, in the order of their tickets.
+    /// Transactions whose record is written but not yet durable, in ticket order.
     flushing: VecDeque<(Ticket, TxnId)>,
     memory: Memory,
-    /// Where a control's `recover` goes on: after this one.
+    /// The cursor of each control's open `recover` scan: the last xid returned.
     scans: BTreeMap<Control, Option<Xid>>,
     full: bool,
     failed: bool,
-    /// Operators' decisions since the start.
+    /// Number of heuristic decisions by operators since startup.
     heuristics: u64,
     watches: watch::Watches,
 }
 
-/// A transaction.
+/// The state of one local transaction or XA branch.
 #[derive(Debug)]
 struct Txn<P> {
-    /// Of a branch. A local transaction has none; it knows the states associated (open), rollback-only and committing.
+    /// `None` for a local transaction, which uses only the states `Associated` (open), `RollbackOnly` and `Committing`.
     xid: Option<Xid>,
     client: Arc<str>,
     state: State,
-    /// Why it cannot be committed.
+    /// Why the transaction cannot commit.
     cause: Option<Cause>,
     parts: Parts,
-    /// Sum over the parts, as long as work is taken.
+    /// Total bytes of all parts. Maintained only while the transaction accepts work.
     staged_bytes: u64,
-    /// Associations; true: active. Of a local transaction, who declared it.
+    /// The associated controls, each with whether it is active. For a local transaction, the control that declared it.
     controls: Vec<(Control, bool)>,
-    /// Connections that work or worked in it, until it is prepared.
+    /// Connections that take or took part in the transaction. Cleared when it is prepared.
     connections: Vec<ConnectionId>,
     deadline: Option<u64>,
-    /// Wall clock and broker time of its start, or its prepare.
+    /// Wall-clock time of the start or, once prepared, of the prepare. `at_ms` is the same instant in broker time.
     wall_ms: i64,
     at_ms: u64,
     going: Option<Box<Going<P>>>,
     waiting: VecDeque<Ask>,
     lost: Vec<LostPart>,
     volatile: u64,
-    /// It is from before this start, so that what is volatile in it is lost.
+    /// Whether the branch was recovered at startup, which means that its non-persistent operations are lost.
     recovered: bool,
     decided: Option<Box<Audit>>,
 }
 
-/// What a transaction on its way is on the way to.
+/// The operation that a transaction in a transitional state is completing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goal {
     Start,
@@ -95,11 +96,11 @@ enum Goal {
 struct Going<P> {
     goal: Goal,
     to: Option<ReplyTo>,
-    /// The operator whose decision it is.
+    /// The audit entry, if an operator made the decision.
     by: Option<Box<Audit>>,
-    /// Queues that have not handed over their parts.
+    /// Queues that have not yet returned their parts.
     pending: BTreeSet<QueueId>,
-    /// The table of client sessions has not answered.
+    /// Whether the reply from the client session table is outstanding.
     admission: bool,
     token: Option<Token>,
     parts: Vec<(QueueId, P)>,
@@ -108,7 +109,7 @@ struct Going<P> {
     written: bool,
 }
 
-/// A question to a branch, which may have to wait.
+/// A request or event for a branch. It waits while the branch is in a transitional state.
 #[derive(Clone, Debug)]
 enum Ask {
     Xa { to: Option<ReplyTo>, control: Control, verb: Verb, start: Option<Start> },
@@ -117,7 +118,7 @@ enum Ask {
     Timeout,
 }
 
-/// Who is lost.
+/// A connection or control that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lost {
     Connection(ConnectionId),
@@ -141,7 +142,7 @@ impl Lost {
 }
 
 impl<P> Home<P> {
-    /// A home without transactions.
+    /// Creates a home without transactions.
     #[must_use]
     pub fn new(config: Config) -> Home<P> {
         Home {
@@ -163,19 +164,20 @@ impl<P> Home<P> {
         }
     }
 
-    /// `isSameRM`: whether that broker is this one.
+    /// Implements XA's `isSameRM`: returns whether `broker` is this broker.
     #[must_use]
     pub fn is_same(&self, broker: BrokerId) -> bool {
         self.config.broker == broker
     }
 
-    /// When [`Home::handle`] must be called at the latest, monotonic µs. To be read after each call of it.
+    /// Returns the monotonic time in µs by which [`Home::handle`] must be called again. Read it after every call to
+    /// `handle`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Takes in what happened.
+    /// Handles one input and appends the resulting effects to `out`.
     pub fn handle(&mut self, input: Input<P>, turn: &Turn, out: &mut Vec<Effect<P>>) {
         if self.failed {
             refuse_all(&input, out);
@@ -227,7 +229,7 @@ impl<P> Home<P> {
         }
     }
 
-    /// Deadlines that have come.
+    /// Times out the transactions whose deadline has passed.
     fn time_out(&mut self, turn: &Turn, out: &mut Vec<Effect<P>>) {
         self.plant_timeout(turn, out);
         while let Some(&(at, id)) = self.deadlines.first().filter(|(at, _)| *at <= turn.now.mono_us) {
@@ -241,13 +243,13 @@ impl<P> Home<P> {
         }
     }
 
-    /// The next transaction's id.
+    /// Allocates the next transaction id.
     fn draw(&mut self) -> TxnId {
         self.last += 1;
         TxnId { run: self.config.run, number: self.last, home: self.config.shard }
     }
 
-    /// Whether this connection may have one more open transaction.
+    /// Checks that `connection` may open one more transaction.
     fn room_for(&self, connection: ConnectionId) -> Result<(), Reply> {
         let value = u64::from(self.config.open_per_connection_max);
         let wanted = of_connection(&self.owners, connection).count() as u64 + 1;
@@ -258,7 +260,8 @@ impl<P> Home<P> {
         Ok(())
     }
 
-    /// Takes in work with nothing that follows from it, as most of it is. False: nothing was changed, and [`Home::handle`] is to be told.
+    /// Fast path for the common case of work that causes no effects. If it returns false, nothing has changed and the
+    /// caller must pass the work to [`Home::handle`].
     #[inline]
     #[must_use]
     pub fn takes(&mut self, work: &Work, mono_us: u64) -> bool {
@@ -306,8 +309,11 @@ impl<P> Home<P> {
         out.push(Effect::Refused { control, txn: id, why });
     }
 
-    /// Work that was refused comes to its queue all the same. A queue counts operations and cannot tell these from those that were taken,
-    /// so where more may be on their way there, or be waited for, the transaction ends with them: counted in, it can only be undone.
+    /// Handles refused work that was already sent to its queue.
+    ///
+    /// A queue only counts operations and cannot tell refused ones from accepted ones. While the transaction is
+    /// undecided, accepted operations may still be in transit or awaited by a gather. So the refused operations are
+    /// added to the part, and the transaction must roll back. In all other cases the queue is told to drop them.
     fn refuse_sent(&mut self, id: TxnId, queue: QueueId, part: Part, out: &mut Vec<Effect<P>>) {
         match self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
             Some(txn) => {
@@ -319,14 +325,15 @@ impl<P> Home<P> {
         }
     }
 
-    /// Something in it failed. What has promised its part cannot fail any more.
+    /// Records that an operation failed, so that the transaction cannot commit. Has no effect once its record is
+    /// written.
     fn poison(&mut self, id: TxnId, cause: Cause) {
         if let Some(txn) = self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
             txn.cause.get_or_insert(cause);
         }
     }
 
-    /// Undoes an open transaction at once; it can only be rolled back from now on.
+    /// Undoes an open transaction's work immediately and makes the transaction rollback-only.
     fn doom(&mut self, id: TxnId, cause: Cause, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         if !matches!(txn.state, State::Associated | State::Suspended | State::Idle) {
@@ -345,7 +352,7 @@ impl<P> Home<P> {
         }
     }
 
-    /// Takes out what has ended, with all that points to it.
+    /// Removes a finished transaction and all references to it.
     fn take(&mut self, id: TxnId) -> Option<Txn<P>> {
         self.watches.resolve(id, false);
         self.stop_clock(id);
@@ -357,7 +364,7 @@ impl<P> Home<P> {
         Some(txn)
     }
 
-    /// No connection has to do with it any more.
+    /// Detaches all connections and controls from the transaction.
     fn release(&mut self, id: TxnId) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         for connection in txn.connections.drain(..) {
@@ -378,7 +385,8 @@ impl<P> Home<P> {
             let Some(txn) = self.txns.get(&id) else { continue };
             let associated = txn.controls.iter().any(|(control, _)| lost.takes(control));
             match (&txn.xid, lost) {
-                // A session that has ended its work in it may go; its connection may not.
+                // Losing a control whose association has ended leaves the branch intact. Losing its connection does
+                // not.
                 (Some(_), Lost::Control(_)) if !associated => {}
                 (Some(xid), _) => self.ask(xid.clone(), Ask::Lose(lost), turn, out),
                 (None, _) if associated && txn.state != State::Committing => self.drop_local(id, out),
@@ -387,7 +395,8 @@ impl<P> Home<P> {
         }
     }
 
-    /// Who is lost must not come into a branch afterwards, for nobody would tell of the loss again.
+    /// Cancels the waiting starts, joins and resumes of a lost connection or control. A loss is reported only once, so
+    /// an association made after it would never end.
     fn turn_away(&mut self, lost: Lost) {
         let connection = lost.connection();
         let ids: Vec<TxnId> = of_connection(&self.knocking, connection).collect();
@@ -401,7 +410,7 @@ impl<P> Home<P> {
         }
     }
 
-    /// The store has failed.
+    /// Handles a store failure: answers every waiting request with `InDoubt` and refuses all later ones.
     fn fail(&mut self, out: &mut Vec<Effect<P>>) {
         self.failed = true;
         self.deadlines.clear();
@@ -444,7 +453,7 @@ impl<P> Home<P> {
     }
 }
 
-/// The transactions that go with this connection.
+/// Returns the transactions that `pairs` lists for `connection`.
 fn of_connection(
     pairs: &BTreeSet<(ConnectionId, TxnId)>,
     connection: ConnectionId,
@@ -477,7 +486,7 @@ impl<P> Txn<P> {
         }
     }
 
-    /// Whether it may still come out either way: no record is written that says how.
+    /// Returns whether the transaction can still either commit or roll back, and has no prepare or commit record yet.
     fn is_undecided(&self) -> bool {
         match self.state {
             State::Starting | State::Associated | State::Suspended | State::Idle => true,
@@ -487,7 +496,7 @@ impl<P> Txn<P> {
     }
 }
 
-/// Tells all parts to be undone; there are none afterwards.
+/// Tells every queue to roll back its part, and leaves the transaction without parts.
 fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
     txn.staged_bytes = 0;
     apply(id, core::mem::take(&mut txn.parts), Resolution::Rollback, out);
@@ -506,7 +515,7 @@ fn answer<P>(to: ReplyTo, code: crate::Code, out: &mut Vec<Effect<P>>) {
     out.push(Effect::Reply { to, reply: Reply::Code(code) });
 }
 
-/// The store has failed: nothing is done any more, and nobody is left without an answer.
+/// Answers a request with `InDoubt` after the store has failed. Other inputs are ignored.
 fn refuse_all<P>(input: &Input<P>, out: &mut Vec<Effect<P>>) {
     match input {
         Input::Declare { to, .. }

@@ -1,23 +1,24 @@
-//! Ids of those who ask.
+//! Identifies the sender of a request.
 
 use packhorse_model::{ConnectionId, ShardId};
 
-/// What XA calls a thread of control: here a link to the coordinator, or another protocol's session. It is in one branch at most.
+/// An XA thread of control: an AMQP coordinator link, or a session of another protocol. It is actively associated with
+/// at most one branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Control {
-    /// Its connection.
+    /// The connection that owns the control.
     pub connection: ConnectionId,
-    /// Which of the connection; never used again within it.
+    /// Identifies the control within its connection. Never reused on that connection.
     pub number: u32,
     /// The connection's shard.
     pub shard: ShardId,
 }
 
-/// Where an answer goes.
+/// The destination of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplyTo {
-    /// Who asked.
+    /// The control that sent the request.
     pub control: Control,
-    /// Which of its questions.
+    /// Identifies the request among those of the control.
     pub question: u32,
 }

@@ -1,6 +1,6 @@
-//! What goes into a home and what comes out.
+//! The inputs and effects of a [`Home`](crate::Home).
 //!
-//! Must not know: how it is handled. An [`Effect`] is at most 64 bytes; the caller reuses its vector.
+//! Plain data only. An [`Effect`] is at most 64 bytes, and the caller reuses the vector that collects them.
 
 use crate::state::Verb;
 use crate::{Cause, Code, Control, LostPart, Page, Part, Refusal, ReplyTo};
@@ -11,348 +11,353 @@ use alloc::vec::Vec;
 use packhorse_model::{ClientSession, ConnectionId, Now, Purpose, QueueId, Resolution, Token, TxnId, Xid};
 use packhorse_store::Ticket;
 
-/// What one turn of the shard lends.
+/// The context of the shard's current turn.
 #[derive(Clone, Copy, Debug)]
 pub struct Turn {
-    /// The turn's time.
+    /// The time of this turn.
     pub now: Now,
-    /// The same as broker time, ms.
+    /// The time of this turn in broker time, in ms.
     pub broker_ms: u64,
-    /// The ticket that the turn's batch will get: that of every record written in this turn.
+    /// The ticket that this turn's batch will get. It covers every record written in the turn.
     pub ticket: Ticket,
 }
 
-/// What the asker of a start says of itself.
+/// The parameters of an XA start, join or resume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// Timeout of a branch that begins, ms; 0: the default.
+    /// Timeout of a new branch in ms, or 0 for the default.
     pub timeout_ms: u64,
-    /// The asker has work in a local transaction.
+    /// Whether the caller has work in a local transaction.
     pub local_work: bool,
-    /// The client, for operators.
+    /// The client's name, shown to operators.
     pub client: Arc<str>,
 }
 
-/// Work that goes to a queue. Told before any later verb of the same connection.
+/// Reports operations that a transaction performs in a queue. The home must receive it before any later verb from the
+/// same connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Work {
     /// The transaction.
     pub txn: TxnId,
-    /// Who works.
+    /// The control that performs the work.
     pub control: Control,
-    /// In which queue.
+    /// The queue that receives the operations.
     pub queue: QueueId,
-    /// How much.
+    /// The number and size of the operations.
     pub part: Part,
-    /// It is on its way to the queue, which must be told if it is refused. False: it goes there only if it is not refused.
+    /// Whether the operations were already sent to the queue, which must then be notified if the home refuses them. If
+    /// false, they are sent only after the home accepts them.
     pub sent: bool,
 }
 
-/// Which answers of `recover` are wanted.
+/// Selects the page of xids that `recover` returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scan {
-    /// XA's flags: 0 goes on, `0x0100_0000` begins, `0x0080_0000` ends. The home keeps the place.
+    /// XA flags: `0x0100_0000` starts a scan, 0 continues it, and `0x0080_0000` ends it. The home keeps the cursor.
     Flags(u32),
-    /// After this one; the asker keeps the place.
+    /// Continues after this xid, or starts from the beginning. The caller keeps the cursor.
     After(Option<Xid>),
 }
 
-/// What an operator decides.
+/// An operator's action on a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Act {
-    /// Commit it.
+    /// Commit the branch heuristically.
     Commit,
-    /// Roll it back.
+    /// Roll the branch back heuristically.
     Rollback,
-    /// Forget that it was decided.
+    /// Forget a heuristically completed branch.
     Forget,
     /// Roll back the part in one queue.
     Force(QueueId),
 }
 
-/// A queue's answer. It has closed its part: nothing is added to it any more.
+/// A queue's reply to [`Effect::Gather`]. The queue has closed its part and adds no more operations to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Gathered<P> {
-    /// Its part.
+    /// The part is ready to be written.
     Ready {
-        /// Operations, or numbers.
+        /// The part's operations or, when a prepared branch commits, the sequence numbers assigned to its messages.
         part: P,
-        /// Whether anything in it must survive a crash.
+        /// Whether any operation in the part must survive a crash.
         persistent: bool,
-        /// Messages in it that do not survive one.
+        /// Number of non-persistent messages in the part.
         volatile: u64,
     },
-    /// Something in it failed.
+    /// An operation in the part failed.
     Failed(Cause),
-    /// The queue is gone.
+    /// The queue was deleted.
     Gone,
 }
 
-/// How an operator's decision ended.
+/// The outcome of a heuristic decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Heuristic {
     /// Committed.
     Committed,
     /// Rolled back.
     RolledBack,
-    /// A part rolled back, the rest as the decision says.
+    /// One part was rolled back by force, and the others follow the decision.
     Mixed,
-    /// The part in this queue is rolled back, the rest stays prepared.
+    /// The part in this queue was rolled back. The other parts stay prepared.
     PartRolledBack(QueueId),
 }
 
-/// Whether the queues' parts become real. Carried by each record that ends a prepared branch.
+/// Whether a branch's parts take effect. Every record that completes a prepared branch carries one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Decision {
-    /// They do.
+    /// The parts take effect.
     Commit,
-    /// They do not.
+    /// The parts are discarded.
     Rollback,
 }
 
-/// A record for the store. Parts are in the order of queue ids.
+/// A record for the store. Parts are sorted by queue id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record<P> {
-    /// Operations and decision in one. With `xid`, a branch committed in one phase, to be remembered.
+    /// A one-phase commit: the operations and the decision in one record. With `xid`, the store also remembers the
+    /// branch's outcome.
     Commit {
         /// The transaction.
         txn: TxnId,
-        /// The operations.
+        /// The operations, by queue.
         parts: Vec<(QueueId, P)>,
-        /// Names the commit.
+        /// Identifies the commit, so that the client can query its outcome.
         token: Option<Token>,
-        /// Names the branch.
+        /// The xid, if the transaction is an XA branch.
         xid: Option<Xid>,
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// The branch is prepared.
+    /// Prepares a branch.
     Prepare {
         /// The transaction.
         txn: TxnId,
         /// The branch.
         xid: Xid,
-        /// The operations.
+        /// The operations, by queue.
         parts: Vec<(QueueId, P)>,
-        /// What they are in figures.
+        /// The operation counts and sizes, by queue.
         figures: Vec<(QueueId, Part)>,
-        /// The client.
+        /// The name of the client that started the branch.
         client: Arc<str>,
         /// Wall clock, ms.
         wall_ms: i64,
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// The prepared branch is decided, and to be remembered.
+    /// Commits or rolls back a prepared branch. The store remembers the outcome.
     Decide {
         /// The branch.
         xid: Xid,
-        /// How.
+        /// Commit or rollback.
         decision: Decision,
-        /// Numbers drawn; none for a rollback.
+        /// The sequence numbers assigned in each queue. Empty for a rollback.
         parts: Vec<(QueueId, P)>,
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// The same by an operator, or by the transaction manager after an operator rolled back a part: kept until it is forgotten.
+    /// Records an operator's decision, or the transaction manager's decision after an operator rolled back a part. The
+    /// store keeps the branch until it is forgotten.
     Heuristic {
         /// The branch.
         xid: Xid,
-        /// How it ended.
+        /// The heuristic outcome.
         outcome: Heuristic,
-        /// What becomes of the parts that it has.
+        /// The decision for the branch's remaining parts.
         decision: Decision,
-        /// Numbers drawn; none for a rollback.
+        /// The sequence numbers assigned in each queue. Empty for a rollback.
         parts: Vec<(QueueId, P)>,
-        /// Who.
+        /// The operator's name.
         who: String,
-        /// Why.
+        /// The operator's reason.
         reason: String,
         /// Wall clock, ms.
         wall_ms: i64,
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// Neither the branch nor a memory of it is kept.
+    /// Deletes the branch and any remembered outcome for its xid.
     Forget {
         /// The branch.
         xid: Xid,
     },
 }
 
-/// What a start recovers. Memories come in the order of their times.
+/// State recovered from the store at startup. Completed branches arrive in order of completion time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovered {
     /// A branch that is prepared or heuristically decided.
     Branch(RecoveredBranch),
-    /// A branch that is completed and remembered.
+    /// A completed branch whose outcome is still remembered.
     Completed {
-        /// Which.
+        /// The branch.
         xid: Xid,
-        /// Committed, or rolled back.
+        /// Whether the branch was committed or rolled back.
         decision: Decision,
-        /// Broker time, ms.
+        /// Broker time of the completion, in ms.
         at_ms: u64,
     },
 }
 
-/// See [`Recovered::Branch`].
+/// A prepared or heuristically decided branch, recovered from the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredBranch {
-    /// Its id, as queues recover it.
+    /// The transaction id under which the queues recover their parts.
     pub txn: TxnId,
-    /// Its name.
+    /// The branch's xid.
     pub xid: Xid,
-    /// Its client.
+    /// The name of the client that started the branch.
     pub client: Arc<str>,
     /// Wall clock of the prepare, ms.
     pub wall_ms: i64,
     /// Broker time of the prepare, ms.
     pub at_ms: u64,
-    /// Its parts that survived.
+    /// The parts that survived the restart.
     pub parts: Vec<(QueueId, Part)>,
     /// Parts that an operator rolled back.
     pub lost: Vec<LostPart>,
-    /// Operations that were in it and did not survive, being of messages that are not persistent.
+    /// Number of operations that the restart lost because their messages were not persistent.
     pub volatile: u64,
-    /// An operator's decision.
+    /// The operator's decision, if any.
     pub decided: Option<(Heuristic, Box<Audit>)>,
 }
 
-/// An operator's decision, for the log. Durable when it comes.
+/// The audit log entry for an operator's decision. [`Effect::Audit`] emits it once the decision is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
     /// The branch.
     pub xid: Xid,
-    /// What.
+    /// The operator's action.
     pub act: Act,
-    /// Who.
+    /// The operator's name.
     pub who: String,
-    /// Why.
+    /// The operator's reason.
     pub reason: String,
     /// Wall clock, ms.
     pub wall_ms: i64,
 }
 
-/// All that can happen to a home.
+/// An input to [`Home::handle`](crate::Home::handle).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input<P> {
-    /// A local transaction begins. Answer: [`Reply::Declared`] or [`Reply::Refused`].
+    /// Begins a local transaction. The reply is [`Reply::Declared`] or [`Reply::Refused`].
     Declare {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
-        /// The client, for operators.
+        /// The client's name, shown to operators.
         client: Arc<str>,
     },
-    /// A transaction ends: commit, or with `fail` rollback. Of a branch it is the end of the asker's work and a commit in one
-    /// phase, or a rollback. Answer: [`Reply::Committed`], [`Reply::RolledBack`], [`Reply::Unknown`], [`Reply::InDoubt`]; of a branch,
-    /// [`Reply::Code`].
+    /// Commits a transaction, or rolls it back if `fail` is set. The reply is [`Reply::Committed`],
+    /// [`Reply::RolledBack`], [`Reply::Unknown`] or [`Reply::InDoubt`].
+    ///
+    /// For an XA branch, this ends the caller's association and then commits in one phase or rolls back. The reply is
+    /// then [`Reply::Code`].
     Discharge {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
         /// The transaction.
         txn: TxnId,
-        /// Roll back.
+        /// Roll back instead of committing.
         fail: bool,
-        /// Names the commit; local transactions only.
+        /// Identifies the commit, so that the client can query its outcome. Local transactions only.
         token: Option<Token>,
     },
-    /// A verb of XA: those from [`Verb::Start`] to [`Verb::Forget`]. Answer: [`Reply::Started`] or [`Reply::Code`].
+    /// An XA verb, from [`Verb::Start`] to [`Verb::Forget`]. The reply is [`Reply::Started`] or [`Reply::Code`].
     Xa {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
         /// The branch.
         xid: Xid,
         /// The verb.
         verb: Verb,
-        /// With a start, join or resume.
+        /// Required for a start, join or resume.
         start: Option<Start>,
     },
-    /// `recover`. Answer: [`Reply::Xids`] or [`Reply::Code`].
+    /// XA `recover`. The reply is [`Reply::Xids`] or [`Reply::Code`].
     Recover {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
-        /// Which.
+        /// The page to return.
         scan: Scan,
-        /// At most so many; 0 is taken for 1.
+        /// Maximum number of xids to return. 0 is treated as 1.
         max: u32,
     },
-    /// Work in a transaction. Answer only if refused: [`Effect::Refused`].
+    /// Adds work to a transaction. Only a refusal is answered, with [`Effect::Refused`].
     Work(Work),
-    /// An operation in a queue failed, with which the transaction cannot be committed.
+    /// An operation failed in a queue, so the transaction can no longer commit.
     Failed {
         /// The transaction.
         txn: TxnId,
-        /// Why.
+        /// The cause to report for the rollback.
         cause: Cause,
     },
-    /// The answer to [`Effect::Gather`].
+    /// A queue's reply to [`Effect::Gather`].
     Gathered {
         /// The transaction.
         txn: TxnId,
         /// The queue.
         queue: QueueId,
-        /// The answer.
+        /// The queue's part, or why it has none.
         answer: Gathered<P>,
     },
-    /// The answer to [`Effect::Admit`].
+    /// The session table's reply to [`Effect::Admit`].
     Admitted {
         /// The transaction.
         txn: TxnId,
-        /// The commit may go on.
+        /// Whether the commit may proceed.
         granted: bool,
     },
-    /// The store says so.
+    /// The store reports batches as durable.
     Durable {
-        /// All tickets of this shard up to here.
+        /// This ticket and all earlier tickets of the shard are durable.
         up_to: Ticket,
     },
-    /// The store has failed: the process must end. Whoever waits for a record is told that the outcome is not known.
+    /// The store has failed, and the process must exit. Every request that waits for a record gets [`Reply::InDoubt`].
     StoreFailed,
-    /// The disk has no room, or has room again.
+    /// The disk became full, or has space again.
     Space {
-        /// There is none.
+        /// Whether the disk is full.
         full: bool,
     },
-    /// A link to the coordinator, or a session, has ended: its local transactions are rolled back, and branches that it was
-    /// associated with.
+    /// A coordinator link or session has ended. Rolls back its local transactions and the branches associated with it.
     ControlLost {
-        /// Which.
+        /// The control that ended.
         control: Control,
     },
-    /// A connection has ended: its local transactions are rolled back, and all branches it worked in that are not prepared.
+    /// A connection has ended. Rolls back its local transactions and every unprepared branch that it took part in.
     ConnectionLost {
-        /// Which.
+        /// The connection that ended.
         connection: ConnectionId,
     },
-    /// An operator decides. Answer: [`Reply::Code`]: `XA_OK` when the decision is durable, else why not (`XAER_INVAL`: a decision
-    /// needs a name and a reason).
+    /// An operator's decision. The reply is [`Reply::Code`]: `XA_OK` once the decision is durable, or an error code. A
+    /// blank name or reason gives `XAER_INVAL`.
     Operate {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
         /// The branch.
         xid: Xid,
-        /// What.
+        /// The operator's action.
         act: Act,
-        /// Who.
+        /// The operator's name.
         who: String,
-        /// Why.
+        /// The operator's reason.
         reason: String,
     },
-    /// Something from before this start; before everything else.
+    /// State recovered from the store. Must precede all other inputs.
     Recovered(Box<Recovered>),
-    /// Nothing but the time.
+    /// Only advances the time, so that timeouts fire.
     Tick,
 }
 
-/// What a home answers.
+/// A home's reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The transaction has begun.
     Declared(TxnId),
-    /// `XA_OK` to a start, join or resume: the id to work under.
+    /// `XA_OK` for a start, join or resume, with the transaction id to use for the work.
     Started(TxnId),
-    /// A code of XA.
+    /// An XA return code.
     Code(Code),
     /// Committed.
     Committed,
@@ -360,16 +365,16 @@ pub enum Reply {
     RolledBack(Cause),
     /// There is no such transaction.
     Unknown,
-    /// A limit; with XA `XAER_RMERR`.
+    /// A limit was reached. The XA code is `XAER_RMERR`.
     Refused(Box<Refusal>),
-    /// The store failed in between; with XA `XAER_RMFAIL`.
+    /// The store failed, so the outcome is unknown. The XA code is `XAER_RMFAIL`.
     InDoubt,
-    /// A page of `recover`.
+    /// One page of `recover` results.
     Xids(Box<Page>),
 }
 
 impl Reply {
-    /// The code that XA would give.
+    /// Returns the equivalent XA code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -386,93 +391,96 @@ impl Reply {
 /// Why work is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoWork {
-    /// There is no such transaction, or it takes no work any more, or none of this asker.
+    /// The transaction does not exist, no longer accepts work, or is not actively associated with the caller.
     Unknown,
-    /// It can only be rolled back, and is undone already.
+    /// The transaction is rollback-only, and its work is already undone.
     RolledBack(Cause),
-    /// It was undone just now, for this work would have gone beyond a limit.
+    /// This work would exceed a limit, so the transaction has just become rollback-only and its work is undone.
     Limit(Box<Refusal>),
 }
 
-/// What a home wants from others.
+/// An action that a home asks its shard to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<P> {
-    /// Answer.
+    /// Send a reply.
     Reply {
-        /// Whom.
+        /// Where to send the reply.
         to: ReplyTo,
-        /// What.
+        /// The reply.
         reply: Reply,
     },
-    /// Tell that work was refused.
+    /// Notify a control that its work was refused.
     Refused {
-        /// Whom.
+        /// The control to notify.
         control: Control,
         /// The transaction.
         txn: TxnId,
-        /// Why.
+        /// The reason for the refusal.
         why: NoWork,
     },
-    /// Ask the queue for its part, once it has got so many operations of the transaction in all. Answer: [`Input::Gathered`].
+    /// Ask a queue for its part. The queue replies with [`Input::Gathered`] once it has received all of the part's
+    /// operations.
     Gather {
         /// The transaction.
         txn: TxnId,
         /// The queue.
         queue: QueueId,
-        /// How many.
+        /// Total number of operations in the part.
         operations: u64,
-        /// What for.
+        /// The kind of record that the part is needed for.
         purpose: Purpose,
     },
-    /// Ask the client sessions' table whether this commit may go on. Answer: [`Input::Admitted`].
+    /// Ask the client session table whether this commit may proceed. The table replies with [`Input::Admitted`].
     Admit {
         /// The transaction.
         txn: TxnId,
-        /// The commit's number.
+        /// The commit's number within the session.
         counter: u64,
         /// The session.
         session: ClientSession,
     },
-    /// Tell that table how a commit that was let in has ended.
+    /// Report the outcome of an admitted commit to the client session table.
     Ended {
-        /// The commit's number.
+        /// The commit's number within the session.
         counter: u64,
         /// The session.
         session: ClientSession,
-        /// Durably, or else never.
+        /// True if the commit is durable, false if it will never happen.
         committed: bool,
     },
-    /// Put this into the turn's batch.
+    /// Add this record to the turn's batch.
     Write(Box<Record<P>>),
-    /// Tell the queue. Of operations that have not come there yet, so many as are missing are dropped when they come; only a
-    /// rollback can be ahead of them.
+    /// Tell a queue how its part is resolved. A rollback can overtake operations that are still in transit. The queue
+    /// then counts how many are missing and drops that many as they arrive. No other resolution can overtake an
+    /// operation.
     Apply {
         /// The transaction.
         txn: TxnId,
         /// The queue.
         queue: QueueId,
-        /// Of how many operations.
+        /// Total number of operations in the part.
         operations: u64,
-        /// What.
+        /// Whether the part is prepared, committed or rolled back.
         resolution: Resolution,
     },
-    /// Tell the queue that so many operations were refused that come there all the same. What the transaction has there and was not handed
-    /// over is made of such operations only, and goes; a part that was handed over stays as it is.
+    /// Tell a queue to drop operations that the home refused after they had been sent. If the transaction has an open
+    /// part in the queue, that part consists only of such operations and is discarded. A part that was already gathered
+    /// is unchanged.
     Drop {
         /// The transaction.
         txn: TxnId,
         /// The queue.
         queue: QueueId,
-        /// How many.
+        /// Number of refused operations.
         operations: u64,
     },
-    /// An operator's decision is durable: for the log.
+    /// Log an operator's decision, which is now durable.
     Audit(Box<Audit>),
-    /// A branch was committed of which this many operations were lost by a crash: for the log.
+    /// Log that a committed branch had lost non-persistent operations in a crash.
     VolatileLost {
-        /// Which.
+        /// The branch.
         xid: Xid,
-        /// How many.
+        /// Number of lost operations.
         count: u64,
     },
 }

@@ -1,23 +1,28 @@
-//! Transactions: local ones and XA branches, one set of rules for both.
+//! Local transactions and XA branches, handled by one state machine.
 //!
-//! A transaction has a **home**: the shard whose [`Home`] holds its state. The home of a local transaction is the shard of its
-//! connection. The home of every XA branch is shard 0: one registry, so that `recover`, lists for operators and a join from any
-//! connection are simple. Verbs of connections elsewhere go there by mail, and results come back by mail.
+//! A transaction's **home** is the shard whose [`Home`] holds its state. A local transaction lives on its connection's
+//! shard. Every XA branch lives on shard 0, because a single registry keeps `recover`, operator listings and joins from
+//! any connection simple. Connections on other shards send their XA requests and receive the results by mail.
 //!
-//! The **work** of a transaction is in queues, of any shard: entries `Staged` and `Removing` under its [`TxnId`]. Queues know
-//! nothing of branches, and a home knows nothing of entries: only which queues have work, how much, and whether something in it
-//! failed.
+//! A transaction's **work** stays in the queues, on any shard, as `Staged` and `Removing` entries tagged with its
+//! [`TxnId`]. The work in one queue is called a **part**. Queues know nothing of branches, and a home knows nothing of
+//! entries: it tracks only which queues have a part, how large each is, and whether an operation failed.
 //!
-//! A decision takes three steps, as a dead letter does: the home asks each queue with work for its part ([`Effect::Gather`]), it
-//! writes one [`Record`] with all of them ([`Effect::Write`]), and when that is durable it tells each queue ([`Effect::Apply`]) and
-//! answers. Between the second and the third the transaction is *on its way*: nothing is undone whose record may still become
-//! durable, and whatever is asked meanwhile waits.
+//! A prepare or commit takes three steps, like dead-lettering:
 //!
-//! [`Sessions`] answers what became of a commit whose reply was lost.
+//! 1. The home asks each queue for its part ([`Effect::Gather`]).
+//! 2. It writes one [`Record`] with all parts ([`Effect::Write`]).
+//! 3. When the record is durable, it notifies each queue ([`Effect::Apply`]) and replies.
 //!
-//! Must not know: protocols, shards' mailboxes, what a queue's part looks like (the type parameter `P`). No clock, no I/O.
+//! Until step 3 the transaction is in a *transitional* state, and other requests for it wait. Work is never undone
+//! while its record may still become durable.
 //!
-//! Reading order: `state` (the table of XA as one function), `io` (what goes in and out), `home`, then the rest.
+//! [`Sessions`] lets a client query the outcome of a commit whose reply was lost.
+//!
+//! This crate must not depend on protocols, shard mailboxes or the representation of a part (the type parameter `P`).
+//! It uses no clock and no I/O.
+//!
+//! Start reading at `state` (the XA state table as one function), then `io` (inputs and effects), then `home`.
 #![no_std]
 
 extern crate alloc;

@@ -1,23 +1,23 @@
-//! How much transactions may take, and how they say that it is too much.
+//! Transaction limits and settings, and the errors that report an exceeded limit.
 
 use core::fmt;
 use packhorse_model::{BrokerId, ShardId, TxnId};
 
-/// A limit's name.
+/// Identifies a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// Open transactions per connection, local ones and branches.
+    /// Open transactions per connection, counting both local transactions and branches.
     OpenPerConnection,
     /// Bytes staged in one transaction.
     StagedBytes,
-    /// Branches in all, prepared ones too.
+    /// Total number of branches, including prepared ones.
     Branches,
-    /// Questions that wait for one branch.
+    /// Pending requests for one branch.
     Waiting,
 }
 
 impl Limit {
-    /// What whoever has reached it can do.
+    /// Returns what a client that reached this limit should do next.
     fn advice(self) -> &'static str {
         match self {
             Limit::OpenPerConnection => "commit or roll back one of them first",
@@ -41,16 +41,16 @@ impl fmt::Display for Limit {
     }
 }
 
-/// A limit that was reached.
+/// The error for a request that would exceed a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Which.
+    /// The limit that was reached.
     pub limit: Limit,
-    /// Its value.
+    /// The configured maximum.
     pub value: u64,
-    /// What it would have become.
+    /// The value that the request would have resulted in.
     pub wanted: u64,
-    /// The transaction concerned, when there is one already.
+    /// The affected transaction, if it already exists.
     pub txn: Option<TxnId>,
 }
 
@@ -67,34 +67,34 @@ impl fmt::Display for Refusal {
 /// Settings of a home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The shard.
+    /// The shard that the home runs on.
     pub shard: ShardId,
-    /// The number of this start of the store.
+    /// The store's run number, which increases with every start.
     pub run: u64,
-    /// The broker.
+    /// This broker's id.
     pub broker: BrokerId,
-    /// Open transactions per connection.
+    /// Maximum open transactions per connection.
     pub open_per_connection_max: u32,
-    /// Bytes staged per transaction.
+    /// Maximum bytes staged per transaction.
     pub staged_bytes_max: u64,
-    /// Branches in all.
+    /// Maximum number of branches.
     pub branches_max: u32,
-    /// Questions that wait for one branch.
+    /// Maximum pending requests for one branch.
     pub waiting_max: u32,
-    /// Timeout of a branch that asks for none, ms; 0: none.
+    /// Timeout in ms for a branch that does not request one. 0 disables it.
     pub branch_timeout_ms: u64,
-    /// The longest timeout of a branch, ms; 0: as asked.
+    /// Upper bound in ms for the timeout of a branch. 0 means no bound.
     pub branch_timeout_max_ms: u64,
-    /// Timeout of a local transaction, ms; 0: none.
+    /// Timeout in ms for a local transaction. 0 disables it.
     pub local_timeout_ms: u64,
     /// How long the outcome of a completed branch is remembered, ms of broker time.
     pub memory_ms: u64,
-    /// How many outcomes are remembered.
+    /// Maximum number of remembered outcomes. Durable and non-durable outcomes are counted separately.
     pub memory_max: u32,
 }
 
 impl Config {
-    /// The defaults.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(shard: ShardId, run: u64, broker: BrokerId) -> Config {
         Config {

@@ -1,10 +1,12 @@
-//! The memory of completed branches, so that a verb retried after a lost reply is answered as it was.
+//! Remembers the outcomes of completed branches, so that a verb retried after a lost reply gets the same answer.
 //!
-//! What a record completed is remembered by the store as well (`durable`), under the same bounds, and comes back after a start.
-//! What was rolled back without a record, because it was never prepared, is remembered by this run only: a start presumes it
-//! anyway. When a branch begins under a remembered name, the store must be told to forget, or a start might answer for the new
-//! branch what was true of the old one. So what the store may still hold must be known here: a durable outcome is kept twice as
-//! long as it is told, for the store's time may fall behind by a crash.
+//! An outcome that was written as a record is *durable*: the store remembers it too, within the same bounds, and
+//! restores it at startup. The rollback of an unprepared branch needs no record and is remembered only until the
+//! process exits, because a restart presumes rollback anyway.
+//!
+//! When a new branch reuses a remembered xid, the store must forget the old outcome. Otherwise a restart could report
+//! it for the new branch. This table must therefore know every outcome that the store may still hold. A crash can set
+//! the store's time back, so a durable outcome is kept twice as long as it is reported.
 
 use crate::{Cause, Decision};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -20,7 +22,7 @@ pub enum Completed {
 }
 
 impl From<Decision> for Completed {
-    /// How a branch ended that was decided so: what was prepared is rolled back for no other cause than that it is asked for.
+    /// Converts the decision for a prepared branch, which is only ever rolled back on request.
     fn from(decision: Decision) -> Completed {
         match decision {
             Decision::Commit => Completed::Committed,
@@ -34,14 +36,14 @@ struct Entry {
     outcome: Completed,
     at_ms: u64,
     durable: bool,
-    /// Tells this entry from an earlier one of the same xid in `Kind::order`.
+    /// Distinguishes this entry from earlier entries for the same xid in the eviction order.
     stamp: u64,
 }
 
-/// Durable entries, or the others.
+/// The eviction order and count of either the durable or the non-durable entries.
 #[derive(Debug, Default)]
 struct Kind {
-    /// Oldest first; those whose stamps are outdated are gone.
+    /// Time, stamp and xid, oldest first. An item with an outdated stamp belongs to an entry that was removed.
     order: VecDeque<(u64, u64, Xid)>,
     count: usize,
 }
@@ -53,7 +55,7 @@ pub(crate) struct Memory {
     passing: Kind,
     stamp: u64,
     keep_ms: u64,
-    /// Most entries of each kind.
+    /// Maximum number of durable entries, and also of non-durable entries.
     count_max: usize,
 }
 
@@ -67,7 +69,8 @@ impl Memory {
         if durable { &mut self.durable } else { &mut self.passing }
     }
 
-    /// The branch has ended at this broker time. Times come in order, those of recovery first.
+    /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order, starting with recovered
+    /// outcomes.
     pub(crate) fn put(&mut self, xid: Xid, outcome: Completed, at_ms: u64, durable: bool) {
         self.remove(&xid);
         self.stamp += 1;
@@ -86,7 +89,7 @@ impl Memory {
         }
     }
 
-    /// Drops what is too old at this broker time.
+    /// Drops the entries that have expired at `broker_ms`.
     pub(crate) fn expire(&mut self, broker_ms: u64) {
         for (durable, keep_ms) in [(true, self.keep_ms.saturating_mul(2)), (false, self.keep_ms)] {
             while self.kind(durable).order.front().is_some_and(|(at, ..)| at.saturating_add(keep_ms) <= broker_ms) {
@@ -102,13 +105,13 @@ impl Memory {
         }
     }
 
-    /// The outcome.
+    /// Returns the outcome for `xid`, unless it is too old to report.
     pub(crate) fn get(&self, xid: &Xid, broker_ms: u64) -> Option<Completed> {
         let entry = self.entries.get(xid)?;
         (entry.at_ms.saturating_add(self.keep_ms) > broker_ms).then_some(entry.outcome)
     }
 
-    /// Whether the store may still hold an outcome.
+    /// Returns whether the store may still hold an outcome for `xid`.
     pub(crate) fn is_durable(&self, xid: &Xid) -> bool {
         self.entries.get(xid).is_some_and(|entry| entry.durable)
     }

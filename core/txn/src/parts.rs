@@ -1,4 +1,4 @@
-//! What a transaction has in queues.
+//! A transaction's work in individual queues.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -8,16 +8,16 @@ use packhorse_model::QueueId;
 /// The work of a transaction in one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    /// Messages that it adds.
+    /// Number of messages added.
     pub adds: u64,
-    /// Messages that it removes.
+    /// Number of messages removed.
     pub removes: u64,
-    /// Bytes of the messages that it adds.
+    /// Total size of the added messages, in bytes.
     pub bytes: u64,
 }
 
 impl Part {
-    /// Operations: how many the queue has got, or will have.
+    /// Returns the number of operations that the queue has received or will receive.
     #[must_use]
     pub fn operations(self) -> u64 {
         self.adds + self.removes
@@ -32,18 +32,18 @@ impl AddAssign for Part {
     }
 }
 
-/// A part of a prepared branch that an operator rolled back by force, because its queue had to go.
+/// A part of a prepared branch that an operator rolled back by forcing the purge or deletion of its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostPart {
     /// The queue.
     pub queue: QueueId,
-    /// Who forced it.
+    /// The operator's name.
     pub who: String,
-    /// Why.
+    /// The operator's reason.
     pub reason: String,
     /// Wall clock, ms.
     pub wall_ms: i64,
 }
 
-/// By queue, in the order of ids.
+/// A transaction's parts, sorted by queue id.
 pub(crate) type Parts = BTreeMap<QueueId, Part>;

@@ -1,157 +1,160 @@
-//! The table of client sessions: what became of a commit whose reply was lost.
-//! One for the broker, in shard 0: only a single place can say that a commit never was.
+//! The client session table, which tells a client the outcome of a commit whose reply was lost. The broker has one
+//! table, on shard 0, because only a single authority can say that a commit never happened.
 //!
-//! A commit with a token is let in first ([`SessionInput::Admit`]), in parallel with the gathering of its parts, and reported when
-//! it has ended. A question fences: what has not been let in by then never will be. A fence need not be durable, for what it
-//! keeps out are commits of transactions that are open now, and those die with the process.
+//! A commit with a token must be admitted ([`SessionInput::Admit`]) while its parts are gathered, and its outcome is
+//! reported when it ends. A status query sets a fence: a commit up to the queried number that is not yet admitted never
+//! will be. The fence need not be durable, because it only blocks transactions that are currently open, and those do
+//! not survive a restart.
 //!
-//! Must not know: transactions' contents, connections.
+//! This module must not know about connections or the contents of transactions.
 
 use crate::ReplyTo;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, ClientSession, Token, TxnId};
 
-/// Bounds of the table.
+/// Settings of the client session table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionsConfig {
-    /// The broker.
+    /// This broker's id.
     pub broker: BrokerId,
     /// How long a session is remembered after its last use, ms of broker time.
     pub keep_ms: u64,
-    /// How many are remembered; the store keeps as many.
+    /// Maximum number of remembered sessions. The store keeps the same number.
     pub sessions_max: u32,
-    /// Most gaps among the committed numbers of one session; beyond that the lowest are forgotten.
+    /// Maximum gaps between the committed numbers of one session. Beyond that, the lowest numbers are forgotten.
     pub gaps_max: u32,
 }
 
 impl SessionsConfig {
-    /// The defaults.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(broker: BrokerId) -> SessionsConfig {
         SessionsConfig { broker, keep_ms: 600_000, sessions_max: 100_000, gaps_max: 1_000 }
     }
 }
 
-/// The answer to a question.
+/// The result of a status query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TxStatus {
-    /// It was committed.
+    /// The transaction was committed.
     Committed,
-    /// It was not, and never will be.
+    /// The transaction was not committed and never will be.
     RolledBack,
-    /// It is another broker's.
+    /// The token belongs to another broker.
     NotMine,
-    /// The session, or so low a number of it, is forgotten.
+    /// The outcome is unknown, because the session or this commit number is no longer remembered.
     Expired,
 }
 
-/// All that can happen to the table.
+/// An input to [`Sessions::handle`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionInput {
-    /// A client names its session on a new connection: it is known from now on, commits or not.
+    /// A client announces its session on a new connection. The table knows the session from then on, even without
+    /// commits.
     Open {
         /// The session.
         session: ClientSession,
-        /// The number that its next commit will have. If the session is not known (any more), what became of lower ones is not.
+        /// The number of the session's next commit. If the session is new or was forgotten, lower numbers are reported
+        /// as expired.
         next: u64,
     },
-    /// A home asks: may this be committed? Answer: [`SessionEffect::Admitted`].
+    /// A home asks whether a commit may proceed. The reply is [`SessionEffect::Admitted`].
     Admit {
         /// The transaction.
         txn: TxnId,
         /// The session.
         session: ClientSession,
-        /// The commit's number.
+        /// The commit's number within the session.
         counter: u64,
     },
-    /// What was let in has ended.
+    /// An admitted commit has ended.
     Ended {
         /// The session.
         session: ClientSession,
-        /// The commit's number.
+        /// The commit's number within the session.
         counter: u64,
-        /// Durably, or else never.
+        /// True if the commit is durable, false if it will never happen.
         committed: bool,
     },
-    /// A client asks. Answer: [`SessionEffect::Status`].
+    /// A client queries the outcome of a commit. The reply is [`SessionEffect::Status`].
     Status {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
         /// The commit.
         token: Token,
     },
-    /// What the store knows of a session; before everything else.
+    /// A session recovered from the store. Must precede all other inputs.
     Recovered {
         /// The session.
         session: ClientSession,
-        /// Numbers below are forgotten.
+        /// Commit numbers below this are forgotten.
         floor: u64,
-        /// Runs of committed numbers, closed, ascending.
+        /// Inclusive ranges of committed numbers, in ascending order.
         runs: Vec<(u64, u64)>,
-        /// Broker time of its last commit, ms.
+        /// Broker time of the session's last commit, in ms.
         used_ms: u64,
     },
 }
 
-/// What the table wants from others.
+/// An action that the session table asks its shard to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionEffect {
-    /// To the transaction's home.
+    /// Tell the transaction's home whether the commit is admitted.
     Admitted {
         /// The transaction.
         txn: TxnId,
-        /// It may.
+        /// Whether the commit may proceed.
         granted: bool,
     },
-    /// In all shards: close connections of this session but the asker's.
+    /// Close the session's connections on all shards, except the one that sent the query.
     CloseOthers {
         /// The session.
         session: ClientSession,
-        /// The asker.
+        /// The sender of the query, whose connection stays open.
         but: ReplyTo,
     },
-    /// The answer.
+    /// Reply to a status query.
     Status {
-        /// The asker.
+        /// Where to send the reply.
         to: ReplyTo,
-        /// The answer.
+        /// The outcome of the commit.
         status: TxStatus,
     },
 }
 
 #[derive(Debug, Default)]
 struct Session {
-    /// Numbers below are forgotten.
+    /// Commit numbers below this are forgotten.
     floor: u64,
-    /// Committed: first to last of each run.
+    /// Inclusive ranges of committed numbers, as a map from first to last.
     runs: BTreeMap<u64, u64>,
-    /// Let in, not ended.
+    /// Commits that were admitted and have not ended.
     in_flight: BTreeSet<u64>,
-    /// Numbers below may not be let in.
+    /// Commits with a lower number are refused.
     fence: u64,
-    /// Who asked, for what.
+    /// Pending status queries, each with the commit number that it asks about.
     asking: Vec<(ReplyTo, u64)>,
     used_ms: u64,
 }
 
-/// See the file's head.
+/// The table of client sessions. Records which numbered commits of each session succeeded, and answers status queries.
 #[derive(Debug)]
 pub struct Sessions {
     config: SessionsConfig,
     sessions: BTreeMap<ClientSession, Session>,
-    /// By last use.
+    /// Sessions ordered by the time of their last use.
     idle: BTreeSet<(u64, ClientSession)>,
 }
 
 impl Sessions {
-    /// An empty table.
+    /// Creates an empty table.
     #[must_use]
     pub fn new(config: SessionsConfig) -> Sessions {
         Sessions { config, sessions: BTreeMap::new(), idle: BTreeSet::new() }
     }
 
-    /// Takes in what happened at this broker time.
+    /// Handles one input at time `broker_ms` and appends the resulting effects to `out`.
     pub fn handle(&mut self, input: SessionInput, broker_ms: u64, out: &mut Vec<SessionEffect>) {
         self.expire(broker_ms);
         match input {
@@ -177,7 +180,8 @@ impl Sessions {
             SessionInput::Status { to, token } => {
                 out.push(SessionEffect::CloseOthers { session: token.session, but: to });
                 let (known, next) = (self.sessions.contains_key(&token.session), token.counter.saturating_add(1));
-                // Of a session that is not known what comes later is refused up to here as well.
+                // An unknown session gets its floor above the queried number, so late commits up to that number are
+                // refused too.
                 let s = self.touch(token.session, next, broker_ms);
                 if !known {
                     out.push(SessionEffect::Status { to, status: TxStatus::Expired });
@@ -193,13 +197,13 @@ impl Sessions {
         }
     }
 
-    /// How many are known.
+    /// Returns the number of known sessions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether none is.
+    /// Returns whether no session is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
@@ -222,7 +226,8 @@ impl Sessions {
         self.idle.extend(busy);
     }
 
-    /// The session is used. One that is not known may have been forgotten: nothing is said of its numbers below `floor`.
+    /// Marks a session as used, and creates it if needed. An unknown session may be a forgotten one, so its numbers
+    /// below `floor` count as expired.
     fn touch(&mut self, session: ClientSession, floor: u64, broker_ms: u64) -> &mut Session {
         let s = self.sessions.entry(session).or_insert_with(|| Session { floor, ..Session::default() });
         self.idle.remove(&(s.used_ms, session));
@@ -253,7 +258,7 @@ impl Session {
         }
     }
 
-    /// Answers when nothing that was let in is open any more.
+    /// Answers the pending status queries once no admitted commit is in flight.
     fn answer(&mut self, out: &mut Vec<SessionEffect>) {
         if !self.in_flight.is_empty() {
             return;

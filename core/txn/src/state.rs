@@ -1,44 +1,45 @@
-//! The state machine of an XA branch: the one function that says what a verb does.
+//! The state machine of an XA branch. [`transition`] alone decides what each verb does.
 //!
-//! Must not know: queues, records, who waits. `docs/states/branch.md` is generated from here.
+//! This module must not know about queues, records or waiting requests. `docs/states/branch.md` is generated from it.
 
 use crate::{Cause, Code, Completed, Purpose};
 
 /// The state of a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
-    /// There is none.
+    /// The branch does not exist.
     None,
-    /// On its way from none to associated: its xid was used before, and the memory of that is being forgotten.
+    /// Transitional, from `None` to `Associated`: the xid was used before, and the store is deleting the remembered
+    /// outcome.
     Starting,
-    /// Somebody works in it.
+    /// At least one control is actively associated with the branch.
     Associated,
-    /// Nobody works in it, and somebody will resume.
+    /// No association is active, and at least one is suspended.
     Suspended,
-    /// Everybody has ended the work in it.
+    /// All associations have ended.
     Idle,
-    /// It can only be rolled back. Its work is undone already.
+    /// The branch can only be rolled back. Its work is already undone.
     RollbackOnly,
-    /// On its way from idle to prepared.
+    /// Transitional, from `Idle` to `Prepared`.
     Preparing,
-    /// On its way from idle to committed, in one phase.
+    /// Transitional, from `Idle` to committed in one phase.
     Committing,
-    /// In doubt: it survives everything until it is decided.
+    /// In doubt. The branch survives disconnects, timeouts and restarts until it is decided.
     Prepared,
-    /// On its way from prepared to an outcome, of whosever decision.
+    /// Transitional, from `Prepared` to the outcome that the transaction manager or an operator chose.
     Deciding,
-    /// An operator committed it.
+    /// An operator committed the branch.
     HeuristicCommitted,
-    /// An operator rolled it back.
+    /// An operator rolled the branch back.
     HeuristicRolledBack,
-    /// A part was rolled back by an operator, and the rest decided.
+    /// An operator rolled back one part, and the other parts were decided later.
     HeuristicMixed,
-    /// On its way from a heuristic outcome to none.
+    /// Transitional, from a heuristic outcome to `None`.
     Forgetting,
 }
 
 impl State {
-    /// All of them.
+    /// Every state.
     pub const ALL: [State; 14] = [
         State::None,
         State::Starting,
@@ -56,19 +57,20 @@ impl State {
         State::Forgetting,
     ];
 
-    /// Whether a record is being made whose flush everybody waits for.
+    /// Returns whether the state is transitional: a record is being built or flushed, and other requests wait for it.
     #[must_use]
     pub fn on_its_way(self) -> bool {
         matches!(self, State::Starting | State::Preparing | State::Committing | State::Deciding | State::Forgetting)
     }
 
-    /// Whether `recover` lists it: from the flush that prepares it until the flush that ends it.
+    /// Returns whether `recover` lists the branch, which it does from the flush that prepares the branch until the
+    /// flush that removes it.
     #[must_use]
     pub fn listed(self) -> bool {
         matches!(self, State::Prepared | State::Deciding | State::Forgetting) || self.heuristic().is_some()
     }
 
-    /// The code of a heuristic outcome.
+    /// Returns the XA code if the state is a heuristic outcome.
     #[must_use]
     pub fn heuristic(self) -> Option<Code> {
         Some(match self {
@@ -79,7 +81,7 @@ impl State {
         })
     }
 
-    /// The stable word for operators.
+    /// Returns the stable name shown to operators.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -101,7 +103,7 @@ impl State {
     }
 }
 
-/// What can happen to a branch.
+/// A request or event that acts on a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verb {
     /// `start(TMNOFLAGS)`
@@ -132,16 +134,16 @@ pub enum Verb {
     OperatorRollback,
     /// An operator forgets.
     OperatorForget,
-    /// An operator's force rolls back the part in one queue.
+    /// A forced purge or deletion of a queue rolls back the part in that queue.
     Force,
-    /// A connection or session that worked in it is lost.
+    /// A participating connection or session is lost.
     Lose,
-    /// Its time is over.
+    /// The branch times out.
     Timeout,
 }
 
 impl Verb {
-    /// All of them.
+    /// Every verb.
     pub const ALL: [Verb; 17] = [
         Verb::Start,
         Verb::Join,
@@ -163,76 +165,78 @@ impl Verb {
     ];
 }
 
-/// The asker's own association with the branch.
+/// The caller's own association with the branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mine {
-    /// There is none.
+    /// The caller is not associated.
     #[default]
     None,
-    /// It works in it.
+    /// The caller is actively associated.
     Active,
-    /// It has suspended its work.
+    /// The caller's association is suspended.
     Suspended,
 }
 
-/// What else the answer depends on.
+/// The conditions, besides state and verb, that a transition depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// The asker's association. With [`Verb::End`] and [`Verb::Fail`] on a suspended branch, of a stranger: that which it ends.
+    /// The caller's association. If an unassociated caller sends [`Verb::End`] or [`Verb::Fail`] to a suspended branch,
+    /// this is the association that it ends.
     pub mine: Mine,
-    /// There are other active associations. With [`Verb::Lose`], of others than those that are lost.
+    /// Whether other associations are active. For [`Verb::Lose`], the lost associations do not count.
     pub others_active: bool,
-    /// There are other suspended ones, likewise.
+    /// Whether other associations are suspended. For [`Verb::Lose`], the lost associations do not count.
     pub others_suspended: bool,
-    /// There is work in it.
+    /// Whether the branch has any work.
     pub work: bool,
-    /// Something in it failed; or, of a rollback-only one, why.
+    /// Why the branch cannot commit: an operation failed, or the branch is rollback-only.
     pub cause: Option<Cause>,
-    /// What the memory of completed branches holds, when there is no branch.
+    /// The remembered outcome for the xid, if the branch does not exist.
     pub memory: Option<Completed>,
-    /// A start would bring that memory back.
+    /// Whether the store may still hold an outcome for the xid, which a restart would restore.
     pub memory_durable: bool,
-    /// The disk has no room.
+    /// Whether the disk is full.
     pub full: bool,
-    /// With [`Verb::Force`]: it has a part in that queue.
+    /// For [`Verb::Force`]: whether the branch has a part in that queue.
     pub has_part: bool,
 }
 
-/// What is done besides the change of state.
+/// The action that accompanies a transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// Nothing.
+    /// No action.
     Nothing,
-    /// The branch begins, the asker in it.
+    /// Create the branch and associate the caller with it.
     Begin,
-    /// The asker works in it.
+    /// Associate the caller with the branch.
     Associate,
-    /// The asker's association ends, if it has one.
+    /// End the caller's association, if any.
     Disassociate,
-    /// The asker's association rests.
+    /// Suspend the caller's association.
     Suspend,
-    /// Its work is undone; the asker's association ends, if it has one.
+    /// Undo the branch's work and end the caller's association, if any.
     Undo,
-    /// Queues are asked for their parts, for a record.
+    /// Gather the parts from the queues, then write a record.
     Gather(Purpose),
-    /// A record is written that needs nothing from queues.
+    /// Write a record that needs nothing from the queues.
     Write,
 }
 
-/// What a verb does to a branch.
+/// The result of applying a verb to a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The answer; `None`: later, when the record is durable.
+    /// The reply, or `None` if the reply is sent once the record is durable.
     pub code: Option<Code>,
-    /// State after.
+    /// The next state.
     pub to: State,
-    /// What is done.
+    /// The action to perform.
     pub deed: Deed,
-    /// What the memory of completed branches learns.
+    /// The outcome to remember for the xid.
     pub remember: Option<Completed>,
 }
 
-/// Decides what `verb` does to a branch in `state`; `None`: it waits until the branch is not on its way any more.
+/// Decides what `verb` does to a branch in `state`. Returns `None` if the verb must wait until the branch leaves its
+/// transitional state.
 #[must_use]
 pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     use State as S;
@@ -250,7 +254,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
     let shared = facts.others_active || facts.others_suspended;
     let why = facts.cause.unwrap_or(Cause::OperationFailed);
     Some(match (state, verb) {
-        // No timer touches what is on its way, nor what is prepared, nor what has had its time.
+        // A timeout has no effect on a branch that is transitional, prepared or already rollback-only.
         (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, V::Timeout) => stay(Code::Ok),
         (S::Starting | S::Preparing | S::Committing | S::Deciding | S::Forgetting, _) => return None,
 
@@ -306,7 +310,8 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
             later(S::Forgetting, Deed::Write)
         }
 
-        // A part of what is not prepared goes with its queue, and poisons the branch; a part that is gone needs no force.
+        // Force applies only to existing parts of prepared branches. An unprepared part is deleted with its queue, and
+        // its branch can then no longer commit.
         (_, V::Force) => stay(Code::NotThere),
 
         (S::Associated | S::Suspended | S::Idle, V::Lose) if shared => go(Code::Ok, S::RollbackOnly, Deed::Undo),

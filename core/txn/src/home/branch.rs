@@ -1,4 +1,4 @@
-//! Branches: what is asked of them, and what the table's answer means here.
+//! Handles requests for XA branches: looks up the transition and carries it out.
 
 use super::{Ask, Goal, Going, Home, Lost, Page, Txn, answer, undo};
 use crate::state::{Deed, Facts, Mine, State, Step, Verb, transition};
@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 use packhorse_model::{TxnId, Xid};
 
-/// XA's flags of `recover`.
+/// The `recover` flags `TMSTARTRSCAN` and `TMENDRSCAN`.
 const START_SCAN: u32 = 0x0100_0000;
 const END_SCAN: u32 = 0x0080_0000;
 
@@ -42,7 +42,7 @@ impl Ask {
         }
     }
 
-    /// Who would work in the branch, if this is answered with yes.
+    /// Returns the control that this request would associate with the branch, if it is a start, join or resume.
     pub(super) fn comes_in(&self) -> Option<Control> {
         match self {
             Ask::Xa { control, verb: Verb::Start | Verb::Join | Verb::Resume, .. } => Some(*control),
@@ -59,12 +59,13 @@ impl Ask {
 }
 
 impl<P> Home<P> {
-    /// Asks a branch, or lets the question wait while it is on its way.
+    /// Applies a request to a branch, or queues the request while the branch is in a transitional state.
     pub(super) fn ask(&mut self, xid: Xid, ask: Ask, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let id = self.names.get(&xid).copied();
         let state = id.and_then(|id| self.txns.get(&id)).map_or(State::None, |txn| txn.state);
         if !state.on_its_way() {
-            // A loss may have waited for the end of one branch, and meet the next one of that name.
+            // A loss that waited for one branch to end can reach the next branch with the same xid, which it must not
+            // affect.
             if let (Ask::Lose(lost), Some(id)) = (&ask, id)
                 && !self.disown(id, *lost)
             {
@@ -94,7 +95,7 @@ impl<P> Home<P> {
         }
     }
 
-    /// What forbids a start, join or resume, whatever the branch's state.
+    /// Checks the conditions for a start, join or resume that do not depend on the branch's state.
     fn may_start(&self, id: Option<TxnId>, ask: &Ask) -> Result<(), Reply> {
         let Ask::Xa { control, verb, start: Some(start), .. } = ask else { return Ok(()) };
         if start.local_work {
@@ -115,7 +116,7 @@ impl<P> Home<P> {
         Ok(())
     }
 
-    /// The lost ones are not associated with it any more. Whether they had to do with it.
+    /// Removes a lost connection or control from the branch. Returns whether it had taken part in the branch.
     fn disown(&mut self, id: TxnId, lost: Lost) -> bool {
         let Some(txn) = self.txns.get_mut(&id) else { return false };
         let (active, before) = (&mut self.active, txn.controls.len());
@@ -133,7 +134,8 @@ impl<P> Home<P> {
         txn.controls.len() < before
     }
 
-    /// The association that a verb is about: the asker's own, or of a suspended branch anybody's.
+    /// Returns the association that a verb applies to: the caller's own or, if it has none and the branch is suspended,
+    /// the first one.
     fn association(&self, id: TxnId, ask: &Ask) -> Option<(Control, bool)> {
         let (txn, control) = (self.txns.get(&id)?, ask.control()?);
         let own = txn.controls.iter().find(|(c, _)| *c == control);
@@ -191,7 +193,7 @@ impl<P> Home<P> {
             Deed::Nothing | Deed::Begin => {}
             Deed::Associate => {
                 if let Some(control) = ask.control() {
-                    // One's own association is replaced; a resume takes the place of what was suspended.
+                    // The new association replaces the caller's existing one or, for a resume, the suspended one.
                     let replaced = chosen.map_or(control, |(chosen, _)| chosen);
                     txn.controls.retain(|(c, _)| *c != replaced);
                     txn.controls.push((control, true));
@@ -331,7 +333,7 @@ impl<P> Home<P> {
         out.push(Effect::Reply { to, reply: Reply::Xids(Box::new(page)) });
     }
 
-    /// The xids after this one that `recover` lists.
+    /// Returns up to `max` of the xids that `recover` lists, starting after `after`.
     fn page(&self, after: Option<&Xid>, max: u32) -> Page {
         let from = after.map_or(Unbounded, Excluded);
         let listed = |id: &TxnId| self.txns.get(id).is_some_and(|txn| txn.state.listed());

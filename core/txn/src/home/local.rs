@@ -1,4 +1,4 @@
-//! Local transactions, and the ends of transactions that a client knows by id.
+//! Declares local transactions, and discharges transactions that a client identifies by id.
 
 use super::{Ask, Going, Home, Txn, undo};
 use crate::state::{State, Verb};
@@ -71,7 +71,7 @@ impl<P> Home<P> {
                 self.drop_local(id, out);
                 out.push(Effect::Reply { to, reply: Reply::RolledBack(cause) });
             }
-            // It is being committed already: for the asker there is none any more.
+            // The commit is already in progress, so the caller can no longer address the transaction.
             _ => out.push(Effect::Reply { to, reply: Reply::Unknown }),
         }
     }

@@ -1,6 +1,7 @@
-//! Faults planted in a home on purpose (`core/model/src/planted.rs`): what becomes of a branch in doubt that nobody decides.
+//! Planted faults (`core/model/src/planted.rs`) that wrongly discard an in-doubt branch.
 //!
-//! Without the feature `planted` nothing of this is in the program. The store is told nothing, so a start brings the branch back.
+//! They have no effect without the `planted` feature. Nothing is written to the store, so a restart restores the
+//! branch.
 
 use super::{Effect, Home, Turn, apply};
 use crate::Cause;
@@ -10,7 +11,7 @@ use alloc::vec::Vec;
 use packhorse_model::{Planted, Resolution, Xid, planted};
 
 impl<P> Home<P> {
-    /// Time passes: a branch that is in doubt is rolled back.
+    /// Planted fault: rolls back an in-doubt branch as if it had timed out.
     #[inline]
     pub(super) fn plant_timeout(&mut self, turn: &Turn, out: &mut Vec<Effect<P>>) {
         if planted(Planted::TimeOutPrepared)
@@ -20,7 +21,7 @@ impl<P> Home<P> {
         }
     }
 
-    /// A connection is lost: a branch in doubt goes with it.
+    /// Planted fault: drops an in-doubt branch when a connection is lost.
     #[inline]
     pub(super) fn plant_loss(&mut self, out: &mut Vec<Effect<P>>) {
         if planted(Planted::ForgetBranch) {

@@ -29,7 +29,7 @@ impl<P> Going<P> {
         }
     }
 
-    /// Told to the table of client sessions when a commit with a token ends.
+    /// Returns the effect that reports the outcome to the client session table, if the commit has a token.
     fn ended(&self, committed: bool) -> Option<Effect<P>> {
         let Token { session, counter, .. } = self.token?;
         Some(Effect::Ended { counter, session, committed })
@@ -95,7 +95,7 @@ impl<P> Home<P> {
         self.gathered_all(id, turn, out);
     }
 
-    /// If everything is there, goes on to the record, or, if something failed, undoes it all.
+    /// Once all parts and the admission have arrived, writes the record, or rolls everything back if anything failed.
     fn gathered_all(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(going) = txn.going.as_mut() else { return };
@@ -130,7 +130,7 @@ impl<P> Home<P> {
         }
     }
 
-    /// Writes the record. From here on nothing is undone.
+    /// Writes the record. After this, the operation can no longer be aborted.
     pub(super) fn write(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(mut going) = txn.going.take() else { return };
@@ -141,7 +141,7 @@ impl<P> Home<P> {
         out.push(Effect::Write(Box::new(record)));
     }
 
-    /// The record is durable, or none was needed.
+    /// Completes the pending operation once its record is durable, or at once if it needs no record.
     pub(super) fn finish(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(going) = txn.going.take() else { return };
@@ -227,14 +227,14 @@ impl<P> Home<P> {
         }
     }
 
-    /// What waited for this transaction is asked now.
+    /// Runs the requests that waited for this transaction.
     fn go_on(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let (xid, waiting) = (txn.xid.clone(), core::mem::take(&mut txn.waiting));
         self.ask_waiting(id, xid, waiting, turn, out);
     }
 
-    /// Asks, in order, what waited for this transaction, which may be gone.
+    /// Runs the `waiting` requests in order. The transaction that they waited for may no longer exist.
     fn ask_waiting(
         &mut self,
         id: TxnId,
@@ -254,7 +254,7 @@ impl<P> Home<P> {
 }
 
 impl<P> Txn<P> {
-    /// The record of what it is on its way to.
+    /// Builds the record for the transaction's pending operation.
     fn record(&self, txn: TxnId, going: &mut Going<P>, turn: &Turn) -> Record<P> {
         let (at_ms, wall_ms) = (turn.broker_ms, turn.now.wall_ms);
         let parts = core::mem::take(&mut going.parts);

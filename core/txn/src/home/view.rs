@@ -1,4 +1,4 @@
-//! What operators see.
+//! Read-only views of transactions, and statistics, for operators.
 
 use super::{Home, Txn};
 use crate::state::State;
@@ -8,79 +8,79 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 use packhorse_model::{ConnectionId, QueueId, TxnId, Xid};
 
-/// A page of `recover`.
+/// One page of `recover` results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// In their order.
+    /// The xids, in ascending order.
     pub xids: Vec<Xid>,
-    /// There are more after them.
+    /// Whether more xids follow this page.
     pub more: bool,
 }
 
-/// A transaction as operators see it. What it adds and removes, message by message, its queues know.
+/// A transaction as shown to operators. Only its queues know the individual messages that it adds and removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Its id.
+    /// The transaction id.
     pub txn: TxnId,
-    /// Of a branch. Notations: its `Display`, [`Xid::base64`], [`Xid::sql`].
+    /// The xid, if the transaction is a branch. Format it with `Display`, [`Xid::base64`] or [`Xid::sql`].
     pub xid: Option<Xid>,
-    /// A local transaction that is open is `Associated`.
+    /// The current state. An open local transaction is `Associated`.
     pub state: State,
-    /// Since it was prepared, or else since it began, ms of broker time.
+    /// Broker time since the prepare or, if not prepared, since the start, in ms.
     pub age_ms: u64,
-    /// Wall clock then, ms.
+    /// Wall-clock time of the prepare or, if not prepared, of the start, in ms.
     pub wall_ms: i64,
-    /// The client that began it.
+    /// The name of the client that began the transaction.
     pub client: Arc<str>,
-    /// Connections that work or worked in it; none once it is prepared.
+    /// Connections that take or took part in the transaction. Empty once it is prepared.
     pub connections: Vec<ConnectionId>,
-    /// Why it cannot be committed.
+    /// Why the transaction cannot commit.
     pub cause: Option<Cause>,
-    /// By queue.
+    /// The transaction's work in each queue.
     pub parts: Vec<(QueueId, Part)>,
     /// Parts that were rolled back by force.
     pub lost: Vec<LostPart>,
-    /// Messages in it that a crash takes, or has taken; known once it is prepared.
+    /// Number of non-persistent messages, which a crash would lose or has lost. Known once the branch is prepared.
     pub volatile: u64,
-    /// An operator's last decision on it.
+    /// The latest operator decision for the branch.
     pub decided: Option<Audit>,
 }
 
-/// Figures.
+/// Transaction statistics of one home.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Local transactions, open or committing.
     pub local: u64,
-    /// Branches in all.
+    /// Total number of branches.
     pub branches: u64,
     /// Branches in doubt.
     pub in_doubt: u64,
-    /// Age of the oldest of these, ms.
+    /// Age of the oldest in-doubt branch, in ms.
     pub in_doubt_age_ms: u64,
     /// Branches decided by operators and not forgotten.
     pub heuristic: u64,
-    /// Operators' decisions since the start.
+    /// Heuristic decisions by operators since startup.
     pub heuristic_decisions: u64,
-    /// Outcomes remembered.
+    /// Remembered outcomes of completed branches.
     pub remembered: u64,
 }
 
 impl<P> Home<P> {
-    /// At most `max` branches after this one, in the order of xids; a list is complete when it is shorter.
+    /// Returns up to `max` branches after `after`, in xid order. A shorter list is the last page.
     #[must_use]
     pub fn branches(&self, after: Option<&Xid>, max: usize, broker_ms: u64) -> Vec<View> {
         let names = self.names.range((after.map_or(Unbounded, Excluded), Unbounded));
         names.filter_map(|(_, id)| self.view(*id, broker_ms)).take(max).collect()
     }
 
-    /// At most `max` local transactions after this one, likewise.
+    /// Returns up to `max` local transactions after `after`, in id order. A shorter list is the last page.
     #[must_use]
     pub fn locals(&self, after: Option<TxnId>, max: usize, broker_ms: u64) -> Vec<View> {
         let txns = self.txns.range((after.map_or(Unbounded, Excluded), Unbounded));
         txns.filter(|(_, txn)| txn.xid.is_none()).map(|(id, txn)| txn.view(*id, broker_ms)).take(max).collect()
     }
 
-    /// A branch.
+    /// Returns the branch with this xid.
     #[must_use]
     pub fn branch(&self, xid: &Xid, broker_ms: u64) -> Option<View> {
         self.view(*self.names.get(xid)?, broker_ms)
@@ -95,13 +95,13 @@ impl<P> Home<P> {
         }
     }
 
-    /// A transaction.
+    /// Returns the transaction with this id.
     #[must_use]
     pub fn view(&self, id: TxnId, broker_ms: u64) -> Option<View> {
         Some(self.txns.get(&id)?.view(id, broker_ms))
     }
 
-    /// Figures at this broker time.
+    /// Returns the statistics at time `broker_ms`.
     #[must_use]
     pub fn stats(&self, broker_ms: u64) -> Stats {
         let mut stats = Stats {

@@ -1,4 +1,5 @@
-//! A home among simulated queues and a simulated store: scenarios by name, and random histories against a model and the log.
+//! Tests a home with simulated queues and a simulated store: named scenarios, and random histories checked against a
+//! model and the log.
 
 mod model;
 mod rig;

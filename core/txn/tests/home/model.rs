@@ -1,4 +1,5 @@
-//! Random verbs, losses, timeouts and crashes against a naive model; and the same with everything held back at random, judged by the log.
+//! Property tests. Random verbs, disconnects, timeouts and crashes are compared with a naive model. The same steps also
+//! run with random delays and are checked against the log.
 
 use crate::rig::{World, control, xid};
 use packhorse_model::{ConnectionId, QueueId, TxnId, Xid};
@@ -7,7 +8,7 @@ use packhorse_txn::{Act, Cause, Code, Control, Input, Reply, TxStatus};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What happens.
+/// One step of a random history.
 #[derive(Clone, Debug)]
 enum Step {
     Verb(u8, u8, Verb),
@@ -61,7 +62,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Four controls on two connections.
+/// Returns one of four controls, spread over two connections.
 fn who(n: u8) -> Control {
     control(u64::from(n / 2) + 1, u32::from(n))
 }
@@ -78,17 +79,18 @@ fn act(n: u8) -> Act {
 const TIMEOUT_MS: u64 = 5_000;
 const MEMORY_MS: u64 = 60_000;
 
-/// A branch as a person would note it down.
+/// The model's state of one branch.
 #[derive(Clone, Debug, Default)]
 struct Note {
     works: BTreeSet<Control>,
     rests: BTreeSet<Control>,
-    /// Who is taken for a stranger that ends or resumes a suspended branch: the first that came to rest.
+    /// Controls in the order of their last association or suspension. An unassociated caller that ends or resumes a
+    /// suspended branch acts on the first suspended one.
     order: Vec<Control>,
     connections: BTreeSet<ConnectionId>,
     queues: BTreeSet<u64>,
     failed: Option<Code>,
-    /// Undone already, with this code.
+    /// The rollback code, if the work is already undone.
     undone: Option<Code>,
     until_ms: u64,
     in_doubt: bool,
@@ -99,7 +101,7 @@ struct Note {
 #[derive(Clone, Debug, Default)]
 struct Book {
     branches: BTreeMap<Xid, Note>,
-    /// Outcome: nothing for committed, the code of what was rolled back; whether a crash leaves it; since when.
+    /// For each completed branch: its rollback code (`None` if committed), whether that survives a crash, and the time.
     ended: BTreeMap<Xid, (Option<Code>, bool, u64)>,
     full: bool,
     ms: u64,
@@ -201,7 +203,8 @@ impl Book {
                 _ => Code::Protocol,
             }
         } else {
-            // Whose association it is: one's own, or of a suspended branch anybody's.
+            // The verb applies to the caller's own association or, if the branch is suspended, to the first suspended
+            // one.
             let whose = if note.works.contains(&c) || note.rests.contains(&c) {
                 Some(c)
             } else if suspended {
@@ -341,7 +344,7 @@ fn new_world() -> World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// One thing after the other: every code is the model's, and `recover` lists the model's set.
+    /// Runs each step to completion. Every return code and every `recover` result must match the model.
     #[test]
     fn verbs_are_answered_as_the_model_says(steps in prop::collection::vec(step(), 1..120)) {
         let (mut world, mut book) = (new_world(), Book { ms: 1_000, ..Book::default() });
@@ -363,7 +366,7 @@ proptest! {
                     if takes {
                         note.queues.insert(queue);
                     } else if !note.in_doubt && note.decided.is_none() {
-                        // It is with its queue all the same, and ends with the branch.
+                        // The refused work still reaches its queue, so the branch must roll back.
                         note.undone.get_or_insert(note.failed.unwrap_or(Cause::OperationFailed.code()));
                     }
                 }
@@ -404,8 +407,9 @@ proptest! {
         }
     }
 
-    /// Everything is held back at random. The rig judges each effect and answer by the log (`rig.rs`); here it is judged that
-    /// `recover` is what the durable log says, at all times, that local commits told are in it, and that everything comes to rest.
+    /// Delays mail and flushes at random. The rig (`rig.rs`) checks each effect and reply against the log. This test
+    /// checks that `recover` always matches the durable log, that confirmed local commits are in the log, and that
+    /// nothing is left pending at the end.
     #[test]
     fn nothing_is_told_or_done_ahead_of_the_log(steps in prop::collection::vec(step(), 1..200)) {
         let mut world = new_world();
@@ -480,7 +484,8 @@ proptest! {
             world.handle(Input::ConnectionLost { connection: ConnectionId(connection) });
         }
         world.pump();
-        // What is left is what the log has in doubt or decided, and nothing of others is left anywhere.
+        // Only the branches that the log shows as in doubt or heuristically decided remain. Other transactions left no
+        // state behind.
         let stats = world.home.stats(world.ms);
         prop_assert_eq!((stats.local, stats.branches as usize), (0, world.recover(100).len()));
         let doubtful: BTreeSet<TxnId> = world.home.branches(None, 100, world.ms).iter().map(|view| view.txn).collect();
@@ -489,7 +494,7 @@ proptest! {
         prop_assert_eq!(world.home.next_deadline(), None);
     }
 
-    /// Of a commit that is asked about, both sides hear the same.
+    /// A status query reports the same outcome as the reply to the commit.
     #[test]
     fn a_status_agrees_with_the_commit(
         order in prop::collection::vec((0..3u8, any::<u8>()), 1..20),
@@ -513,7 +518,7 @@ proptest! {
             let told = world.statuses.clone();
             world.crash();
             world.status(5);
-            // A session whose first commit died with the process is not known: neither.
+            // A session whose first commit was lost in the crash is unknown afterwards, so its status is `Expired`.
             let now = *world.statuses.last().unwrap();
             let consistent = told.first().is_none_or(|told| now == *told || (*told, now) == (TxStatus::RolledBack, TxStatus::Expired));
             prop_assert!(consistent, "{:?} then {:?}", told, now);

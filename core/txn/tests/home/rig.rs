@@ -1,5 +1,6 @@
-//! A home among simulated queues and a simulated store, whose every step can be held back. What it does to queues is judged here by the
-//! log alone: nothing is applied before its record is durable, nothing is undone whose record may become durable.
+//! A test rig that runs a home with simulated queues and a simulated store, and can delay every step. It checks the
+//! home's effects against the log alone: nothing is applied before its record is durable, and nothing is undone while
+//! its record may become durable.
 
 use packhorse_model::{BrokerId, ClientSession, ConnectionId, Now, QueueId, ShardId, Token, TxnId, Xid};
 use packhorse_store::Ticket;
@@ -11,7 +12,7 @@ use packhorse_txn::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Ids of operations; odd ones do not survive a crash.
+/// Operation ids. Odd ids stand for non-persistent operations.
 pub(crate) type Ops = Vec<u64>;
 
 pub(crate) const BROKER: BrokerId = BrokerId([7; 16]);
@@ -37,7 +38,7 @@ pub(crate) fn xid(n: u8) -> Xid {
     Xid::new(1, &[n], &[1]).unwrap()
 }
 
-/// On the way between the home and others.
+/// A message in transit to a queue or to the session table.
 #[derive(Clone, Debug)]
 pub(crate) enum Flight {
     Operations { txn: TxnId, queue: QueueId, ops: Ops },
@@ -49,12 +50,12 @@ pub(crate) enum Flight {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Staged {
     pub(crate) ops: Ops,
-    /// It was handed over: nothing is added to it any more.
+    /// Whether the part was gathered, after which it accepts no more operations.
     pub(crate) closed: bool,
     pub(crate) failed: Option<Cause>,
 }
 
-/// What the log says.
+/// The state that results from replaying the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stored {
     pub(crate) branches: BTreeMap<Xid, (RecoveredBranch, BTreeMap<QueueId, Ops>)>,
@@ -73,7 +74,8 @@ pub(crate) struct World {
     pub(crate) durable: u64,
     pub(crate) flights: Vec<Flight>,
     pub(crate) parts: BTreeMap<(TxnId, QueueId), Staged>,
-    /// Operations that the home told to drop, or to undo, less those that came and were: see `core/queue`.
+    /// Operations that the home ordered dropped or undone, minus those that have arrived and been discarded. Mirrors
+    /// `core/queue`.
     pub(crate) owed: BTreeMap<(TxnId, QueueId), i64>,
     /// Operations that the home refused.
     pub(crate) refused_ops: BTreeSet<u64>,
@@ -162,7 +164,8 @@ impl World {
         }
     }
 
-    /// What the log says of a transaction's decision: whether there is one, and whether it is durable.
+    /// Returns whether the log has a durable prepare for `txn`, and its decision for the part in `queue` with whether
+    /// that is durable.
     fn decision(&self, txn: TxnId, queue: QueueId) -> (bool, Option<(Decision, bool)>) {
         let mut names = BTreeSet::new();
         let (mut prepared, mut decided) = (false, None);
@@ -175,7 +178,7 @@ impl World {
                     names.insert(xid.clone());
                 }
                 Record::Decide { xid, decision, .. } if names.contains(xid) => decided = Some((*decision, durable)),
-                // The part in another queue is not concerned.
+                // Forcing the part in another queue does not affect this part.
                 Record::Heuristic { xid, outcome: Heuristic::PartRolledBack(q), .. }
                     if names.contains(xid) && *q != queue => {}
                 Record::Heuristic { xid, decision, .. } if names.contains(xid) => {
@@ -222,7 +225,7 @@ impl World {
         }
     }
 
-    /// An answer is never ahead of the log.
+    /// Asserts that a reply claims nothing that the durable log does not show.
     fn judge(&self, question: u32, reply: &Reply) {
         let Some((xid, verb)) = self.asked.get(&question) else { return };
         let stored = self.stored(self.durable);
@@ -268,7 +271,7 @@ impl World {
         self.session(SessionInput::Open { session: SESSION, next });
     }
 
-    /// Lets one thing that is on the way arrive; false: it must wait for another.
+    /// Delivers the in-transit message at index `at`. Returns false if it must wait for another one.
     pub(crate) fn arrive(&mut self, at: usize) -> bool {
         match self.flights[at].clone() {
             Flight::Operations { txn, queue, ops } => {
@@ -313,7 +316,7 @@ impl World {
         self.handle(Input::Durable { up_to: Ticket(self.durable) });
     }
 
-    /// Everything arrives, nothing flushes.
+    /// Delivers all messages in transit, without flushing.
     pub(crate) fn settle(&mut self) {
         let mut at = 0;
         while at < self.flights.len() {
@@ -321,7 +324,7 @@ impl World {
         }
     }
 
-    /// Everything arrives and flushes.
+    /// Delivers all messages and flushes until nothing is pending.
     pub(crate) fn pump(&mut self) {
         loop {
             self.settle();
@@ -338,7 +341,7 @@ impl World {
         ReplyTo { control, question: self.questions }
     }
 
-    /// Asks, without waiting.
+    /// Sends an XA verb without waiting for the reply. Returns the request's number.
     pub(crate) fn ask(&mut self, control: Control, xid: &Xid, verb: Verb, timeout_ms: u64) -> u32 {
         let to = self.to(control);
         self.asked.insert(to.question, (xid.clone(), verb));
@@ -348,7 +351,7 @@ impl World {
         to.question
     }
 
-    /// Asks, and lets everything go on until it is answered.
+    /// Sends an XA verb and runs until it is answered.
     pub(crate) fn xa(&mut self, control: Control, xid: &Xid, verb: Verb) -> Code {
         let question = self.ask(control, xid, verb, 0);
         self.pump();
@@ -371,7 +374,7 @@ impl World {
         to.question
     }
 
-    /// So many persistent operations in a queue.
+    /// Performs `count` persistent operations in a queue.
     pub(crate) fn work(&mut self, control: Control, txn: TxnId, queue: u64, count: u64) -> Ops {
         self.work_with(control, txn, queue, count, false)
     }
@@ -398,7 +401,7 @@ impl World {
         self.home.branch(xid, self.ms).expect("the branch was begun").txn
     }
 
-    /// A branch that a control works in, with that much work in queues 1 and 2.
+    /// Starts a branch for `control`, with two operations in queue 1 and one in queue 2.
     pub(crate) fn working(&mut self, control: Control, xid: &Xid) -> (TxnId, Ops) {
         assert_eq!(self.xa(control, xid, Verb::Start), Code::Ok);
         let txn = self.txn(xid);
@@ -440,7 +443,7 @@ impl World {
         self.replies[&question].clone()
     }
 
-    /// What `recover` lists, in pages of so many.
+    /// Runs a full `recover` scan in pages of `max` xids.
     pub(crate) fn recover(&mut self, max: u32) -> Vec<Xid> {
         let who = control(55, 0);
         let mut all = Vec::new();
@@ -471,7 +474,7 @@ impl World {
         self.handle(Input::Tick);
     }
 
-    /// What the log up to there says. A store's fold does the same.
+    /// Replays the log up to ticket `up_to`, as a store's recovery does.
     pub(crate) fn stored(&self, up_to: u64) -> Stored {
         let mut all = Stored::default();
         for (_, record) in self.log.iter().filter(|(ticket, _)| *ticket <= up_to) {
@@ -480,7 +483,7 @@ impl World {
         all
     }
 
-    /// The process dies; what is not durable never was.
+    /// Simulates a crash and restart. Everything that is not durable is lost.
     pub(crate) fn crash(&mut self) {
         let stored = self.stored(self.durable);
         self.log.retain(|(ticket, _)| *ticket <= self.durable);

@@ -1,4 +1,5 @@
-//! What the rules say beside the scenarios: limits, memory, timeouts, local transactions, failures of disk and store, what operators see.
+//! Rules that the fault scenarios do not cover: limits, remembered outcomes, timeouts, local transactions, disk and
+//! store failures, and operator views.
 
 use crate::rig::{A, B, Flight, World, control, lose, world, xid};
 use packhorse_model::{QueueId, ShardId, TxnId};
@@ -54,7 +55,7 @@ fn a_joined_branch_loses_one_of_its_connections() {
     assert_eq!(world.xa(b, &x, Verb::End), Code::RolledBackCommunication);
     assert_eq!(world.xa(b, &x, Verb::Prepare), Code::RolledBackCommunication);
     assert!(world.parts.is_empty());
-    // The session of ended work may go, its connection may not.
+    // Losing only the control after its association has ended leaves the branch intact.
     world.working(a, &x);
     world.xa(a, &x, Verb::End);
     world.handle(Input::ControlLost { control: a });
@@ -97,7 +98,7 @@ fn who_is_lost_while_it_waits_to_come_in_does_not_come_in() {
         assert!(!world.replies.contains_key(&start), "nobody is there to be answered");
         assert_eq!(world.replies.contains_key(&other), !whole_connection, "another session of it is asked for");
         assert_eq!(world.home.stats(world.ms).branches, 0, "no branch is left to a connection that is gone");
-        // A join waits for the record with which a name used before begins again.
+        // Reusing an xid writes a record first, and a join waits for that record.
         let start = world.ask(a, &x, Verb::Start, 0);
         world.ask(b, &x, Verb::Join, 0);
         lose_b(&mut world);
@@ -140,7 +141,8 @@ fn a_queue_is_gone_when_a_prepared_branch_is_committed() {
     world.flights.retain(|flight| !matches!(flight, Flight::Gather { queue: QueueId(2), .. }));
     world.handle(Input::Gathered { txn, queue: QueueId(2), answer: packhorse_txn::Gathered::Gone });
     world.settle();
-    // The log has the part still, for nobody recorded that it went; so it is judged here, not by the rig's fold.
+    // The log still has the part, because no record removed it. So check the record here instead of through the rig's
+    // replay.
     let Some((_, Record::Heuristic { parts, who, .. })) = world.log.last() else {
         panic!("a part is lost, so the branch ends mixed and stays until it is forgotten: {:?}", world.log.last())
     };
@@ -178,10 +180,10 @@ fn a_name_used_again_is_forgotten_durably_before_it_begins() {
     assert_eq!((world.code(start), world.code(end)), (Code::Ok, Code::Ok));
     assert!(world.home.next_deadline().is_some(), "its clock runs");
     world.crash();
-    // Its work is lost with the crash; the first branch's commit is not taken for its own.
+    // The crash loses the second branch's work, and the first branch's commit must not be reported for it.
     assert_eq!(world.xa(a, &x, Verb::CommitOnePhase), Code::NotThere);
     assert_eq!(world.xa(a, &x, Verb::Commit), Code::NotThere);
-    // An outcome that is not told any more may still be in the store.
+    // An outcome that is too old to report may still be in the store.
     world.prepared(a, &xid(2));
     world.xa(a, &xid(2), Verb::Commit);
     world.pass(700_000);
@@ -289,7 +291,7 @@ fn limits_name_what_they_limit() {
     assert_eq!(text(&world, to.question), open);
     let question = world.ask(a, &xid(1), Verb::Start, 0);
     assert_eq!((text(&world, question).as_str(), world.code(question)), (open, Code::ResourceError));
-    // Bytes: the transaction is undone, its end says why.
+    // Staged bytes: the transaction is undone, and its commit reports the cause.
     world.work(a, local, 1, 3);
     world.work(a, local, 1, 1);
     let [NoWork::Limit(refusal)] = &world.refused[..] else {
@@ -300,7 +302,7 @@ fn limits_name_what_they_limit() {
     assert!(world.rolled_back(local));
     assert_eq!(world.commit(a, local), Reply::RolledBack(Cause::Limit(Limit::StagedBytes)));
     assert!(world.parts.is_empty() && world.log.is_empty());
-    // Branches.
+    // Number of branches.
     world.prepared(b, &xid(1));
     world.prepared(b, &xid(2));
     world.prepared(b, &xid(3));
@@ -308,7 +310,7 @@ fn limits_name_what_they_limit() {
     let why = "XA branches: 4 exceeds the limit of 3; complete some branches first; in-doubt branches need their \
                transaction manager or an operator";
     assert_eq!(text(&world, question), why);
-    // Questions that wait.
+    // Pending requests.
     world.ask(b, &xid(1), Verb::Commit, 0);
     world.ask(b, &xid(1), Verb::Commit, 0);
     let question = world.ask(b, &xid(1), Verb::Commit, 0);
@@ -356,7 +358,7 @@ fn a_local_commit_survives_its_connection_once_its_record_is_written() {
     world.pump();
     assert_eq!(world.replies[&question], Reply::Committed);
     assert_eq!(world.applied, [(txn, QueueId(1), Resolution::Commit, ops)]);
-    // Without anything to keep there is no record to wait for.
+    // A commit without persistent work writes no record.
     let txn = world.declare(control(4, 0));
     world.work_with(control(4, 0), txn, 1, 2, true);
     let records = world.log.len();
@@ -433,7 +435,7 @@ fn refused_work_that_comes_to_its_queue_ends_a_branch_that_could_still_be_commit
         }
         world.work(b, txn, 1, 3);
         assert_eq!(world.refused, [NoWork::Unknown]);
-        // In queue 1 as many operations are to be undone as come there in all.
+        // The rollback in queue 1 covers both the accepted and the refused operations.
         world.pump();
         assert!(world.parts.is_empty() && world.owed.is_empty(), "{:?} {:?}", world.parts, world.owed);
         assert!(world.rolled_back(txn));
@@ -464,7 +466,7 @@ fn refused_work_leaves_a_prepared_branch_as_it_is() {
         let mut world = world();
         let (a, b, x) = (control(1, 0), control(2, 0), xid(1));
         let (txn, ops) = world.prepared(a, &x);
-        // In a queue with a part of the branch, and in one without.
+        // The branch has a part in queue 1 and none in queue 3.
         for queue in [1, 3] {
             world.work(b, txn, queue, 3);
             if comes_first {

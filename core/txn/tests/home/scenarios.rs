@@ -1,4 +1,5 @@
-//! Fault scenarios (`docs/durability-report.md`), as far as they concern the state machine, by name.
+//! The fault scenarios of `docs/durability-report.md` that concern the state machine. Test names start with the
+//! scenario's number.
 
 use crate::rig::{A, B, BROKER, World, control, lose, world, xid};
 use packhorse_model::{BrokerId, QueueId, Xid, XidError};
@@ -42,7 +43,8 @@ fn fs_37_a_timeout_unlocks_at_once_and_is_told_from_then_on() {
 
 #[test]
 fn fs_39_every_cell_by_the_verbs_themselves() {
-    // The pure table is compared in `states.rs`; here states are reached by verbs, and answers come out of the home.
+    // `states.rs` tests the transition function alone. This test reaches each state through verbs and checks the home's
+    // replies.
     const CELLS: &str = "
                   Start Join       Resume     End        Suspend    Fail       Prepare     Commit  CommitOnePhase Rollback Forget
 none              OK    NOTA       NOTA       NOTA       NOTA       NOTA       NOTA        NOTA    NOTA           NOTA     NOTA
@@ -67,7 +69,7 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
     for row in lines {
         for (at, verb) in Verb::ALL[..11].iter().enumerate() {
             assert_eq!(verbs[at], format!("{verb:?}"));
-            // As asked by a stranger, and the same after a crash where the state survives one.
+            // An unassociated control sends the verb. States that survive a crash are tested again after one.
             let survives = ["prepared", "committed", "h-committed", "h-rolled-back", "h-mixed"].contains(&row[0]);
             for crash in [false, true].into_iter().take(1 + usize::from(survives)) {
                 let mut world = world();
@@ -85,7 +87,7 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
     assert_eq!(cells, 14 * 11 + 5 * 11);
 }
 
-/// Brings branch 1 into a state by verbs of connection 1.
+/// Puts branch 1 into the state `case`, using verbs from connection 1.
 fn bring(world: &mut World, case: &str) {
     let (a, x) = (control(A.0, A.1), xid(1));
     let asked: &[Verb] = match case {
@@ -280,7 +282,7 @@ fn fs_42_two_connections_in_one_branch() {
 
 #[test]
 fn fs_30_the_connection_goes_before_during_and_after_the_prepare() {
-    // During: its record may become durable, so it is waited for.
+    // Disconnect during the prepare: the record may become durable, so the home waits for it.
     let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
     let (_, ops) = world.working(a, &x);
     world.xa(a, &x, Verb::End);
@@ -297,7 +299,7 @@ fn fs_30_the_connection_goes_before_during_and_after_the_prepare() {
     world.pump();
     assert_eq!((world.code(commit), world.code(heuristic)), (Code::Ok, Code::NotThere));
     assert!(ops.iter().all(|op| world.stored(world.durable).committed.contains(op)));
-    // Before: undone, and the late prepare is told why.
+    // Disconnect before the prepare: the work is undone, and a late prepare reports the cause.
     let (txn, _) = world.working(a, &x);
     world.xa(a, &x, Verb::End);
     lose(&mut world, A.0);
@@ -344,7 +346,7 @@ fn fs_34_and_fs_35_something_in_the_branch_failed() {
         let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
         let (txn, _) = world.working(a, &x);
         world.xa(a, &x, Verb::End);
-        // Only the queue knows, and says so when it is asked.
+        // Only the queue knows of the failure, and reports it when its part is gathered.
         world.fail_at(txn, 2, cause);
         assert_eq!(world.xa(a, &x, Verb::Prepare), cause.code());
         assert!(world.rolled_back(txn) && world.log.is_empty());
@@ -399,7 +401,7 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     world.crash();
     world.status(1);
     assert_eq!(world.statuses[1..], [TxStatus::Committed]);
-    // What was never let in never will be.
+    // A commit that was not admitted before the status query is refused.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
     world.status(2);
@@ -408,13 +410,13 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     world.pump();
     assert_eq!(world.replies[&question], Reply::RolledBack(Cause::Fenced));
     assert!(world.rolled_back(txn));
-    // The next one may.
+    // The next commit number is still admitted.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
     let question = world.discharge(a, txn, false, Some(3));
     world.pump();
     assert_eq!(world.replies[&question], Reply::Committed);
-    // A commit that was let in and failed: it has ended.
+    // A failed commit is reported as rolled back, whether it failed before or after its admission.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
     world.handle(Input::Failed { txn, cause: Cause::Stale });
@@ -429,7 +431,7 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     assert_eq!(world.replies[&question], Reply::RolledBack(Cause::Full));
     world.status(5);
     assert_eq!(world.statuses.pop(), Some(TxStatus::RolledBack));
-    // A crash before the flush: it never was.
+    // A commit that a crash interrupts before the flush is reported as rolled back.
     let txn = world.declare(a);
     world.work(a, txn, 1, 1);
     world.discharge(a, txn, false, Some(6));

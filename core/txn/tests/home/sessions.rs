@@ -1,4 +1,4 @@
-//! The table of client sessions by itself: gaps, bounds, fences.
+//! Tests the client session table in isolation: gaps, bounds and fences.
 
 use packhorse_model::{BrokerId, ClientSession, ConnectionId, ShardId, Token, TxnId};
 use packhorse_txn::{Control, ReplyTo, SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus};
@@ -114,12 +114,12 @@ fn a_session_that_was_forgotten_and_comes_again_does_not_deny_what_it_committed(
     table.commit(1, 3);
     table.open(1, 4);
     assert_eq!(table.status(1, 3), Some(TxStatus::Committed), "a second connection changes nothing");
-    // It is named again: its client asks what became of a commit of long ago.
+    // The session expires and is reopened, and its client asks about an old commit.
     table.ms += 600_000;
     table.open(1, 4);
     assert_eq!(table.status(1, 3), Some(TxStatus::Expired));
     table.commit(1, 4);
-    // Or it commits again, on a connection that was quiet for that long.
+    // The session expires and then commits again on a connection that was idle meanwhile.
     table.ms += 600_000;
     table.commit(1, 8);
     assert_eq!(table.status(1, 4), Some(TxStatus::Expired));
@@ -138,7 +138,7 @@ fn it_is_bounded_in_time_sessions_and_gaps() {
     for counter in [1, 3, 5] {
         table.commit(2, counter);
     }
-    // Three runs are one too many: the lowest is forgotten, and what lies below it.
+    // Three ranges exceed the limit of one gap, so the lowest range and all numbers below it are forgotten.
     assert_eq!(table.status(2, 1), Some(TxStatus::Expired));
     let known: Vec<_> = (2..=5).map(|counter| table.status(2, counter)).collect();
     let (committed, rolled_back) = (Some(TxStatus::Committed), Some(TxStatus::RolledBack));
@@ -150,7 +150,7 @@ fn it_is_bounded_in_time_sessions_and_gaps() {
     }
     assert_eq!(table.status(9, 1), Some(TxStatus::Committed));
     assert_eq!(table.status(2, 5), Some(TxStatus::Expired));
-    // One with a commit in flight is not forgotten.
+    // A session with a commit in flight is never evicted.
     assert!(table.admit(20, 1));
     for session in 21..=25 {
         table.ms += 1;

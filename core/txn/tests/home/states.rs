@@ -1,4 +1,4 @@
-//! The state machine of a branch, cell by cell, and its page in `docs/states/branch.md`, which is generated from the code.
+//! Checks every cell of the branch state table, and generates `docs/states/branch.md` from the code.
 #![expect(clippy::disallowed_methods, reason = "the snapshot is a file of the repository")]
 
 use packhorse_txn::state::{Deed, Facts, Mine, State, Step, Verb, transition};
@@ -6,10 +6,14 @@ use packhorse_txn::{Cause, Code, Completed, Purpose};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// What each verb (column) does in each case (row). `OK>A:b=C`: the answer, the state after if it is another, what is done, what is
-/// remembered; `-`: the answer comes with the flush; `wait`: the question waits for the flush that is under way. Done: b begin, a
-/// associate, d disassociate, s suspend, u undo, gp gc gd gather to prepare, commit, decide, w write. Remembered: C committed, R rolled
-/// back. Written independently of the code.
+/// The expected result of each verb (column) in each case (row), written independently of the code.
+///
+/// A cell such as `OK>A:b=C` gives the reply, the next state if it changes, the action, and the remembered outcome.
+///
+/// - Reply: `-` means that it is sent after the flush, and `wait` that the request waits for the flush in progress.
+/// - Action: `b` begin, `a` associate, `d` disassociate, `s` suspend, `u` undo, `w` write, and `gp`, `gc`, `gd` gather
+///   for a prepare, commit or decision.
+/// - Remembered outcome: `C` committed, `R` rolled back.
 const TABLE: &str = "
 case              Start   Join        Resume      End             Suspend         Fail            Prepare           Commit   CommitOnePhase     Rollback   Forget  OperatorCommit OperatorRollback OperatorForget Force  Lose      Timeout
 N                 OK>A:b  NOTA        NOTA        NOTA            NOTA            NOTA            NOTA              NOTA     NOTA               NOTA       NOTA    NOTA           NOTA             NOTA           NOTA   OK        OK
@@ -42,7 +46,7 @@ de                wait    wait        wait        wait            wait          
 fo                wait    wait        wait        wait            wait            wait            wait              wait     wait               wait       wait    wait           wait             wait           wait   wait      OK
 ";
 
-/// What the cases stand for.
+/// Returns the state and facts for each row of the table.
 fn cases() -> Vec<(&'static str, State, Facts)> {
     use State as S;
     let none = Facts::default();
@@ -135,7 +139,7 @@ fn cell(state: State, verb: Verb, facts: &Facts) -> String {
     text
 }
 
-/// Fails to compile when a state or verb is added, so that it is added here, to `ALL`, and to the table.
+/// Stops compiling when a verb is added, as a reminder to add it to `Verb::ALL` and to the table.
 fn position(verb: Verb) -> usize {
     match verb {
         Verb::Start => 0,
@@ -218,7 +222,7 @@ wait meanwhile. Besides the XA verbs there are an operator's verbs, Force (a for
 ## Transitions
 ";
 
-/// The page: a graph for people, and the whole table.
+/// Renders the page: a state diagram followed by the full table.
 fn page() -> String {
     let mut out = format!("{INTRODUCTION}\n```mermaid\nstateDiagram-v2\n");
     let name = |state: State| if state == State::None { "[*]".to_owned() } else { format!("{state:?}") };
