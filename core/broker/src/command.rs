@@ -9,18 +9,19 @@ mod survey;
 mod topics;
 mod transactions;
 
+pub use crate::content::{NewMessage, TraceParent};
 pub use clients::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport,
 };
 pub use messages::{
-    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates, Removal, Scan, Slice,
+    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates, Removal, Scan, Slice,
 };
 pub use network::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, PeerReport, Stall,
     Traffic,
 };
 pub use settings::{SettingsCommand, SettingsReport};
-pub use spans::{Span, SpanEvent, Spans, TraceParent};
+pub use spans::{Span, SpanEvent, Spans};
 pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
 pub use topics::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use transactions::{By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport};

@@ -1,5 +1,6 @@
 //! Protocol-neutral errors. Each front end maps an [`ErrorKind`] to a code of its protocol.
 
+use crate::content;
 use packhorse_model::{AddressError, QueueId, QueueName};
 use packhorse_txn::{Cause, NoWork};
 
@@ -87,6 +88,23 @@ impl From<packhorse_access::Error> for Error {
     fn from(error: packhorse_access::Error) -> Error {
         let is_limit = error.kind == packhorse_access::ErrorKind::Limit;
         Error::new(if is_limit { ErrorKind::Limit } else { ErrorKind::Unauthorized }, error.text)
+    }
+}
+
+impl From<content::Error> for Error {
+    fn from(error: content::Error) -> Error {
+        let kind = match error.kind {
+            content::ErrorKind::Invalid => ErrorKind::Invalid,
+            content::ErrorKind::Limit => ErrorKind::Limit,
+            content::ErrorKind::NotImplemented => ErrorKind::NotImplemented,
+        };
+        Error::new(kind, error.text)
+    }
+}
+
+impl From<packhorse_openwire::Error> for Error {
+    fn from(error: packhorse_openwire::Error) -> Error {
+        content::Error::from(error).into()
     }
 }
 

@@ -97,7 +97,7 @@ impl Executor<'_> {
 
     /// Returns what keeps every consumer from getting a ready message, if anything does.
     fn obstacle(&self, queue: &Queue, entry: &EntryView<'_>, message: &MessageReport) -> Option<Cause> {
-        if let Some(group) = message.group().filter(|group| queue.group_peer(group).is_some()) {
+        if let Some(group) = message.stored().group().filter(|group| queue.group_peer(group).is_some()) {
             return Some(Cause::GroupAtPeer(group));
         }
         if queue.consumer_ids().next().is_none() {
@@ -116,7 +116,7 @@ impl Executor<'_> {
         if let Some(exclusive) = queue.exclusive_consumer() {
             return (!candidates.contains(&exclusive)).then(|| Cause::ExclusiveConsumer(self.link_id(exclusive)));
         }
-        if let Some(group) = message.group()
+        if let Some(group) = message.stored().group()
             && let Some(owner) = queue.group_owner(&group)
         {
             return (!candidates.contains(&owner)).then(|| Cause::GroupOwner { group, owner: self.link_id(owner) });

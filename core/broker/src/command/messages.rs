@@ -1,9 +1,12 @@
 //! Commands on the messages of one queue. Each does a bounded amount of work; a long operation is a series of them.
 
 use super::{ClientId, QueueReport, Refusal};
+use crate::content::{NewMessage, StoredMessage};
 use bytes::Bytes;
-use packhorse_model::{ContentFormat, DeadLetter, Head, Overlay, QueueId, Sequence, TxnId};
+use packhorse_model::{Head, Overlay, QueueId, Sequence, TxnId};
 use packhorse_queue::entry::State;
+use packhorse_selector::Selector;
+use std::borrow::Cow;
 
 /// What to do with the messages of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +153,48 @@ pub struct MessageReport {
     pub now_ms: u64,
 }
 
+impl MessageReport {
+    /// Returns the message for reading its fields and its body.
+    pub fn stored(&self) -> StoredMessage<'_> {
+        let MessageReport { head, bytes, deliveries, ref overlay, now_ms, .. } = *self;
+        StoredMessage { head, content: self.content.clone(), bytes, deliveries, overlay, now_ms }
+    }
+
+    /// Returns whether all of the content was read.
+    pub fn is_complete(&self) -> bool {
+        self.stored().is_complete()
+    }
+
+    /// Returns whether a consumer with this selector could get the message.
+    pub fn matches(&self, selector: &Selector) -> bool {
+        selector.matches(&self.stored().fields())
+    }
+
+    /// Returns the message id as a JMS client prints it.
+    pub fn jms_id(&self) -> Option<String> {
+        self.stored().jms_id()
+    }
+
+    /// See [`StoredMessage::encoded`].
+    pub fn encoded(&self) -> Option<Vec<u8>> {
+        self.stored().encoded()
+    }
+
+    /// See [`StoredMessage::as_amqp10`].
+    pub fn as_amqp10(&self) -> Cow<'_, MessageReport> {
+        let stored = self.stored();
+        let Cow::Owned(StoredMessage { head, content, bytes, .. }) = stored.as_amqp10() else {
+            return Cow::Borrowed(self);
+        };
+        Cow::Owned(MessageReport { head, content, bytes, ..self.clone() })
+    }
+
+    /// See [`StoredMessage::openwire`].
+    pub fn openwire(&self) -> Option<Vec<u8>> {
+        self.stored().openwire()
+    }
+}
+
 /// A consumer with an unsettled message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -160,21 +205,6 @@ pub struct Holder {
     pub sequence: Sequence,
     /// Milliseconds since the delivery.
     pub held_ms: u64,
-}
-
-/// A well-formed message from an operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewMessage {
-    /// The message as a producer would send it.
-    pub(crate) encoded: Bytes,
-    pub(crate) format: ContentFormat,
-    pub(crate) message_format: u32,
-    /// Earlier deliveries.
-    pub deliveries: u32,
-    /// Overrides a delay in the annotations.
-    pub delay_ms: Option<u64>,
-    /// Its history, if it is a dead letter.
-    pub dead_letter: Option<Box<DeadLetter>>,
 }
 
 /// The reply to [`MessageCommand::Explain`].

@@ -1,31 +1,7 @@
 //! What happened to messages that belong to a distributed trace.
 
+use crate::content::TraceParent;
 use packhorse_model::{QueueName, Sequence};
-
-/// A sampled W3C trace context.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TraceParent {
-    /// The trace.
-    pub trace_id: u128,
-    /// The sender's span.
-    pub span_id: u64,
-}
-
-impl TraceParent {
-    /// Parses a `traceparent`. Returns `None` if it is invalid or its sender did not sample the trace.
-    pub fn parse(text: &str) -> Option<TraceParent> {
-        let mut fields = text.trim().split('-');
-        let mut hex = |digits| {
-            let field = fields.next().filter(|f| f.len() == digits && f.bytes().all(|b| b.is_ascii_hexdigit()))?;
-            u128::from_str_radix(field, 16).ok()
-        };
-        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
-        // Later versions may append fields.
-        let is_valid = version != 0xff && (version > 0 || fields.next().is_none()) && trace_id != 0 && span_id != 0;
-        (is_valid && flags & 1 == 1).then_some(TraceParent { trace_id, span_id })
-    }
-}
 
 /// The time from a message's arrival at the broker to an event in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,31 +46,4 @@ pub struct Spans {
     pub spans: Vec<Span>,
     /// Spans that did not fit into the shard's buffer.
     pub dropped: u64,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_valid_and_sampled_context_is_continued() {
-        let (trace, span) = (format!("{:032x}", 0xabc), format!("{:016x}", 0xde));
-        for text in
-            [format!("00-{trace}-{span}-01"), format!(" 00-{trace}-{span}-03"), format!("01-{trace}-{span}-01-x")]
-        {
-            assert_eq!(TraceParent::parse(&text), Some(TraceParent { trace_id: 0xabc, span_id: 0xde }), "{text}");
-        }
-        for text in [
-            format!("00-{trace}-{span}-00"),
-            format!("ff-{trace}-{span}-01"),
-            format!("00-{trace}-{span}-01-x"),
-            format!("00-{trace}-{span}-+1"),
-            format!("00-{span}-{span}-01"),
-            format!("00-{:032}-{span}-01", 0),
-            format!("00-{trace}-{:016}-01", 0),
-            String::new(),
-        ] {
-            assert_eq!(TraceParent::parse(&text), None, "{text}");
-        }
-    }
 }

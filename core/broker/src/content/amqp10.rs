@@ -14,7 +14,7 @@ pub(crate) use times::read_times;
 pub(super) use times::{DELIVERY_TIME, expire_at, has_stale_expiry};
 
 use super::stomp::Target;
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, Data, Map, Properties, ValueWriter};

@@ -21,7 +21,7 @@ pub(super) use values::{property_text, put_amqp10};
 use super::amqp10::{self, DUPLICATE_ID};
 use super::stomp::Target;
 use super::{FIELDS_BYTES, schedule};
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use packhorse_model::{BrokerId, ContentFormat, DuplicateId, Head, HeadFlags, QueueName, Temporary};
 use packhorse_openwire::{self as wire, Array, Destination, DestinationKind, Map, MapWriter, Message, Primitive, Text};
 

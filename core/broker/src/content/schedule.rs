@@ -1,6 +1,6 @@
 //! The scheduling properties of ActiveMQ Classic, which have the same meaning in every protocol.
 
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use std::borrow::Cow;
 
 /// What the names of all scheduling properties begin with.

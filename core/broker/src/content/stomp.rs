@@ -4,9 +4,9 @@ mod incoming;
 mod outgoing;
 
 pub(crate) use incoming::{Arrival, Body, Incoming};
-pub(crate) use outgoing::Outgoing;
+pub(crate) use outgoing::{Delivery, Outgoing};
 
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use packhorse_model::Temporary;
 use packhorse_stomp::Frame;
 use std::str::FromStr;

@@ -10,7 +10,7 @@ mod pass;
 mod tests;
 
 use super::openwire::Strings;
-use crate::error::Error;
+use crate::content::Error;
 use bytes::Bytes;
 use packhorse_model::{ContentFormat, Head};
 use packhorse_openwire::MessageKind;

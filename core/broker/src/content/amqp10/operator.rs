@@ -2,43 +2,14 @@
 
 use super::times::{read_expiry, read_times};
 use super::{Front, opaque_head, opaque_user_id, put_front, read};
-use crate::command::{MessageReport, NewMessage};
-use crate::content::{MessageFields, openwire};
+use crate::content::openwire;
+use crate::content::{NewMessage, StoredMessage};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;
 use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay};
-use packhorse_selector::{Field, Fields, Selector, Value};
 
-impl MessageReport {
-    /// Returns whether all of the content was read.
-    pub fn is_complete(&self) -> bool {
-        self.content.as_ref().is_some_and(|content| content.len() as u64 == self.bytes)
-    }
-
-    /// Returns whether a consumer with this selector could get the message.
-    pub fn matches(&self, selector: &Selector) -> bool {
-        selector.matches(&self.fields())
-    }
-
-    /// Returns the message id as a JMS client prints it.
-    pub fn jms_id(&self) -> Option<String> {
-        self.text(Field::MessageId)
-    }
-
-    pub(crate) fn group(&self) -> Option<String> {
-        self.text(Field::GroupId)
-    }
-
-    fn text(&self, field: Field<'_>) -> Option<String> {
-        if let Value::Text(text) = self.fields().get(field) { Some(text.into()) } else { None }
-    }
-
-    fn fields(&self) -> MessageFields<'_> {
-        MessageFields::new(&self.head, self.content.as_deref().unwrap_or_default(), self.bytes)
-            .with_history(self.deliveries, Some(&self.overlay))
-    }
-
+impl StoredMessage<'_> {
     /// Returns what was read as an AMQP 1.0 consumer would get it, but without the annotations of a dead letter.
     pub fn encoded(&self) -> Option<Vec<u8>> {
         if self.head.format != ContentFormat::Amqp10 {

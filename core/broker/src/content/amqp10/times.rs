@@ -3,7 +3,7 @@
 
 use crate::content::openwire::property_text;
 use crate::content::schedule;
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use packhorse_amqp10::codec::{Data, Map};
 use packhorse_amqp10::message::MessageView;
 use packhorse_model::{Head, HeadFlags};

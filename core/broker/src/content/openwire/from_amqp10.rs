@@ -3,9 +3,9 @@
 use super::mapping::*;
 use super::values::{self, Scalar, Strings};
 use super::{Source, USER_ID, check_destination, invalid};
+use crate::content::Error;
 use crate::content::amqp10::{CONTENT_TYPE, JAVA_OBJECT, jms_correlation_id, jms_message_id, shown_content_type};
 use crate::content::derived;
-use crate::error::Error;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, Data};
 use packhorse_amqp10::message::{BodySection, MessageView};

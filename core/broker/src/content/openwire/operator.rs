@@ -2,9 +2,9 @@
 
 use super::to_amqp10::{convert, put_fields};
 use super::{check_fields_length, read};
-use crate::command::{MessageReport, NewMessage};
+use crate::content::Error;
 use crate::content::amqp10::has_stale_expiry;
-use crate::error::Error;
+use crate::content::{NewMessage, StoredMessage};
 use bytes::Bytes;
 use packhorse_amqp10::message::Header;
 use packhorse_model::{ContentFormat, Head};
@@ -18,10 +18,10 @@ const MAX_IMPORTED_BYTES: usize = 64 << 20;
 /// The descriptor of a data section, and the type code of a binary with a 32-bit length.
 const DATA_SECTION: &[u8] = b"\x00\x53\x75\xb0";
 
-impl MessageReport {
-    /// Returns the report with content in the AMQP 1.0 format. If the body of an OpenWire message is incomplete or
+impl StoredMessage<'_> {
+    /// Returns the message with content in the AMQP 1.0 format. If the body of an OpenWire message is incomplete or
     /// cannot be converted, the result is incomplete, and has the stored bytes as the start of its body.
-    pub fn as_amqp10(&self) -> Cow<'_, MessageReport> {
+    pub fn as_amqp10(&self) -> Cow<'_, Self> {
         if self.head.format == ContentFormat::Amqp10 {
             return Cow::Borrowed(self);
         }
@@ -31,7 +31,7 @@ impl MessageReport {
         let content = whole.or_else(|| preview(&message?));
         let bytes = content.as_ref().map_or(self.bytes, |content| content.len() as u64 + missing);
         let head = Head { format: ContentFormat::Amqp10, ..self.head };
-        Cow::Owned(MessageReport { head, content, bytes, ..self.clone() })
+        Cow::Owned(StoredMessage { head, content, bytes, ..self.clone() })
     }
 
     /// Returns the input for [`NewMessage::from_openwire`], if this is a complete OpenWire message.

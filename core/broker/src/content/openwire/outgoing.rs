@@ -1,10 +1,10 @@
 //! Prepares a stored message of either format for an OpenWire consumer.
 
 use super::{Strings, check_destination, from_amqp10, is_temporary, target, temporary_reply_to};
+use crate::content::Error;
 use crate::content::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::content::schedule;
 use crate::content::stomp::Target;
-use crate::error::Error;
 use packhorse_model::{BrokerId, ContentFormat, DeadLetter, EntryKey, Head, Overlay, Temporary};
 use packhorse_openwire::{Destination, DestinationKind, Map, MapWriter, Message, Primitive};
 

@@ -1,8 +1,8 @@
 //! From a `SEND` frame to stored content.
 
 use super::{Target, invalid_header, is_reserved, parse_flag, parse_header};
+use crate::content::{Error, ErrorKind};
 use crate::content::{amqp10, schedule};
-use crate::error::{Error, ErrorKind};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
 use packhorse_amqp10::message::{self, MessageView, Section};

@@ -5,11 +5,10 @@ use crate::content::amqp10::{self, CONTENT_TYPE, jms_correlation_id};
 use crate::content::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::content::openwire::property_text;
 use crate::content::stream::Outline;
-use crate::mail::Deliver;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{MessageId, Properties};
 use packhorse_amqp10::message::{BodySection, MessageView, Section};
-use packhorse_model::HeadFlags;
+use packhorse_model::{Head, HeadFlags, Overlay};
 use packhorse_openwire::MessageKind;
 use packhorse_stomp::FrameWriter;
 use std::borrow::Cow;
@@ -24,8 +23,19 @@ enum Kind {
     Encoded,
 }
 
+/// What a `MESSAGE` frame is made from, beside the content.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Delivery<'a> {
+    /// The message's head.
+    pub(crate) head: &'a Head,
+    /// Earlier deliveries.
+    pub(crate) deliveries: u32,
+    /// What was added to the message since it was stored.
+    pub(crate) overlay: Option<&'a Overlay>,
+}
+
 pub(crate) struct Outgoing<'a> {
-    deliver: &'a Deliver,
+    delivery: Delivery<'a>,
     view: MessageView<'a>,
     properties: Properties<'a>,
     kind: Kind,
@@ -35,24 +45,24 @@ pub(crate) struct Outgoing<'a> {
 }
 
 impl<'a> Outgoing<'a> {
-    pub(crate) fn whole(deliver: &'a Deliver, content: &'a [u8]) -> Outgoing<'a> {
-        let parsed = (deliver.head.message_format == 0).then(|| MessageView::parse(content, &Limits::default()));
+    pub(crate) fn whole(delivery: Delivery<'a>, content: &'a [u8]) -> Outgoing<'a> {
+        let parsed = (delivery.head.message_format == 0).then(|| MessageView::parse(content, &Limits::default()));
         let (view, (kind, body)) = match parsed {
             Some(Ok(view)) => (view, read_body(&view)),
             _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
         };
-        Outgoing { deliver, view, properties: view.properties(), kind, body, unread: 0 }
+        Outgoing { delivery, view, properties: view.properties(), kind, body, unread: 0 }
     }
 
     /// Describes a message whose body follows in chunks.
-    pub(crate) fn streamed(deliver: &'a Deliver, outline: &'a Outline) -> Outgoing<'a> {
+    pub(crate) fn streamed(delivery: Delivery<'a>, outline: &'a Outline) -> Outgoing<'a> {
         let kind = match outline.kind {
             MessageKind::Plain | MessageKind::Text => Kind::Text,
             MessageKind::Map | MessageKind::Stream => Kind::Encoded,
             MessageKind::Bytes | MessageKind::Object | MessageKind::Blob => Kind::Bytes,
         };
         let view = MessageView::stored(&outline.fields);
-        Outgoing { deliver, view, properties: view.properties(), kind, body: Cow::default(), unread: outline.length }
+        Outgoing { delivery, view, properties: view.properties(), kind, body: Cow::default(), unread: outline.length }
     }
 
     /// Returns the message's id, if every version of STOMP can repeat it in an `ACK`.
@@ -67,12 +77,12 @@ impl<'a> Outgoing<'a> {
     }
 
     pub(crate) fn is_dead_letter(&self) -> bool {
-        self.deliver.overlay.as_ref().is_some_and(|overlay| overlay.dead_letter.is_some())
+        self.delivery.overlay.is_some_and(|overlay| overlay.dead_letter.is_some())
     }
 
     /// Returns where the message says that it was sent.
     pub(crate) fn destination(&self) -> Option<Target<'a>> {
-        derived::annotated_topic(self.deliver.overlay.as_deref()).or_else(|| amqp10::destination(&self.view))
+        derived::annotated_topic(self.delivery.overlay).or_else(|| amqp10::destination(&self.view))
     }
 
     pub(crate) fn reply_to(&self) -> Option<Target<'a>> {
@@ -81,9 +91,9 @@ impl<'a> Outgoing<'a> {
 
     /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time into wall-clock time.
     pub(crate) fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64) {
-        let (Deliver { head, deliveries, overlay, .. }, properties) = (self.deliver, &self.properties);
+        let (Delivery { head, deliveries, overlay }, properties) = (self.delivery, &self.properties);
         let stated_expiry = properties.absolute_expiry_time.unwrap_or(0).max(0);
-        let letter = overlay.as_ref().and_then(|overlay| overlay.dead_letter.as_ref());
+        let letter = overlay.and_then(|overlay| overlay.dead_letter.as_ref());
         let has_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
         let content_type = if self.kind == Kind::Encoded { Some(ENCODED) } else { properties.content_type };
         frame
@@ -94,8 +104,8 @@ impl<'a> Outgoing<'a> {
             .header("priority", head.level())
             .header("timestamp", properties.creation_time.unwrap_or(0))
             .header("expires", derived::expiration(head, stated_expiry, wall_offset_ms))
-            .optional("redelivered", (*deliveries > 0).then_some(true))
-            .optional("JMSXDeliveryCount", (*deliveries > 0).then_some(u64::from(*deliveries) + 1))
+            .optional("redelivered", (deliveries > 0).then_some(true))
+            .optional("JMSXDeliveryCount", (deliveries > 0).then_some(u64::from(deliveries) + 1))
             .optional("correlation-id", properties.correlation_id.map(id_text))
             .optional("type", properties.subject)
             .optional("JMSXGroupID", properties.group_id)

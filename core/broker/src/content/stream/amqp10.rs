@@ -3,7 +3,7 @@
 use super::pass::{self, Coding, Part::*, WINDOW_BYTES, Writer, take};
 use super::{Plan, Target};
 use crate::content::openwire::{Strings, binary_kind, map_key, put_body_value, stated_kind};
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::Value;

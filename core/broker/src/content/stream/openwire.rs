@@ -2,8 +2,8 @@
 
 use super::pass::{self, Coding, Part::*, WINDOW_BYTES, Writer, take};
 use super::{Plan, Target};
+use crate::content::Error;
 use crate::content::openwire::{NULL_OBJECT, blob_error, fields_to_amqp10, put_amqp10};
-use crate::error::Error;
 use bytes::Bytes;
 use packhorse_amqp10::codec;
 use packhorse_openwire::{self as wire, Message, MessageKind, Primitive, Text, ValueStart};

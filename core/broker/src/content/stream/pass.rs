@@ -1,7 +1,7 @@
 //! One pass over a body: decompresses it, and converts it with a stack of the parts that are still to come.
 
 use super::{CHUNK_BYTES, amqp10, openwire};
-use crate::error::{Error, ErrorKind};
+use crate::content::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_openwire::{self as wire, Inflater, MAX_DEPTH, Text};
 

@@ -1,7 +1,7 @@
 //! Conversion in chunks must give what the conversion of a whole message gives.
 
 use super::*;
-use crate::command::NewMessage;
+use crate::content::NewMessage;
 use crate::content::amqp10::opaque_head;
 use crate::content::openwire::{Scratch, Source, outgoing};
 use packhorse_amqp10::Limits;

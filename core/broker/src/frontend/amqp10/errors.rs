@@ -50,6 +50,12 @@ impl fmt::Display for Refused {
     }
 }
 
+impl From<crate::content::Error> for Refused {
+    fn from(error: crate::content::Error) -> Refused {
+        Error::from(error).into()
+    }
+}
+
 impl From<Error> for Refused {
     fn from(error: Error) -> Refused {
         let condition = match error.kind {

@@ -3,8 +3,9 @@
 use super::Connection;
 use super::input::Wait;
 use super::subscribe::{AckMode, Subscriber};
+use crate::content;
+use crate::content::stomp::{Delivery, Outgoing};
 use crate::content::stream::{Progress, Target};
-use crate::content::{self, stomp::Outgoing};
 use crate::links::{Broker, DeliveryId, Settlement};
 use crate::mail::{CloseReason, Deliver};
 use bytes::Bytes;
@@ -18,6 +19,13 @@ struct Sending {
     subscriber: u32,
     id: DeliveryId,
     deliver: Deliver,
+}
+
+impl Sending {
+    fn delivery(&self) -> Delivery<'_> {
+        let Deliver { head, deliveries, overlay, .. } = &self.deliver;
+        Delivery { head, deliveries: *deliveries, overlay: overlay.as_deref() }
+    }
 }
 
 /// A large message that is sent in chunks.
@@ -113,11 +121,11 @@ impl Connection {
             let content = body.clone().unwrap_or_else(|| broker.share_body(*place));
             match if head.format == ContentFormat::Amqp10 { Ok(Some(content)) } else { content::to_amqp10(&content) } {
                 Ok(Some(content)) => {
-                    self.begin_frame(broker, &sending, &Outgoing::whole(&sending.deliver, &content));
+                    self.begin_frame(broker, &sending, &Outgoing::whole(sending.delivery(), &content));
                     return self.end_frame(broker, &sending);
                 }
                 Ok(None) => {}
-                Err(error) => return broker.reject_unconvertible(consumer, *key, Some(id), &error),
+                Err(error) => return broker.reject_unconvertible(consumer, *key, Some(id), &error.into()),
             }
         }
         broker.begin_conversion(consumer, &sending.deliver, Some(id), Target::Stomp);
@@ -179,7 +187,7 @@ impl Connection {
         let is_done = match broker.on_large_loaded(consumer, chunk) {
             Some(Progress::Preparing) => false,
             Some(Progress::Ready(outline)) => {
-                self.begin_frame(broker, sending, &Outgoing::streamed(&sending.deliver, &outline));
+                self.begin_frame(broker, sending, &Outgoing::streamed(sending.delivery(), &outline));
                 *has_begun = true;
                 false
             }

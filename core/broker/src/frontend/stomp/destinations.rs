@@ -112,7 +112,7 @@ fn is_multicast(frame: &Frame, header: &str) -> Result<bool, Error> {
     match frame.get(header).map(str::trim) {
         Some(kind) if kind.eq_ignore_ascii_case("MULTICAST") => Ok(true),
         Some(kind) if !kind.eq_ignore_ascii_case("ANYCAST") => {
-            Err(invalid_header(header, "ANYCAST or MULTICAST", kind))
+            Err(invalid_header(header, "ANYCAST or MULTICAST", kind).into())
         }
         _ => Ok(false),
     }

@@ -35,7 +35,7 @@ fn invalid(text: impl Into<String>) -> Error {
 fn name<'f>(frame: &'f Frame, header: &str) -> Result<Option<&'f str>, Error> {
     match frame.get(header) {
         Some(text) if text.len() > MAX_NAME_BYTES => {
-            Err(invalid_header(header, &format!("at most {MAX_NAME_BYTES} bytes"), text))
+            Err(invalid_header(header, &format!("at most {MAX_NAME_BYTES} bytes"), text).into())
         }
         text => Ok(text.filter(|text| !text.is_empty())),
     }

@@ -101,7 +101,7 @@ impl Connection {
             broker_ms: broker.broker_ms(),
             wall_ms: broker.wall_ms(),
         };
-        let result = message.encode(body, &mut sender.content);
+        let result = message.encode(body, &mut sender.content).map_err(Error::from);
         // A malformed header also closes the connection in ActiveMQ Classic.
         result.map_err(|error| if error.kind == ErrorKind::Invalid { self.fatal(broker, error) } else { error })
     }

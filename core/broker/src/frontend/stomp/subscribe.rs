@@ -104,7 +104,7 @@ impl Connection {
             "auto" => AckMode::Auto,
             "client" => AckMode::Cumulative,
             "client-individual" => AckMode::Individual,
-            other => return Err(invalid_header("ack", "auto, client or client-individual", other)),
+            other => return Err(invalid_header("ack", "auto, client or client-individual", other).into()),
         };
         let browses = flag(frame, "browser");
         if browses && target.is_topic {

@@ -69,7 +69,7 @@ impl Download {
             return Ok(Progress::Preparing);
         }
         match &mut self.converter {
-            Some(converter) => converter.push(&chunk),
+            Some(converter) => Ok(converter.push(&chunk)?),
             None => Ok(Progress::Chunk(chunk)),
         }
     }
@@ -90,7 +90,10 @@ impl Broker<'_> {
     pub(crate) fn convert_to_amqp10(&mut self, of: &mut Consumer, deliver: &mut Deliver) -> Option<bool> {
         let Content::Body(place) = &mut deliver.content else { return Some(false) };
         let converted = content::to_amqp10(deliver.body.as_deref().unwrap_or_else(|| self.body(*place)));
-        let converted = converted.inspect_err(|why| self.reject_unconvertible(of, deliver.key, None, why)).ok()?;
+        let converted = converted
+            .map_err(Error::from)
+            .inspect_err(|why| self.reject_unconvertible(of, deliver.key, None, why))
+            .ok()?;
         let Some(body) = converted else { return Some(false) };
         // The queue has kept even a pre-settled message, in case the conversion fails.
         if of.spec.subscription.pre_settled {
