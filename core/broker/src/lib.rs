@@ -6,7 +6,6 @@
 mod admin;
 mod command;
 mod config;
-mod content;
 mod context;
 mod error;
 mod frontend;
@@ -25,6 +24,8 @@ mod shard;
 mod storage;
 mod topology;
 mod transactions;
+
+use packhorse_content as content;
 
 pub use command::{
     Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport, Refusal,

@@ -4,7 +4,7 @@ use super::markdown::{spans, tables};
 use super::{Finding, Tree};
 
 const SOURCES: &str = "core/broker/src/";
-const AMQP_PLACES: [&str; 2] = ["frontend/amqp10/", "content/"];
+const AMQP_FRONT_END: &str = "frontend/amqp10/";
 /// Modules that a front end may reach only through `links::Broker`.
 const BEHIND_BROKER: [&str; 6] = ["admin", "transactions", "queues", "topology", "context", "storage"];
 
@@ -44,8 +44,8 @@ fn check_file(order: &[&str], path: &str, source: &str) -> Vec<Finding> {
             }
         }
         let names_amqp = line.contains("packhorse_amqp10") || line.contains("amqp:");
-        if names_amqp && !AMQP_PLACES.iter().any(|place| path.starts_with(place)) {
-            report("names AMQP 1.0".into(), "Use a neutral type, and map it in frontend/amqp10 or content/.");
+        if names_amqp && !path.starts_with(AMQP_FRONT_END) {
+            report("names AMQP 1.0".into(), "Use a neutral type, and map it in frontend/amqp10 or core/content.");
         }
     }
     findings

@@ -1,0 +1,265 @@
+//! AMQP 1.0 messages: what the broker reads on arrival, and what it puts in front of the content on delivery.
+//!
+//! The header and delivery annotations last one hop. Everything after them is content and is stored unchanged.
+
+mod fields;
+mod operator;
+mod stamp;
+mod times;
+
+pub use fields::FIELDS_BYTES;
+pub(crate) use fields::{
+    MessageFields, added_annotation, fields_length, jms_correlation_id, jms_message_id, typed_id, uuid,
+};
+pub use stamp::Stamp;
+pub use times::read_times;
+pub(crate) use times::{DELIVERY_TIME, expire_at, has_stale_expiry};
+
+use super::stomp::Target;
+use crate::{Error, ErrorKind};
+use bytes::Bytes;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, Data, Map, Properties, ValueWriter};
+use packhorse_amqp10::message::{self, Header, MessageView};
+use packhorse_model::{ContentFormat, DeadLetter, DuplicateId, Head, HeadFlags, Overlay};
+use packhorse_selector::Value;
+
+/// The application property that carries a duplicate id (`docs/formats/duplicate-ids.md`).
+pub(crate) const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
+const DUPLICATE_ID_BYTES: usize = 255;
+const DEFAULT_PRIORITY: u8 = 4;
+/// The property under which OpenWire consumers and selectors see the content type.
+pub(crate) const CONTENT_TYPE: &str = "content-type";
+/// The content types that JMS clients set for every bytes and object message.
+pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
+pub(crate) const JAVA_OBJECT: &str = "application/x-java-serialized-object";
+/// The annotations of a dead letter.
+const REASON: &str = "x-opt-packhorse-reason";
+const DETAIL: &str = "x-opt-packhorse-detail";
+const ORIGINAL_ADDRESS: &str = "x-opt-packhorse-original-address";
+const ORIGINAL_SEQUENCE: &str = "x-opt-packhorse-original-sequence";
+const DELIVERIES: &str = "x-opt-packhorse-deliveries";
+
+/// Returns the head of a message of format 0, and the offset at which its content starts.
+#[inline]
+pub fn read(view: &MessageView<'_>, default_durable: bool, arrived_ms: u64) -> (Head, usize) {
+    let (header, layout) = (view.header(), view.layout());
+    // The JMS mapping omits a header of defaults, so there a missing header means non-persistent.
+    let is_jms = || view.message_annotation("x-opt-jms-msg-type").is_some();
+    let persistent = header.durable.unwrap_or_else(|| default_durable && (layout.has_header || !is_jms()));
+    let mut head = opaque_head(0, persistent, arrived_ms);
+    head.ttl_ms = header.ttl.unwrap_or(0);
+    if header.durable == Some(true) {
+        head.flags = head.flags.with(HeadFlags::DURABLE_SAID);
+    }
+    if layout.has_group() {
+        head.flags = head.flags.with(HeadFlags::GROUPED);
+    }
+    if let Some(priority) = header.priority {
+        (head.priority, head.flags) = (priority, head.flags.with(HeadFlags::PRIORITY_SAID));
+    }
+    let annotations = layout.message_annotations();
+    (head, if annotations.is_empty() { layout.bare_start() } else { annotations.start })
+}
+
+/// Returns whether a JMS client says that the message's `to` is a topic or a temporary topic, if it says anything.
+pub fn is_for_topic(view: &MessageView<'_>) -> Option<bool> {
+    Some(matches!(view.message_annotation("x-opt-jms-dest")?.as_integer()?, 1 | 3))
+}
+
+/// Returns what the message's `to` names.
+pub(crate) fn destination<'m>(view: &MessageView<'m>) -> Option<Target<'m>> {
+    Some(Target::parse(view.properties().to.filter(|to| !to.is_empty())?, is_for_topic(view) == Some(true)))
+}
+
+pub(crate) fn reply_to<'m>(view: &MessageView<'m>) -> Option<Target<'m>> {
+    Some(Target::parse(view.properties().reply_to.filter(|to| !to.is_empty())?, replies_to_topic(view)))
+}
+
+fn replies_to_topic(view: &MessageView<'_>) -> bool {
+    view.message_annotation("x-opt-jms-reply-to").and_then(|kind| kind.as_integer()) == Some(1)
+}
+
+/// Returns the content type, unless it only repeats the JMS type of the message.
+pub(crate) fn shown_content_type<'m>(view: &MessageView<'m>) -> Option<&'m str> {
+    view.properties().content_type.filter(|text| ![OCTET_STREAM, JAVA_OBJECT].contains(text))
+}
+
+/// Returns the head of a message whose bytes the broker does not interpret.
+pub fn opaque_head(message_format: u32, persistent: bool, arrived_ms: u64) -> Head {
+    let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
+    Head { arrived_ms, ttl_ms: 0, message_format, priority: DEFAULT_PRIORITY, flags, format: ContentFormat::Amqp10 }
+}
+
+/// Returns the `user-id` in a message of another format, or in its first part, if it reads like a standard message.
+pub fn opaque_user_id<'m>(bytes: &'m [u8], limits: &Limits) -> Option<&'m [u8]> {
+    let prefix = || MessageView::parse_prefix(bytes, None, limits).ok()?;
+    MessageView::parse(bytes, limits).ok().or_else(prefix)?.properties().user_id
+}
+
+/// See [`super::stored_user_id`].
+pub(crate) fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
+    if head.message_format != 0 || whole == 0 {
+        return Some(opaque_user_id(start, &Limits::default()).unwrap_or_default());
+    }
+    Some(
+        MessageView::parse_prefix(start, Some(whole), &Limits::default())
+            .ok()??
+            .properties()
+            .user_id
+            .unwrap_or_default(),
+    )
+}
+
+/// Returns the message's duplicate id. Fails if that has the wrong type or is too long.
+#[inline]
+pub fn duplicate_id(view: &MessageView<'_>) -> Result<Option<DuplicateId>, Error> {
+    let Some(value) = view.application_properties().and_then(|properties| properties.get(DUPLICATE_ID)) else {
+        return Ok(None);
+    };
+    match value.data() {
+        Data::Null => Ok(None),
+        Data::String(text) | Data::Symbol(text) => checked_duplicate_id(Some(text.as_bytes())),
+        _ => checked_duplicate_id(value.as_binary()),
+    }
+}
+
+/// Makes a duplicate id from the property's bytes. `None` stands for a value of the wrong type.
+#[inline]
+pub(crate) fn checked_duplicate_id(bytes: Option<&[u8]>) -> Result<Option<DuplicateId>, Error> {
+    let invalid =
+        |rule: &str| Error::new(ErrorKind::Invalid, format!("application property {DUPLICATE_ID} must {rule}"));
+    let bytes = bytes.ok_or_else(|| invalid("be a string or a binary"))?;
+    if bytes.len() > DUPLICATE_ID_BYTES {
+        return Err(invalid(&format!("have at most {DUPLICATE_ID_BYTES} bytes, got {} bytes", bytes.len())));
+    }
+    Ok(Some(DuplicateId::of(bytes)))
+}
+
+/// What the front of a message is made from, beside its content.
+#[derive(Clone, Debug)]
+pub struct Front {
+    /// The message's head.
+    pub head: Head,
+    /// Earlier deliveries.
+    pub deliveries: u32,
+    /// What was added to the message since it was stored.
+    pub overlay: Option<Box<Overlay>>,
+    /// Set if a plain bridge forwards the message.
+    pub stamp: Option<Box<Stamp>>,
+    /// The consumer ignores the annotations of the JMS mapping, so a reply-to must say itself that it is a topic.
+    pub qualifies_reply_to: bool,
+}
+
+/// Appends what goes out in front of a message's content, and tells how much of the content it replaces: a header, and the
+/// annotations and properties if they have changed. `content` may be the first part of `whole` bytes. `None`: more of it is needed,
+/// which cannot be with [`Limits::message_head_bytes`] of it.
+pub fn put_front(
+    out: &mut Vec<u8>,
+    front @ Front { head, deliveries, overlay, stamp, qualifies_reply_to }: &Front,
+    content: &[u8],
+    whole: u64,
+    now_ms: u64,
+    limits: &Limits,
+) -> Option<usize> {
+    let deliveries = *deliveries;
+    if head.message_format != 0 {
+        return Some(0);
+    }
+    if let Some(stamp) = stamp {
+        return stamp.put(out, front, content, whole, now_ms, limits);
+    }
+    let header = Header {
+        durable: head.flags.has(HeadFlags::DURABLE_SAID).then_some(true),
+        priority: head.flags.has(HeadFlags::PRIORITY_SAID).then_some(head.priority),
+        ttl: times::remaining_ttl(head, now_ms),
+        first_acquirer: None,
+        delivery_count: (deliveries > 0).then_some(deliveries),
+    };
+    let added = overlay.as_deref().map(overlay_annotations).filter(|map| !map.is_empty());
+    let added = added.as_ref().and_then(|map| Map::from_encoded(map, limits).ok());
+    let has_annotations = || matches!(content, [0x00, 0x53, 0x72, ..]);
+    let reply_to = if *qualifies_reply_to && has_annotations() { qualified_reply_to(content) } else { None };
+    if added.is_none() && !has_stale_expiry(head) && reply_to.is_none() {
+        // A message of nothing but a header has no content; its payload must not be empty.
+        if whole == 0 || header != Header::default() {
+            header.encode(out);
+        }
+        return Some(0);
+    }
+    // Content was checked when it came; where there is none, there are no annotations either.
+    let current = match whole {
+        0 => None,
+        _ => Some(MessageView::parse_prefix(content, Some(whole), limits).ok()??),
+    };
+    if header != Header::default() {
+        header.encode(out);
+    }
+    match added {
+        Some(added) => message::merge_annotations(out, current.and_then(|view| view.message_annotations()), &added),
+        None => out.extend_from_slice(current.map_or(&[], |view| view.message_annotations_bytes())),
+    }
+    let drops_expiry = |view: &MessageView<'_>| has_stale_expiry(head) && view.layout().has_expiry_time();
+    if let Some(view) = current.filter(|view| drops_expiry(view) || reply_to.is_some()) {
+        let stored = view.properties();
+        let absolute_expiry_time = stored.absolute_expiry_time.filter(|_| !drops_expiry(&view));
+        Properties { absolute_expiry_time, reply_to: reply_to.as_deref().or(stored.reply_to), ..stored }.encode(out);
+        let next = view.layout().application_properties();
+        return Some(if next.is_empty() { view.layout().body_start() } else { next.start });
+    }
+    Some(current.map_or(0, |view| view.layout().message_annotations().end))
+}
+
+/// Returns the address of a topic that the reply-to names only with the help of an annotation.
+#[inline(never)]
+fn qualified_reply_to(content: &[u8]) -> Option<String> {
+    let view = Some(MessageView::stored(content)).filter(replies_to_topic)?;
+    let name = view.properties().reply_to.filter(|text| !text.is_empty() && Target::parse(text, true).name == *text)?;
+    Some(format!("topic://{name}"))
+}
+
+/// Returns one of the annotations that an AMQP consumer sees on a dead letter.
+pub(crate) fn letter_annotation<'a>(letter: &'a DeadLetter, name: &str) -> Option<Value<'a>> {
+    Some(match name {
+        REASON => Value::Text(letter.reason.as_str().into()),
+        DETAIL if !letter.detail.is_empty() => Value::Text(letter.detail.as_str().into()),
+        ORIGINAL_ADDRESS => Value::Text(letter.address.as_str().into()),
+        ORIGINAL_SEQUENCE => Value::Integer(letter.sequence.cast_signed()),
+        DELIVERIES => Value::Integer(letter.deliveries.into()),
+        _ => return None,
+    })
+}
+
+/// Annotations added before, with later ones merged over them: both and the answer are encoded maps.
+pub fn merge_annotations(earlier: &[u8], later: &[u8]) -> Bytes {
+    let limits = Limits::default();
+    let (Ok(old), Ok(new)) = (Map::from_encoded(earlier, &limits), Map::from_encoded(later, &limits)) else {
+        return Bytes::copy_from_slice(later);
+    };
+    let mut section = Vec::new();
+    message::merge_annotations(&mut section, Some(old), &new);
+    // The section's descriptor is not part of the map.
+    let mut descriptor = Vec::new();
+    codec::put_descriptor(&mut descriptor, u64::from(message::Section::MessageAnnotations.code()));
+    Bytes::from(section).slice(descriptor.len()..)
+}
+
+/// The annotations that an overlay adds, as an encoded map; empty = none.
+fn overlay_annotations(overlay: &Overlay) -> Bytes {
+    let Some(letter) = &overlay.dead_letter else { return overlay.annotations.clone() };
+    let mut out = Vec::new();
+    ValueWriter::map(&mut out, |map| {
+        let mut pair = |key: &str, put: &dyn Fn(&mut Vec<u8>)| {
+            codec::put_symbol(map.next(), key);
+            put(map.next());
+        };
+        pair(REASON, &|out| codec::put_string(out, letter.reason.as_str()));
+        if !letter.detail.is_empty() {
+            pair(DETAIL, &|out| codec::put_string(out, &letter.detail));
+        }
+        pair(ORIGINAL_ADDRESS, &|out| codec::put_string(out, letter.address.as_str()));
+        pair(ORIGINAL_SEQUENCE, &|out| codec::put_ulong(out, letter.sequence));
+        pair(DELIVERIES, &|out| codec::put_uint(out, letter.deliveries));
+    });
+    if overlay.annotations.is_empty() { Bytes::from(out) } else { merge_annotations(&overlay.annotations, &out) }
+}

@@ -1,0 +1,83 @@
+//! The content of messages that operators read and write.
+
+use super::times::{read_expiry, read_times};
+use super::{Front, opaque_head, opaque_user_id, put_front, read};
+use crate::openwire;
+use crate::{NewMessage, StoredMessage};
+use bytes::Bytes;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::message::MessageView;
+use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay};
+
+impl StoredMessage<'_> {
+    /// Returns what was read as an AMQP 1.0 consumer would get it, but without the annotations of a dead letter.
+    pub fn encoded(&self) -> Option<Vec<u8>> {
+        if self.head.format != ContentFormat::Amqp10 {
+            return self.as_amqp10().encoded();
+        }
+        let (content, mut out) = (self.content.as_ref()?, Vec::new());
+        let overlay = Some(Box::new(Overlay { dead_letter: None, ..self.overlay.clone() }));
+        let mut front =
+            Front { head: self.head, deliveries: self.deliveries, overlay, stamp: None, qualifies_reply_to: false };
+        if self.head.persistent() {
+            front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);
+        }
+        let replaced = put_front(&mut out, &front, content, self.bytes, self.now_ms, &Limits::default())?;
+        out.extend_from_slice(&content[replaced..]);
+        Some(out)
+    }
+}
+
+impl NewMessage {
+    /// Takes an encoded AMQP 1.0 message. One of format 0 is persistent only if its header says so.
+    ///
+    /// # Errors
+    /// Why a producer could not send it.
+    pub fn new(encoded: Vec<u8>, message_format: u32) -> Result<NewMessage, String> {
+        if message_format == 0 {
+            let view = MessageView::parse(&encoded, &Limits::default())
+                .map_err(|error| format!("the message is invalid: {error}"))?;
+            read_times(&view, &mut opaque_head(0, true, 0), 0).map_err(|error| error.text)?;
+        }
+        let (encoded, format) = (encoded.into(), ContentFormat::Amqp10);
+        Ok(NewMessage { encoded, format, message_format, deliveries: 0, delay_ms: None, dead_letter: None })
+    }
+
+    /// Returns the encoded size in bytes.
+    pub fn length(&self) -> u64 {
+        self.encoded.len() as u64
+    }
+
+    /// Returns the part that a queue stores as content.
+    pub fn content(&self) -> Bytes {
+        self.split(0, 0).1
+    }
+
+    /// Returns the sender that the message names, or nothing.
+    pub fn user_id(&self) -> &[u8] {
+        match self.openwire() {
+            Some(message) => openwire::user_id(&message).unwrap_or_default(),
+            None => opaque_user_id(&self.encoded, &Limits::default()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the head and the content of a message that arrives now.
+    pub fn split(&self, broker_ms: u64, wall_ms: i64) -> (Head, Bytes) {
+        if let Some(message) = self.openwire() {
+            let mut head = openwire::head(&message, broker_ms, wall_ms);
+            head.delay_by(self.delay_ms.unwrap_or(0));
+            return (head, self.encoded.clone());
+        }
+        let (0, Ok(view)) = (self.message_format, MessageView::parse(&self.encoded, &Limits::default())) else {
+            return (opaque_head(self.message_format, true, broker_ms), self.encoded.clone());
+        };
+        let (mut head, start) = read(&view, false, broker_ms);
+        if let Some(delay_ms) = self.delay_ms {
+            read_expiry(&view, &mut head, wall_ms);
+            head.delay_by(delay_ms);
+        } else {
+            read_times(&view, &mut head, wall_ms).expect("the annotations were checked in `new`");
+        }
+        (head, self.encoded.slice(start..))
+    }
+}

@@ -1,0 +1,149 @@
+//! Reads the fields of a stored message of either format.
+
+use super::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
+use super::stomp::Target;
+use super::{amqp10, openwire};
+use packhorse_model::{BrokerId, ContentFormat, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName};
+use packhorse_openwire::Message;
+use packhorse_selector::{Field, Fields, Value};
+
+/// Where and when a message is examined.
+#[derive(Clone, Copy, Debug)]
+pub struct Location<'a> {
+    /// The broker that has the message.
+    pub broker: BrokerId,
+    /// The message's entry.
+    pub entry: EntryKey,
+    /// The name of the entry's queue.
+    pub queue: &'a QueueName,
+    /// Turns broker time into wall-clock time.
+    pub wall_offset_ms: i64,
+}
+
+/// A message as selectors and groups see it.
+pub struct MessageFields<'a> {
+    stored: Stored<'a>,
+    head: Head,
+    deliveries: u32,
+    overlay: Option<&'a Overlay>,
+    location: Option<Location<'a>>,
+}
+
+enum Stored<'a> {
+    Amqp10(amqp10::MessageFields<'a>),
+    OpenWire(openwire::MessageFields<'a>),
+}
+
+impl<'a> MessageFields<'a> {
+    /// `start` is the first part of `whole` bytes of stored content. Fields that it lacks are null.
+    #[inline]
+    pub fn new(head: &Head, start: &'a [u8], whole: u64) -> Self {
+        let stored = match head.format {
+            ContentFormat::Amqp10 => Stored::Amqp10(amqp10::MessageFields::new(head, start, whole)),
+            ContentFormat::OpenWire => Stored::OpenWire(openwire::MessageFields::new(start)),
+        };
+        MessageFields { stored, head: *head, deliveries: 0, overlay: None, location: None }
+    }
+
+    /// Adds the number of earlier deliveries, and what was added to the message since it was stored.
+    #[inline]
+    pub fn with_history(self, deliveries: u32, overlay: Option<&'a Overlay>) -> Self {
+        MessageFields { deliveries, overlay, ..self }
+    }
+
+    /// Adds the fields that a consumer sees although the content lacks them.
+    #[inline]
+    pub fn at(self, location: Location<'a>) -> Self {
+        MessageFields { location: Some(location), ..self }
+    }
+
+    #[inline]
+    fn stored(&self, field: Field<'_>) -> Value<'_> {
+        match &self.stored {
+            Stored::Amqp10(fields) => fields.get(field),
+            Stored::OpenWire(fields) => fields.get(field),
+        }
+    }
+
+    fn stated_expiration(&self) -> i64 {
+        if let Value::Integer(at_ms) = self.stored(Field::Expiration) { at_ms } else { 0 }
+    }
+
+    /// A dead letter has its history under the names of both OpenWire and AMQP.
+    #[cold]
+    fn added_property(&self, overlay: &'a Overlay, name: &str) -> Option<Value<'a>> {
+        let of_letter = overlay.dead_letter.as_deref().and_then(|letter| match name {
+            FAILURE_CAUSE => Some(Value::Text(derived::failure_cause(letter).into())),
+            ORIGINAL_EXPIRATION => Some(Value::Integer(self.stated_expiration())),
+            _ => amqp10::letter_annotation(letter, name),
+        });
+        of_letter.or_else(|| amqp10::added_annotation(Some(overlay), name).filter(|_| name.starts_with("x-")))
+    }
+
+    /// As in ActiveMQ Classic, this is where the message was first sent, also for a dead letter.
+    fn destination(&self) -> Value<'_> {
+        let stated = match &self.stored {
+            Stored::Amqp10(fields) => derived::annotated_topic(self.overlay).or(fields.destination()),
+            Stored::OpenWire(fields) => match fields.destination() {
+                None => return self.stored(Field::Destination),
+                stated => stated,
+            },
+        };
+        let letter = self.overlay.and_then(|overlay| overlay.dead_letter.as_deref());
+        let target = match (letter, self.location) {
+            (Some(letter), _) => Some(derived::sent_to(letter.address.as_str(), stated)),
+            (None, Some(Location { entry, queue, .. })) => match entry.queue.kind() {
+                QueueKind::Topic | QueueKind::Forwarder => Some(Target { name: queue.as_str(), is_topic: true }),
+                _ => Some(derived::sent_to(queue.as_str(), stated)),
+            },
+            (None, None) => stated,
+        };
+        target.map_or(Value::Null, |target| Value::Text(target.jms_name().into()))
+    }
+}
+
+impl Fields for MessageFields<'_> {
+    fn get(&self, field: Field<'_>) -> Value<'_> {
+        match field {
+            Field::Property(name) => self
+                .overlay
+                .and_then(|overlay| self.added_property(overlay, name))
+                .unwrap_or_else(|| self.stored(field)),
+            Field::DeliveryMode => {
+                let is_persistent = self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
+                Value::Text(if is_persistent { "PERSISTENT" } else { "NON_PERSISTENT" }.into())
+            }
+            Field::Priority => Value::Integer(self.head.level().into()),
+            Field::Redelivered => Value::Bool(self.deliveries > 0),
+            Field::DeliveryCount => Value::Integer(i64::from(self.deliveries) + 1),
+            Field::Destination => self.destination(),
+            Field::Expiration if let Some(location) = self.location => {
+                Value::Integer(derived::expiration(&self.head, self.stated_expiration(), location.wall_offset_ms))
+            }
+            Field::MessageId => match (self.stored(field), self.location) {
+                (Value::Null, Some(Location { broker, entry, .. })) => {
+                    Value::Text(derived::generated_id(broker, entry, &self.head, &mut String::new()).to_string().into())
+                }
+                (id, _) => id,
+            },
+            _ => self.stored(field),
+        }
+    }
+}
+
+/// Returns the length of what precedes the body, if `start` reaches that. The formats differ in their first byte.
+pub fn fields_length(start: &[u8]) -> Option<usize> {
+    match Message::from_stored(start) {
+        Ok(message) => Some(start.len() - message.content.unwrap_or_default().len()),
+        Err(_) => amqp10::fields_length(start),
+    }
+}
+
+/// Returns the user id in stored content, which is empty if there is none. `start` is the first part of `whole` bytes,
+/// and `None` means that it does not tell.
+pub fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
+    match head.format {
+        ContentFormat::Amqp10 => amqp10::stored_user_id(head, start, whole),
+        ContentFormat::OpenWire => Some(openwire::user_id(&Message::from_stored(start).ok()?).unwrap_or_default()),
+    }
+}

@@ -1,0 +1,27 @@
+//! Stateless reading, merging and conversion of message content, with one module per `ContentFormat`.
+//!
+//! No other crate interprets a `ContentFormat` or decodes stored content.
+
+pub mod amqp10;
+mod derived;
+mod error;
+mod fields;
+pub mod openwire;
+mod operator;
+mod schedule;
+pub mod stomp;
+pub mod stream;
+mod trace;
+
+/// The annotations in an overlay are stored as an AMQP 1.0 map.
+pub use amqp10::{FIELDS_BYTES, merge_annotations};
+pub use derived::{generated_id, topic_annotation};
+pub use error::{Error, ErrorKind};
+pub use fields::{Location, MessageFields, fields_length, stored_user_id};
+pub use openwire::to_amqp10;
+pub use operator::{NewMessage, StoredMessage};
+pub use trace::TraceParent;
+pub use trace::trace_parent;
+
+/// The largest message that is held in memory while it arrives, as an OpenWire frame or a STOMP text is.
+pub const MAX_WHOLE_BYTES: u64 = 256 << 20;

@@ -1,0 +1,153 @@
+//! From a `SEND` frame to stored content.
+
+use super::{Target, invalid_header, is_reserved, parse_flag, parse_header};
+use crate::{Error, ErrorKind};
+use crate::{amqp10, schedule};
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
+use packhorse_amqp10::message::{self, MessageView, Section};
+use packhorse_model::{DuplicateId, Head};
+use packhorse_stomp::Frame;
+
+/// The values of `x-opt-jms-msg-type`.
+const BYTES_MESSAGE: i8 = 3;
+const TEXT_MESSAGE: i8 = 5;
+/// The AMQP constructors of a binary and a string with a 32-bit length.
+const BINARY32: u8 = 0xb0;
+const STRING32: u8 = 0xb1;
+
+const MILLIS: &str = "a number of milliseconds";
+
+/// The type and length of a body.
+#[derive(Clone, Copy, Debug)]
+pub struct Body {
+    /// Whether it is stored as a string instead of as binary data.
+    pub is_text: bool,
+    /// The length in bytes.
+    pub length: u32,
+}
+
+impl Body {
+    /// Returns whether the frame declares its body as text.
+    pub fn is_declared_text(frame: &Frame) -> Result<bool, Error> {
+        match frame.get("amq-msg-type").map(str::trim) {
+            None => Ok(frame.content_length().is_none()),
+            Some(kind) if kind.eq_ignore_ascii_case("text") => Ok(true),
+            Some(kind) if kind.eq_ignore_ascii_case("bytes") => Ok(false),
+            Some(kind) => Err(invalid_header("amq-msg-type", "text or bytes", kind)),
+        }
+    }
+}
+
+/// What the broker needs to know about a message beside its content.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// The message's head.
+    pub head: Head,
+    /// The duplicate id that the producer gave it.
+    pub duplicate_id: Option<DuplicateId>,
+}
+
+/// A `SEND` frame, and what its connection adds to it.
+pub struct Incoming<'a> {
+    /// The frame, for its headers.
+    pub frame: &'a Frame,
+    /// The id that the broker gives the message.
+    pub message_id: &'a str,
+    /// The destination.
+    pub to: Target<'a>,
+    /// The reply-to, under the broker's name for it.
+    pub reply_to: Option<Target<'a>>,
+    /// Applies if the frame has no `persistent` header.
+    pub default_durable: bool,
+    /// Broker time, in milliseconds.
+    pub broker_ms: u64,
+    /// Milliseconds since the Unix epoch.
+    pub wall_ms: i64,
+}
+
+impl Incoming<'_> {
+    /// Replaces `out` with the content that precedes the bytes of the body.
+    pub fn encode(&self, body: Body, out: &mut Vec<u8>) -> Result<Arrival, Error> {
+        let durable = parse_flag(self.frame, "persistent").unwrap_or(self.default_durable);
+        let priority = parse_header(self.frame, "priority", "a number from 0 to 9")?;
+        out.clear();
+        message::write_header(out, Some(durable), priority, None, None, None);
+        self.put_annotations(body, self.delay_ms()?, out);
+        self.properties(&mut Vec::new())?.encode(out);
+        self.put_application_properties(out);
+
+        let view = MessageView::parse(out, &Limits::default())
+            .map_err(|error| Error::new(ErrorKind::Invalid, format!("the headers cannot be stored: {error}")))?;
+        let (mut head, start) = amqp10::read(&view, durable, self.broker_ms);
+        amqp10::read_times(&view, &mut head, self.wall_ms)?;
+        let duplicate_id = amqp10::duplicate_id(&view)?;
+        out.drain(..start);
+
+        let (section, constructor) = if body.is_text { (Section::Value, STRING32) } else { (Section::Data, BINARY32) };
+        codec::put_descriptor(out, section.code().into());
+        out.push(constructor);
+        out.extend_from_slice(&body.length.to_be_bytes());
+        Ok(Arrival { head, duplicate_id })
+    }
+
+    fn put_annotations(&self, body: Body, delay_ms: u64, out: &mut Vec<u8>) {
+        let message_type = if body.is_text { TEXT_MESSAGE } else { BYTES_MESSAGE };
+        let always = [("x-opt-jms-msg-type", message_type), ("x-opt-jms-dest", self.to.jms_kind())];
+        let reply_to = self.reply_to.map(|target| ("x-opt-jms-reply-to", target.jms_kind()));
+        message::write_annotations(out, |map| {
+            for (key, value) in always.into_iter().chain(reply_to) {
+                codec::put_symbol(map.next(), key);
+                codec::put_byte(map.next(), value);
+            }
+            if delay_ms > 0 {
+                codec::put_symbol(map.next(), amqp10::DELIVERY_TIME);
+                codec::put_long(map.next(), self.wall_ms.saturating_add_unsigned(delay_ms));
+            }
+        });
+    }
+
+    fn properties<'a>(&'a self, binary_id: &'a mut Vec<u8>) -> Result<Properties<'a>, Error> {
+        let frame = self.frame;
+        Ok(Properties {
+            message_id: Some(MessageId::String(self.message_id)),
+            to: Some(self.to.name),
+            subject: frame.get("type"),
+            reply_to: self.reply_to.map(|target| target.name),
+            correlation_id: frame.get("correlation-id").map(|text| correlation_id(text, binary_id)),
+            content_type: frame.get("content-type").filter(|text| text.is_ascii()),
+            absolute_expiry_time: parse_header(frame, "expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
+            creation_time: Some(frame.get("timestamp").and_then(|text| text.parse().ok()).unwrap_or(self.wall_ms)),
+            group_id: frame.get("JMSXGroupID"),
+            group_sequence: parse_header(frame, "JMSXGroupSeq", "a 32-bit integer")?.map(i32::cast_unsigned),
+            ..Properties::default()
+        })
+    }
+
+    fn put_application_properties(&self, out: &mut Vec<u8>) {
+        let is_mapped = |name, value: &str| is_reserved(name) || name == "content-type" && value.is_ascii();
+        let mut properties = self.frame.headers().filter(|&(name, value)| !is_mapped(name, value)).peekable();
+        if properties.peek().is_some() {
+            codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+            ValueWriter::map(out, |map| {
+                for (name, value) in properties {
+                    codec::put_string(map.next(), name);
+                    codec::put_string(map.next(), value);
+                }
+            });
+        }
+    }
+
+    fn delay_ms(&self) -> Result<u64, Error> {
+        if !self.frame.headers().any(|(name, _)| name.starts_with(schedule::PREFIX)) {
+            return Ok(0);
+        }
+        schedule::delay_ms("header", |name| self.frame.get(name).map(Into::into))
+    }
+}
+
+/// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame shows that id.
+fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
+    let is_exact = |id: &MessageId<'_>| !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text;
+    amqp10::typed_id(text, binary).filter(is_exact).unwrap_or(MessageId::String(text))
+}

@@ -1,0 +1,158 @@
+//! From AMQP content to the headers and the body of a `MESSAGE` frame.
+
+use super::{Target, is_reserved};
+use crate::amqp10::{self, CONTENT_TYPE, jms_correlation_id};
+use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
+use crate::openwire::property_text;
+use crate::stream::Outline;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::{MessageId, Properties};
+use packhorse_amqp10::message::{BodySection, MessageView, Section};
+use packhorse_model::{Head, HeadFlags, Overlay};
+use packhorse_openwire::MessageKind;
+use packhorse_stomp::FrameWriter;
+use std::borrow::Cow;
+
+/// The content type of a body that is neither text nor bytes, and so keeps its encoding.
+const ENCODED: &str = "application/amqp";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Text,
+    Bytes,
+    Encoded,
+}
+
+/// What a `MESSAGE` frame is made from, beside the content.
+#[derive(Clone, Copy, Debug)]
+pub struct Delivery<'a> {
+    /// The message's head.
+    pub head: &'a Head,
+    /// Earlier deliveries.
+    pub deliveries: u32,
+    /// What was added to the message since it was stored.
+    pub overlay: Option<&'a Overlay>,
+}
+
+/// A stored message as a STOMP consumer sees it.
+pub struct Outgoing<'a> {
+    delivery: Delivery<'a>,
+    view: MessageView<'a>,
+    properties: Properties<'a>,
+    kind: Kind,
+    /// The body, except for its last `unread` bytes.
+    pub body: Cow<'a, [u8]>,
+    /// Bytes of the body that follow in chunks.
+    pub unread: u64,
+}
+
+impl<'a> Outgoing<'a> {
+    /// Describes a message, given all of its content in the AMQP 1.0 format.
+    pub fn whole(delivery: Delivery<'a>, content: &'a [u8]) -> Outgoing<'a> {
+        let parsed = (delivery.head.message_format == 0).then(|| MessageView::parse(content, &Limits::default()));
+        let (view, (kind, body)) = match parsed {
+            Some(Ok(view)) => (view, read_body(&view)),
+            _ => (MessageView::stored(&[]), (Kind::Bytes, content.into())),
+        };
+        Outgoing { delivery, view, properties: view.properties(), kind, body, unread: 0 }
+    }
+
+    /// Describes a message whose body follows in chunks.
+    pub fn streamed(delivery: Delivery<'a>, outline: &'a Outline) -> Outgoing<'a> {
+        let kind = match outline.kind {
+            MessageKind::Plain | MessageKind::Text => Kind::Text,
+            MessageKind::Map | MessageKind::Stream => Kind::Encoded,
+            MessageKind::Bytes | MessageKind::Object | MessageKind::Blob => Kind::Bytes,
+        };
+        let view = MessageView::stored(&outline.fields);
+        Outgoing { delivery, view, properties: view.properties(), kind, body: Cow::default(), unread: outline.length }
+    }
+
+    /// Returns the message's id, if every version of STOMP can repeat it in an `ACK`.
+    pub fn message_id(&self) -> Option<Cow<'a, str>> {
+        let is_plain = |id: &str| !id.is_empty() && id.trim() == id && !id.contains(char::is_control);
+        self.properties.message_id.map(id_text).filter(|id| is_plain(id))
+    }
+
+    /// Returns the topic of a message that was published to one.
+    pub fn topic(&self) -> Option<Target<'a>> {
+        self.destination().map(|target| Target { is_topic: true, ..target })
+    }
+
+    /// Returns whether the message is a dead letter.
+    pub fn is_dead_letter(&self) -> bool {
+        self.delivery.overlay.is_some_and(|overlay| overlay.dead_letter.is_some())
+    }
+
+    /// Returns where the message says that it was sent.
+    pub fn destination(&self) -> Option<Target<'a>> {
+        derived::annotated_topic(self.delivery.overlay).or_else(|| amqp10::destination(&self.view))
+    }
+
+    /// Returns where replies go.
+    pub fn reply_to(&self) -> Option<Target<'a>> {
+        self.properties.reply_to.and_then(|_| amqp10::reply_to(&self.view))
+    }
+
+    /// Writes the headers that do not depend on the connection. `wall_offset_ms` turns broker time into wall-clock time.
+    pub fn put_headers(&self, frame: &mut FrameWriter<'_>, wall_offset_ms: i64) {
+        let (Delivery { head, deliveries, overlay }, properties) = (self.delivery, &self.properties);
+        let stated_expiry = properties.absolute_expiry_time.unwrap_or(0).max(0);
+        let letter = overlay.and_then(|overlay| overlay.dead_letter.as_ref());
+        let has_length = self.kind != Kind::Text || self.unread > 0 || self.body.contains(&0);
+        let content_type = if self.kind == Kind::Encoded { Some(ENCODED) } else { properties.content_type };
+        frame
+            .optional("content-length", has_length.then_some(self.body.len() as u64 + self.unread))
+            .optional("amq-msg-type", (has_length && self.kind == Kind::Text).then_some("text"))
+            .optional("content-type", content_type)
+            .header("persistent", head.persistent() || head.flags.has(HeadFlags::DURABLE_SAID))
+            .header("priority", head.level())
+            .header("timestamp", properties.creation_time.unwrap_or(0))
+            .header("expires", derived::expiration(head, stated_expiry, wall_offset_ms))
+            .optional("redelivered", (deliveries > 0).then_some(true))
+            .optional("JMSXDeliveryCount", (deliveries > 0).then_some(u64::from(deliveries) + 1))
+            .optional("correlation-id", properties.correlation_id.map(id_text))
+            .optional("type", properties.subject)
+            .optional("JMSXGroupID", properties.group_id)
+            .optional(
+                "JMSXGroupSeq",
+                properties.group_sequence.or(properties.group_id.map(|_| 0)).map(u32::cast_signed),
+            )
+            .optional("JMSXUserID", properties.user_id.filter(|id| !id.is_empty()).map(String::from_utf8_lossy));
+        if let Some(letter) = letter {
+            frame.header("original-destination", derived::sent_to(letter.address.as_str(), self.destination()));
+            frame.header(FAILURE_CAUSE, derived::failure_cause(letter)).header(ORIGINAL_EXPIRATION, stated_expiry);
+        }
+        let is_written = |name: &str| match name {
+            CONTENT_TYPE => content_type.is_some(),
+            "original-destination" | FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_some(),
+            _ => name.is_empty() || is_reserved(name),
+        };
+        for (name, value) in self.view.application_properties().unwrap_or_default().iter() {
+            if let Some(name) = name.as_text().filter(|name| !is_written(name.trim())) {
+                frame.optional(name, property_text(value.data()));
+            }
+        }
+    }
+}
+
+fn id_text(id: MessageId<'_>) -> Cow<'_, str> {
+    if let MessageId::String(text) = id { text.into() } else { jms_correlation_id(id) }
+}
+
+fn read_body<'a>(view: &MessageView<'a>) -> (Kind, Cow<'a, [u8]>) {
+    let mut joined = Cow::Borrowed(&[][..]);
+    for section in view.body() {
+        match section {
+            BodySection::Data(bytes) if joined.is_empty() => joined = bytes.into(),
+            BodySection::Data(bytes) => joined.to_mut().extend_from_slice(bytes),
+            BodySection::Value(value) if value.is_null() => {}
+            BodySection::Value(value) if let Some(text) = value.as_text() => {
+                return (Kind::Text, text.as_bytes().into());
+            }
+            BodySection::Value(value) if let Some(bytes) = value.as_binary() => return (Kind::Bytes, bytes.into()),
+            _ => return (Kind::Encoded, view.bytes()[view.layout().body_start()..].into()),
+        }
+    }
+    (if view.layout().body_kind() == Some(Section::Data) { Kind::Bytes } else { Kind::Text }, joined)
+}

@@ -1,0 +1,188 @@
+//! Converts a large message chunk by chunk, so that a slow consumer holds only a chunk of it in memory.
+//!
+//! Every protocol states the length of a body before the body. Where conversion changes that length, the content is read
+//! twice: the first pass validates and measures, and the second produces the chunks.
+
+mod amqp10;
+mod openwire;
+mod pass;
+#[cfg(test)]
+mod tests;
+
+use super::openwire::Strings;
+use crate::Error;
+use bytes::Bytes;
+use packhorse_model::{ContentFormat, Head};
+use packhorse_openwire::MessageKind;
+use pass::{Coding, Part, Pass};
+use std::ops::Range;
+
+/// Size of one read of stored content, and of one step of decompression.
+pub const CHUNK_BYTES: u64 = 256 << 10;
+
+/// The protocol of the consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// Only for OpenWire content. AMQP content needs no conversion.
+    Amqp10,
+    /// OpenWire, with the encoding of strings that the client reads.
+    OpenWire(Strings),
+    /// STOMP.
+    Stomp,
+}
+
+/// All of a converted message but its body.
+#[derive(Debug)]
+pub struct Outline {
+    /// Content without a body. It is in the stored format for an OpenWire consumer, and otherwise AMQP.
+    pub fields: Bytes,
+    /// For a STOMP consumer, `Map` and `Stream` both stand for a body in its AMQP encoding.
+    pub kind: MessageKind,
+    /// Total length of the chunks that follow.
+    pub length: u64,
+}
+
+/// The result of [`Converter::push`].
+#[derive(Debug)]
+pub enum Progress {
+    /// Nothing can be sent yet.
+    Preparing,
+    /// At least one chunk follows.
+    Ready(Outline),
+    /// The next part of the body, which may be empty.
+    Chunk(Bytes),
+}
+
+/// One way to convert a body.
+#[derive(Debug)]
+struct Plan {
+    kind: MessageKind,
+    /// Where the input starts in the stored content.
+    start: u64,
+    is_compressed: bool,
+    parts: Vec<Part>,
+    /// The length of the result, if that is known without measuring.
+    length: Option<u64>,
+    /// Applies if the body does not fit this plan.
+    fallback: Option<Box<Plan>>,
+}
+
+impl Plan {
+    fn new(kind: MessageKind, start: u64, parts: Vec<Part>) -> Plan {
+        Plan { kind, start, is_compressed: false, parts, length: None, fallback: None }
+    }
+
+    /// Passes a range of the stored content on unchanged.
+    fn verbatim(kind: MessageKind, range: Range<u64>) -> Plan {
+        let length = Some(range.end - range.start);
+        Plan { length, ..Plan::new(kind, range.start, vec![Part::Run(length, Coding::Copy)]) }
+    }
+
+    fn or(self, fallback: Plan) -> Plan {
+        Plan { fallback: Some(Box::new(fallback)), ..self }
+    }
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// Collects what precedes the body.
+    Fields(Vec<u8>),
+    Measuring {
+        fields: Bytes,
+        plan: Plan,
+        pass: Pass,
+    },
+    Sending(Pass),
+    Done,
+}
+
+/// The conversion of one message.
+#[derive(Debug)]
+pub struct Converter {
+    head: Head,
+    target: Target,
+    /// The length of the stored content.
+    total: u64,
+    /// Where the next read starts.
+    offset: u64,
+    /// Bytes of the next chunk that precede the input of the pass. Reads stay aligned with the checksums of the file.
+    skip: usize,
+    stage: Stage,
+}
+
+impl Converter {
+    /// Begins to convert `total` bytes of stored content.
+    pub fn new(head: &Head, total: u64, target: Target) -> Converter {
+        Converter { head: *head, target, total, offset: 0, skip: 0, stage: Stage::Fields(Vec::new()) }
+    }
+
+    /// Returns whether the last chunk was produced.
+    pub fn is_done(&self) -> bool {
+        matches!(self.stage, Stage::Done)
+    }
+
+    /// Returns the range of the stored content to push next. It is empty while earlier input lasts.
+    pub fn next_read(&self) -> Range<u64> {
+        match &self.stage {
+            Stage::Measuring { pass, .. } | Stage::Sending(pass) if pass.has_backlog() => self.offset..self.offset,
+            _ => self.offset..self.total.min(self.offset + CHUNK_BYTES),
+        }
+    }
+
+    /// Takes the bytes of [`Converter::next_read`]. Fails, before anything is sent, if the message cannot be converted.
+    pub fn push(&mut self, chunk: &Bytes) -> Result<Progress, Error> {
+        self.offset += chunk.len() as u64;
+        let (chunk, is_last) = (chunk.slice(std::mem::take(&mut self.skip)..), self.offset == self.total);
+        match std::mem::replace(&mut self.stage, Stage::Done) {
+            Stage::Fields(mut start) => {
+                start.extend_from_slice(&chunk);
+                let planned = match self.head.format {
+                    ContentFormat::Amqp10 => amqp10::plan(&self.head, &start, self.total, self.target),
+                    ContentFormat::OpenWire => openwire::plan(&start, self.total, self.target)?,
+                };
+                match planned {
+                    Some((fields, plan)) => return self.follow(fields, plan),
+                    None if is_last => return Err(pass::truncated()),
+                    None => self.stage = Stage::Fields(start),
+                }
+            }
+            Stage::Measuring { fields, plan, mut pass } => match pass.push(chunk, is_last) {
+                Ok(_) if pass.is_done() => return self.send(fields, &plan, pass.written(), pass.into_lengths()),
+                Ok(_) => self.stage = Stage::Measuring { fields, plan, pass },
+                Err(error) => return self.follow(fields, *plan.fallback.ok_or(error)?),
+            },
+            Stage::Sending(mut pass) => {
+                let converted = pass.push(chunk, is_last)?;
+                if !pass.is_done() {
+                    self.stage = Stage::Sending(pass);
+                }
+                return Ok(Progress::Chunk(converted.into()));
+            }
+            Stage::Done => unreachable!("nothing is read after the last chunk"),
+        }
+        Ok(Progress::Preparing)
+    }
+
+    fn follow(&mut self, fields: Bytes, plan: Plan) -> Result<Progress, Error> {
+        if let Some(length) = plan.length {
+            return self.send(fields, &plan, length, Vec::new());
+        }
+        let pass = self.begin_pass(&plan, None);
+        self.stage = Stage::Measuring { fields, plan, pass };
+        Ok(Progress::Preparing)
+    }
+
+    fn send(&mut self, fields: Bytes, plan: &Plan, length: u64, lengths: Vec<u32>) -> Result<Progress, Error> {
+        if self.target != Target::Stomp {
+            pass::check_length(length)?;
+        }
+        self.stage = Stage::Sending(self.begin_pass(plan, Some(lengths)));
+        Ok(Progress::Ready(Outline { fields, kind: plan.kind, length }))
+    }
+
+    fn begin_pass(&mut self, plan: &Plan, lengths: Option<Vec<u32>>) -> Pass {
+        self.skip = (plan.start % CHUNK_BYTES) as usize;
+        self.offset = plan.start - self.skip as u64;
+        Pass::new(&plan.parts, plan.is_compressed, lengths)
+    }
+}

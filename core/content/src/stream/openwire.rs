@@ -1,0 +1,148 @@
+//! The plans and parts that read an OpenWire body.
+
+use super::pass::{self, Coding, Part::*, WINDOW_BYTES, Writer, take};
+use super::{Plan, Target};
+use crate::Error;
+use crate::openwire::{NULL_OBJECT, blob_error, fields_to_amqp10, put_amqp10};
+use bytes::Bytes;
+use packhorse_amqp10::codec;
+use packhorse_openwire::{self as wire, Message, MessageKind, Primitive, Text, ValueStart};
+
+/// The descriptors of AMQP's body sections.
+const DATA: &[u8] = b"\x00\x53\x75";
+const SEQUENCE: &[u8] = b"\x00\x53\x76";
+const VALUE: &[u8] = b"\x00\x53\x77";
+/// AMQP's constructors with a 32-bit length.
+const BINARY: &[u8] = b"\xb0";
+const STRING: &[u8] = b"\xb1";
+const LIST: &[u8] = b"\xd0";
+const MAP: &[u8] = b"\xd1";
+/// The length of compressed bytes, or the count of a map.
+const PREFIX_BYTES: usize = 4;
+
+/// Returns the converted fields and the plan for the body, unless more than `start` of the content is needed.
+pub(super) fn plan(start: &[u8], total: u64, target: Target) -> Result<Option<(Bytes, Plan)>, Error> {
+    let Ok(message) = Message::from_stored(start) else { return Ok(None) };
+    let (content, kind) = (message.content.unwrap_or_default(), message.kind);
+    if content.len() < PREFIX_BYTES && (start.len() as u64) < total {
+        return Ok(None);
+    }
+    let fields = &start[..start.len() - content.len()];
+    let (mut at, is_amqp) = (fields.len() as u64, target == Target::Amqp10);
+    if let Target::OpenWire(_) = target {
+        return Ok(Some((Bytes::copy_from_slice(fields), Plan::verbatim(kind, at..total))));
+    }
+    let (is_compressed, mut length) = (message.compressed && at < total, None);
+    let parts = match kind {
+        MessageKind::Plain => Vec::new(),
+        MessageKind::Bytes | MessageKind::Object => {
+            let mut stated = (!is_compressed).then_some(total - at);
+            length = stated.map(|bytes| bytes + if is_amqp { (DATA.len() + BINARY.len() + 4) as u64 } else { 0 });
+            if is_compressed && kind == MessageKind::Bytes {
+                (stated, at) = (Some(read_length(&mut &*content)?.into()), at + PREFIX_BYTES as u64);
+            }
+            let mut body = Run(stated, Coding::Copy);
+            if kind == MessageKind::Object && stated == Some(0) {
+                (body, length) = (Literal(NULL_OBJECT), None);
+            }
+            match (is_amqp, length.and(stated)) {
+                (false, _) => vec![body],
+                (true, Some(bytes)) => vec![Literal(DATA), Literal(BINARY), Number(bytes as u32), body],
+                (true, None) => vec![Literal(DATA), Literal(BINARY), Sized(vec![body])],
+            }
+        }
+        MessageKind::Text => vec![OpenWire(Part::TextBody { is_amqp })],
+        MessageKind::Map => vec![Literal(VALUE), OpenWire(Part::MapBody)],
+        MessageKind::Stream => vec![Literal(SEQUENCE), Literal(LIST), Sized(vec![OpenWire(Part::StreamBody)])],
+        MessageKind::Blob => return Err(blob_error()),
+    };
+    Ok(Some((fields_to_amqp10(&message)?, Plan { is_compressed, length, ..Plan::new(kind, at, parts) })))
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::stream) enum Part {
+    TextBody {
+        is_amqp: bool,
+    },
+    MapBody,
+    StreamBody,
+    /// The values up to the end of a stream message. `count` are done, and their total goes into `slot`.
+    Stream {
+        slot: usize,
+        count: u32,
+    },
+    /// The remaining values of a list, or entries of a map.
+    Items {
+        left: u32,
+        has_keys: bool,
+    },
+    Value,
+}
+
+impl Part {
+    pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
+        match self {
+            Part::TextBody { is_amqp } => {
+                let is_null = matches!(input, [] | [0xff, 0xff, 0xff, 0xff]);
+                let text = Run(Some(if is_null { 0 } else { read_length(input)?.into() }), Coding::Standard);
+                match (is_amqp, is_null) {
+                    (false, _) => out.then([text]),
+                    (true, false) => out.then([Literal(VALUE), Literal(STRING), Sized(vec![text])]),
+                    (true, true) => out.then([Literal(VALUE), Literal(b"\x40")]),
+                }
+            }
+            Part::MapBody => {
+                let count = if input.is_empty() { 0 } else { read_int(input)?.max(0) };
+                open(ValueStart::Map(count.cast_unsigned()), out);
+            }
+            Part::StreamBody => {
+                let slot = out.reserve();
+                out.then([OpenWire(Part::Stream { slot, count: 0 })]);
+            }
+            Part::Stream { slot, count } if input.is_empty() => out.fill(slot, count),
+            Part::Stream { slot, count } => {
+                out.then([OpenWire(Part::Value), OpenWire(Part::Stream { slot, count: count + 1 })]);
+            }
+            Part::Items { left: 0, .. } => {}
+            Part::Items { left, has_keys } => {
+                if has_keys {
+                    let length = take(input, 2)?;
+                    let key = take(input, u16::from_be_bytes([length[0], length[1]]).into())?;
+                    codec::put_string(&mut out.bytes, &Text::from_bytes(key)?.to_str());
+                }
+                out.then([OpenWire(Part::Value), OpenWire(Part::Items { left: left - 1, has_keys })]);
+            }
+            Part::Value => match Primitive::decode_first(&input[..input.len().min(WINDOW_BYTES)]) {
+                Ok((value, length)) => {
+                    put_amqp10(&mut out.bytes, value);
+                    take(input, length)?;
+                }
+                Err(wire::Error::Truncated) => open(ValueStart::decode(input)?, out),
+                Err(error) => return Err(error.into()),
+            },
+        }
+        Ok(())
+    }
+}
+
+/// Continues with the inside of a value that exceeds the window.
+fn open(start: ValueStart, out: &mut Writer) {
+    let items = |left, has_keys| OpenWire(Part::Items { left, has_keys });
+    out.then(match start {
+        ValueStart::String(length) => [Literal(STRING), Sized(vec![Run(Some(length.into()), Coding::Standard)])],
+        ValueStart::Bytes(length) => [Literal(BINARY), Sized(vec![Run(Some(length.into()), Coding::Copy)])],
+        ValueStart::Map(count) => [Literal(MAP), Sized(vec![Number(2 * count), items(count, true)])],
+        ValueStart::List(count) => [Literal(LIST), Sized(vec![Number(count), items(count, false)])],
+    });
+}
+
+fn read_int(input: &mut &[u8]) -> Result<i32, Error> {
+    let (number, rest) = input.split_first_chunk().ok_or_else(pass::truncated)?;
+    *input = rest;
+    Ok(i32::from_be_bytes(*number))
+}
+
+fn read_length(input: &mut &[u8]) -> Result<u32, Error> {
+    let length = read_int(input)?;
+    length.try_into().map_err(|_| wire::Error::NegativeLength(length).into())
+}
