@@ -3,6 +3,7 @@
 //! No other crate interprets a `ContentFormat` or decodes stored content.
 
 pub mod amqp10;
+mod delivery;
 mod derived;
 mod error;
 mod fields;
@@ -15,10 +16,10 @@ mod trace;
 
 /// The annotations in an overlay are stored as an AMQP 1.0 map.
 pub use amqp10::{FIELDS_BYTES, merge_annotations};
+pub use delivery::{needs_conversion, peer_refusal, to_amqp10};
 pub use derived::{generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
 pub use fields::{Location, MessageFields, fields_length, stored_user_id};
-pub use openwire::to_amqp10;
 pub use operator::{NewMessage, StoredMessage};
 pub use trace::TraceParent;
 pub use trace::trace_parent;

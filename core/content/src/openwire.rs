@@ -13,8 +13,7 @@ mod values;
 pub(crate) use fields::MessageFields;
 pub(crate) use from_amqp10::{binary_kind, map_key, put_body_value, stated_kind};
 pub use outgoing::{Scratch, Source, outgoing};
-pub use to_amqp10::to_amqp10;
-pub(crate) use to_amqp10::{NULL_OBJECT, blob_error, fields_to_amqp10};
+pub(crate) use to_amqp10::{NULL_OBJECT, blob_error, fields_to_amqp10, to_amqp10};
 pub use values::Strings;
 pub(crate) use values::{property_text, put_amqp10};
 

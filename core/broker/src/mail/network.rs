@@ -44,8 +44,8 @@ pub(crate) struct Session {
     pub(crate) carries_topics: bool,
     /// The peer is a node of the cluster that reports its standing and answers `Sync`.
     pub(crate) reports_standing: bool,
-    /// The peer can store messages in the OpenWire format.
-    pub(crate) carries_openwire: bool,
+    /// The version of the lane protocol that the peer speaks, or 0 if it speaks none.
+    pub(crate) lane_version: u16,
     /// The remote end of the socket.
     pub(crate) address: String,
 }

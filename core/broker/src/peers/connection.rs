@@ -2,7 +2,7 @@
 
 use super::dials::DialKey;
 use crate::mail::{Label, Opened, Session};
-use packhorse_lane::wire::{Hello, Member, OPENWIRE_VERSION, STANDING_VERSION, Standing, TOPICS_VERSION, Terms};
+use packhorse_lane::wire::{Hello, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms};
 use packhorse_model::BrokerId;
 use std::sync::Arc;
 
@@ -106,7 +106,7 @@ impl Connection {
             principal: principal.clone(),
             plain: plain.is_some(),
             reports_standing: member.and(self.hello.as_ref()).is_some_and(|hello| hello.version >= STANDING_VERSION),
-            carries_openwire: self.hello.as_ref().is_some_and(|hello| hello.version >= OPENWIRE_VERSION),
+            lane_version: self.hello.as_ref().map_or(0, |hello| hello.version),
             carries_topics: self.hello.as_ref().is_some_and(|hello| hello.version >= TOPICS_VERSION),
             address: self.opened.address.to_string(),
         })

@@ -21,9 +21,8 @@ const CLASSIC_CONTENT_TYPE: &str = "JMS_AMQP_ContentType";
 /// Java's serialization of `null`.
 pub(crate) const NULL_OBJECT: &[u8] = b"\xac\xed\x00\x05\x70";
 
-/// Converts all of a message's content. The result is AMQP content for the same head, or `None` if the body inflates so
-/// far that it must be streamed.
-pub fn to_amqp10(content: &[u8]) -> Result<Option<Bytes>, Error> {
+/// See [`crate::to_amqp10`].
+pub(crate) fn to_amqp10(content: &[u8]) -> Result<Option<Bytes>, Error> {
     convert(&Message::from_stored(content)?, MAX_INFLATED_BYTES)
 }
 

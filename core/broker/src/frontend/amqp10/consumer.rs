@@ -5,6 +5,7 @@ use super::link::{Kind, Link};
 use super::rollback::Tags;
 use super::{Connection, txn_id};
 use crate::content::amqp10::{Front, Stamp, put_front};
+use crate::content::needs_conversion;
 use crate::content::stream::{Progress, Target};
 use crate::frontend::clip;
 use crate::io::Level;
@@ -13,7 +14,7 @@ use crate::mail::Deliver;
 use bytes::{Buf, Bytes};
 use packhorse_amqp10::codec::{DeliveryState, Map, TransactionalState};
 use packhorse_amqp10::engine::{self, LinkId, Misuse, Piece, SHARE_FROM_BYTES, SendParams, SessionId};
-use packhorse_model::{Content, ContentFormat, EntryKey};
+use packhorse_model::{Content, EntryKey};
 
 /// Size above which a body is sent in chunks, so that the output stays within its limit.
 const WHOLE_UP_TO_BYTES: u64 = 256 << 10;
@@ -191,7 +192,7 @@ impl Connection {
     fn send(&mut self, broker: &mut Broker<'_>, token: u64, mut deliver: Deliver) {
         let Some((wire, outbound)) = self.links.outbound(token) else { return };
         let mut is_streamed = false;
-        if deliver.head.format != ContentFormat::Amqp10 {
+        if needs_conversion(&deliver.head) {
             let Some(is_whole) = broker.convert_to_amqp10(&mut outbound.consumer, &mut deliver) else { return };
             is_streamed = !is_whole;
         }

@@ -9,7 +9,7 @@ use crate::content::stream::{Progress, Target};
 use crate::links::{Broker, DeliveryId, Settlement};
 use crate::mail::{CloseReason, Deliver};
 use bytes::Bytes;
-use packhorse_model::{Content, ContentFormat, EntryKey};
+use packhorse_model::{Content, EntryKey};
 use packhorse_stomp::{Command, Version};
 
 const OPEN: &str = "the subscriber is open";
@@ -119,7 +119,7 @@ impl Connection {
         let sending = Sending { subscriber, id, deliver };
         if let Deliver { content: Content::Body(place), body, head, key, .. } = &sending.deliver {
             let content = body.clone().unwrap_or_else(|| broker.share_body(*place));
-            match if head.format == ContentFormat::Amqp10 { Ok(Some(content)) } else { content::to_amqp10(&content) } {
+            match if content::needs_conversion(head) { content::to_amqp10(head, &content) } else { Ok(Some(content)) } {
                 Ok(Some(content)) => {
                     self.begin_frame(broker, &sending, &Outgoing::whole(sending.delivery(), &content));
                     return self.end_frame(broker, &sending);

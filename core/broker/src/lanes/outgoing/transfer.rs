@@ -1,13 +1,14 @@
 //! Takes messages from the queue and encodes them. A large message is streamed, and the lane waits for its confirm.
 
 use super::Outgoing;
+use crate::content::peer_refusal;
 use crate::lanes::selection::Rules;
 use crate::lanes::transit::relative;
 use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
 use packhorse_lane::wire::{ToTarget, Transfer, Wire};
 use packhorse_lane::{Phase, Route};
-use packhorse_model::{Content, ContentFormat, LargeId, Origin, Sequence};
+use packhorse_model::{Content, LargeId, Origin, Sequence};
 use packhorse_queue::{Departed, Departure, LaneCursor, Reclaim};
 
 /// Limits of one batch, so that lanes take turns.
@@ -73,13 +74,13 @@ impl Outgoing {
             }
             self.flights.push_back((self.source.leave(count).end, bytes));
             self.in_flight_bytes += bytes;
-            let carries_openwire = env.shared.outlets.get_mut(session).is_some_and(|to| to.session.carries_openwire);
-            self.send_batch(env, rules, batch, carries_openwire);
+            let lane_version = env.shared.outlets.get_mut(session).map_or(0, |to| to.session.lane_version);
+            self.send_batch(env, rules, batch, lane_version);
         }
         count
     }
 
-    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>, carries_openwire: bool) {
+    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>, lane_version: u16) {
         let (mut route_before, mut route) = (None, Vec::new());
         for message in batch {
             let before = message.origin.as_ref().map(|origin| &origin.route);
@@ -89,8 +90,8 @@ impl Outgoing {
             if let Some((bytes, max)) = oversize(message.content.length(), message.overlay.as_deref(), &self.credit) {
                 let why = format!("too large: the message has {bytes} bytes, and the bridge's destination takes {max}");
                 self.skip(env, message.number, &why);
-            } else if message.head.format == ContentFormat::OpenWire && !carries_openwire {
-                self.skip(env, message.number, "the other broker must be upgraded to store OpenWire messages");
+            } else if let Some(why) = peer_refusal(&message.head, lane_version) {
+                self.skip(env, message.number, why);
             } else {
                 self.send_message(env, message, &route);
             }

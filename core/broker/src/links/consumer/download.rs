@@ -83,13 +83,13 @@ impl Consumer {
 }
 
 impl Broker<'_> {
-    /// Replaces an OpenWire body with its AMQP form, before the delivery begins.
+    /// Replaces a body of another format with its AMQP form, before the delivery begins.
     ///
     /// Returns false if that needs [`Broker::begin_conversion`], and `None` if the message was dead-lettered instead.
     #[inline(never)]
     pub(crate) fn convert_to_amqp10(&mut self, of: &mut Consumer, deliver: &mut Deliver) -> Option<bool> {
         let Content::Body(place) = &mut deliver.content else { return Some(false) };
-        let converted = content::to_amqp10(deliver.body.as_deref().unwrap_or_else(|| self.body(*place)));
+        let converted = content::to_amqp10(&deliver.head, deliver.body.as_deref().unwrap_or_else(|| self.body(*place)));
         let converted = converted
             .map_err(Error::from)
             .inspect_err(|why| self.reject_unconvertible(of, deliver.key, None, why))

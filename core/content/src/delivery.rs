@@ -1,0 +1,33 @@
+//! Decides whether stored content can go to a consumer or a peer as it is, and converts it whole if not.
+
+use crate::{Error, openwire};
+use bytes::Bytes;
+use packhorse_lane::wire::OPENWIRE_VERSION;
+use packhorse_model::{ContentFormat, Head};
+
+/// Returns whether AMQP 1.0 and STOMP consumers get the message only by way of [`to_amqp10`] or a
+/// [`Converter`](crate::stream::Converter).
+#[inline]
+pub fn needs_conversion(head: &Head) -> bool {
+    head.format != ContentFormat::Amqp10
+}
+
+/// Converts all of a message's content. The result is AMQP content for the same head, or `None` if the body inflates so
+/// far that it must be streamed. Content that needs no conversion is copied.
+pub fn to_amqp10(head: &Head, content: &[u8]) -> Result<Option<Bytes>, Error> {
+    match head.format {
+        ContentFormat::Amqp10 => Ok(Some(Bytes::copy_from_slice(content))),
+        ContentFormat::OpenWire => openwire::to_amqp10(content),
+    }
+}
+
+/// Returns why a peer that speaks this version of the lane protocol cannot store the message, if it cannot.
+#[inline]
+pub fn peer_refusal(head: &Head, lane_version: u16) -> Option<&'static str> {
+    match head.format {
+        ContentFormat::Amqp10 => None,
+        ContentFormat::OpenWire => {
+            (lane_version < OPENWIRE_VERSION).then_some("the other broker must be upgraded to store OpenWire messages")
+        }
+    }
+}
