@@ -1,11 +1,11 @@
-//! A batch: the operations of one turn and the bytes that they refer to. All or nothing.
+//! A batch: the operations of one turn and the bytes that they refer to, stored atomically.
 
 use crate::{Body, Op};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{QueueId, Sequence};
 
-/// A shard's number for a submitted batch: 1, 2, 3 … in one run of one shard.
+/// The number of a submitted batch. Each shard counts from 1 in every run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -17,7 +17,8 @@ impl Ticket {
     }
 }
 
-/// Operations in order, with their bodies in pieces. Piece 0 collects small bodies by copy; further pieces are shared.
+/// An ordered list of operations, with their bodies in buffers called pieces. Small bodies are copied into piece 0, and
+/// all other pieces are shared without copying.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     ops: Vec<Op>,
@@ -28,13 +29,13 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// An empty batch whose first piece is copied into this empty buffer.
+    /// Creates an empty batch that copies small bodies into `buffer`, which must be empty.
     pub fn with_buffer(buffer: Vec<u8>) -> Batch {
         debug_assert!(buffer.is_empty(), "the buffer of a new batch is empty");
         Batch { small: buffer, ..Batch::default() }
     }
 
-    /// Makes room for so many operations.
+    /// Reserves capacity for `ops` more operations.
     pub fn reserve(&mut self, ops: usize) {
         self.ops.reserve(ops);
     }
@@ -44,14 +45,15 @@ impl Batch {
         self.small.len()
     }
 
-    /// Gives back the memory of the copied bodies' buffer when most of it is not used: it is kept as long as they are.
+    /// Shrinks the buffer of copied bodies if more than half of it is unused, because it stays allocated as long as any
+    /// of those bodies.
     pub fn shrink(&mut self) {
         if self.small.len() < self.small.capacity() / 2 {
             self.small.shrink_to_fit();
         }
     }
 
-    /// Memory that the copied bodies hold, bytes, until the batch is sealed.
+    /// Returns the capacity of the buffer of copied bodies in bytes, or 0 once the batch is sealed.
     pub fn copied_capacity(&self) -> usize {
         self.small.capacity()
     }
@@ -71,17 +73,18 @@ impl Batch {
         self.small.len() + self.pieces.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Whether somebody waits for this batch: a flush must not be put off.
+    /// Returns whether a caller waits for this batch, so that its flush must not be delayed.
     pub fn urgent(&self) -> bool {
         self.urgent
     }
 
-    /// Says that somebody waits for an operation that is not urgent by itself, e.g. an acknowledgement with a reply.
+    /// Marks the batch as urgent because a caller waits for an operation that is not urgent by itself, such as an
+    /// acknowledgement that needs a reply.
     pub fn require_flush(&mut self) {
         self.urgent = true;
     }
 
-    /// Copies a small body behind the others.
+    /// Copies a small body to the end of piece 0.
     pub fn copy_body(&mut self, bytes: &[u8]) -> Body {
         debug_assert!(!self.sealed, "a sealed batch takes no more bytes");
         let offset = self.small.len() as u32;
@@ -89,14 +92,14 @@ impl Batch {
         Body { piece: 0, offset, length: bytes.len() as u32 }
     }
 
-    /// Takes a body as a piece of its own, without a copy.
+    /// Adds a body as a separate piece, without copying it.
     pub fn share_body(&mut self, bytes: Bytes) -> Body {
         let length = bytes.len() as u32;
         let piece = self.share_piece(bytes);
         Body { piece, offset: 0, length }
     }
 
-    /// Takes a piece that holds any number of bodies; the answer is its index.
+    /// Adds a piece that holds any number of bodies, and returns its index.
     pub fn share_piece(&mut self, bytes: Bytes) -> u32 {
         debug_assert!(!self.sealed, "a sealed batch takes no more bytes");
         self.pieces.push(bytes);
@@ -118,7 +121,7 @@ impl Batch {
         self.ops.pop_if(|op| matches(op))
     }
 
-    /// Appends an acknowledgement, merged with the operation before it where that makes one range.
+    /// Appends an acknowledgement, or extends the previous operation if that acknowledges the preceding entry.
     pub fn acknowledge(&mut self, queue: QueueId, sequence: Sequence) {
         if let Some(Op::Acknowledge { queue: q, last, .. }) = self.ops.last_mut()
             && *q == queue
@@ -130,7 +133,8 @@ impl Batch {
         self.push(Op::Acknowledge { queue, first: sequence, last: sequence });
     }
 
-    /// Ends the copying: the pieces (index 0 = the copied bodies), shared, for a cache. Nothing may be copied in after this.
+    /// Closes the batch to further bodies and returns its pieces, so that a cache can share them. Piece 0 holds the
+    /// copied bodies.
     pub fn seal(&mut self) -> &[Bytes] {
         if !self.sealed {
             self.sealed = true;
@@ -139,7 +143,7 @@ impl Batch {
         &self.pieces
     }
 
-    /// The batch's parts: operations, and all pieces (index 0 = the copied bodies).
+    /// Splits the batch into its operations and pieces. Piece 0 holds the copied bodies.
     pub fn into_parts(mut self) -> (Vec<Op>, Vec<Bytes>) {
         self.seal();
         (self.ops, self.pieces)

@@ -1,11 +1,13 @@
-//! Who is blamed for a crash (`docs/decisions/0010-poison-guard.md`): the one rule that every store applies at a start.
+//! Decides which suspects are blamed for a crash (`docs/decisions/0010-poison-guard.md`). Every store applies this rule
+//! at startup.
 
 use packhorse_model::{Planted, planted};
 
-/// A suspect is blamed for a crash that comes sooner than this after its exact mark, ms of broker time.
+/// A suspect is blamed for a crash within this many ms of broker time after its exact mark.
 pub const BLAME_MS: u64 = 10_000;
 
-/// Added to the time of an exact mark: the suspect was given at that time, and nothing happened while all others waited for it.
+/// Flag in the time of an exact mark: the suspect was dispatched at that time and then passed its probation, during
+/// which the queue dispatched nothing else and the broker did not crash.
 pub const PASSED: u64 = 1 << 63;
 
 /// Returns the delivery count after a delivery that a restart or a lost connection has interrupted, without charging an attempt.
@@ -27,24 +29,26 @@ pub enum UncleanExit {
     Kill,
 }
 
-/// What crashes say of a suspect. As a number, as it is stored: crashes it was blamed for, in a row, in the lower 16 bits; above,
-/// those in a row with them that came when it had passed. One that has passed has been blamed at most once.
+/// The crash counts of a suspect, in their stored form. The lower 16 bits count the consecutive crashes that it was
+/// blamed for. The upper 16 bits count the crashes in the same series that happened after it had passed its probation.
+/// Such a crash caps the blame count at one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blame(pub u32);
 
 impl Blame {
-    /// Crashes in a row that came right after its delivery.
+    /// Returns the number of consecutive crashes that closely followed the suspect's delivery.
     pub fn crashes(self) -> u32 {
         self.0 & 0xffff
     }
 
-    /// Crashes that came soon after its delivery, but when it had passed: others were out at that time.
+    /// Returns the number of crashes that followed the suspect's delivery but came after its probation, when other
+    /// messages were in delivery too.
     pub fn passed(self) -> u32 {
         self.0 >> 16
     }
 
-    /// After a crash at this broker time, ms. `marked_ms`: the time of its exact mark in the run that ended so, with [`PASSED`] or
-    /// not.
+    /// Returns the counts after a crash at broker time `crashed_ms`. `marked_ms` is the time of the suspect's exact
+    /// mark in the crashed run, possibly with [`PASSED`] set.
     #[must_use]
     pub fn after_crash(self, marked_ms: Option<u64>, crashed_ms: u64) -> Blame {
         let Some(marked_ms) = marked_ms else { return Blame::default() };
@@ -53,7 +57,7 @@ impl Blame {
         }
         let (crashes, passed) = match marked_ms & PASSED {
             0 => (self.crashes() + 1, self.passed()),
-            // Others are likelier: it need not go alone.
+            // Other messages are more likely causes, so this one need not be dispatched alone.
             _ => (self.crashes().min(1), self.passed() + 1),
         };
         Blame(crashes.min(0xffff) | passed.min(0xffff) << 16)

@@ -1,7 +1,7 @@
-//! The contract of a store: rules that the journal, memory and every later store pass. Feature `contract`, for their tests.
+//! The store contract: a suite of rules that every store must pass. Enabled by the `contract` feature, for tests.
 //!
-//! A store says how it is started, settled, stopped and crashed ([`StoreUnderTest`]); `contract_tests!` makes one test of each
-//! rule. Must not know: how a store works.
+//! A store implements [`StoreUnderTest`] to say how it is settled, restarted and crashed, and `contract_tests!`
+//! generates one test per rule. The rules must not depend on how a store works.
 
 use self::found::{Found, kind, not_in_memory, recover};
 use crate::memory::mix;
@@ -17,7 +17,7 @@ use packhorse_model::{
     QueueName, QueueSettings, Reason, Sequence, ShardId,
 };
 
-/// So little is remembered that the rules' histories forget some; see [`StoreUnderTest::remember`].
+/// Limits low enough that the rules exercise eviction. See [`StoreUnderTest::remember`].
 pub const FEW: Remember = Remember {
     branches_ms: 600_000,
     branches_max: 40,
@@ -30,39 +30,39 @@ pub const FEW: Remember = Remember {
     ids_max: 25,
 };
 
-/// A store as the rules handle it.
+/// The interface through which the rules control a store.
 pub trait StoreUnderTest: Sized {
     /// The handle of a shard.
     fn handle(&mut self, shard: ShardId) -> &mut dyn Store;
 
-    /// Returns when everything that was submitted is durable and everything that was asked for is answered: each handle's
-    /// next [`Store::poll`] tells it.
+    /// Blocks until all submitted batches are durable and all loads are answered, so that each handle's next
+    /// [`Store::poll`] reports them.
     fn settle(&mut self);
 
-    /// An orderly stop, after which everything submitted is durable, and a start with this many shards.
+    /// Shuts down gracefully, which makes all submitted batches durable, and restarts with `shards` shards.
     fn restart(self, shards: u16) -> Self;
 
-    /// A crash, and a start with this many shards. What was not durable may be lost, as the rules for stores allow; `seed`
-    /// chooses where there is a choice.
+    /// Crashes and restarts with `shards` shards. Batches that were not durable may be lost, as far as the contract
+    /// allows. `seed` determines which.
     fn crash(self, shards: u16, seed: u64) -> Self;
 
-    /// Lets so much broker time pass, ms, with whatever the store does by itself meanwhile. False: its time cannot be moved, and
-    /// rules that need it are checked with other stores.
+    /// Advances broker time by `ms` and runs the store's background work. Returns false if the store's clock cannot be
+    /// moved, in which case the rules skip their time-dependent checks.
     fn pass(&mut self, ms: u64) -> bool {
         let _ = ms;
         false
     }
 
-    /// How much it remembers of what is completed. Low counts make it quick to check.
+    /// Returns the store's limits on remembered state. Low counts make the rules faster.
     fn remember(&self) -> Remember {
         Remember::default()
     }
 }
 
-/// Starts an empty store at its first start, with so many shards.
+/// Creates an empty store in its first run, with the given number of shards.
 pub type Make<'a, S> = &'a mut dyn FnMut(u16) -> S;
 
-/// One test for each rule: `contract_tests!(|shards| MyStore::new(shards));` in a test module.
+/// Generates one test per rule. Call `contract_tests!(|shards| MyStore::new(shards));` in a test module.
 ///
 /// For a store whose rules must share a server, `contract_tests!(list of MyStore)` is an array of each rule's name and function.
 #[macro_export]
@@ -157,7 +157,7 @@ impl Build {
     }
 
     fn enqueue_at(mut self, queue: QueueId, sequence: Sequence, head: Head, body: &[u8], volatile: bool) -> Build {
-        // Long bodies travel as pieces of their own.
+        // Long bodies become separate pieces.
         let body =
             if body.len() < 512 { self.0.copy_body(body) } else { self.0.share_body(Bytes::copy_from_slice(body)) };
         self.0.push(Op::Enqueue { queue, sequence, head, content: Stored::Body(body), volatile });
@@ -196,7 +196,7 @@ fn load<S: StoreUnderTest>(store: &mut S, shards: u16, load: Load) -> Box<Loaded
     answer.expect("a load is answered")
 }
 
-/// The bodies of one level, read in pages of three.
+/// Loads all bodies of one priority level, three at a time.
 fn bodies<S: StoreUnderTest>(store: &mut S, shards: u16, queue: QueueId, level: u8) -> Vec<(Sequence, Vec<u8>)> {
     let mut out: Vec<(Sequence, Vec<u8>)> = Vec::new();
     loop {
@@ -213,7 +213,7 @@ fn bodies<S: StoreUnderTest>(store: &mut S, shards: u16, queue: QueueId, level: 
     }
 }
 
-/// A store with the queues A and B, settled.
+/// Creates a store in which queues A and B are durable.
 fn with_queues<S: StoreUnderTest>(make: Make<'_, S>, shards: u16) -> S {
     let mut store = make(shards);
     recover(&mut store, shards);
@@ -223,7 +223,7 @@ fn with_queues<S: StoreUnderTest>(make: Make<'_, S>, shards: u16) -> S {
     store
 }
 
-/// Nothing is there at first, and the first run is number 1.
+/// A new store recovers nothing, and its run number is 1.
 pub fn a_first_start_is_empty<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = make(2);
     assert_eq!(recover(&mut store, 2), Found::default());
@@ -235,7 +235,7 @@ pub fn a_first_start_is_empty<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// Each shard counts its own tickets; what is told durable ascends to the last of them.
+/// Each shard numbers its own tickets, and the durable ticket rises monotonically to the last one.
 pub fn tickets_count_by_one_and_durable_is_a_prefix<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     for shard in 0..2u16 {
@@ -264,7 +264,7 @@ pub fn tickets_count_by_one_and_durable_is_a_prefix<S: StoreUnderTest>(make: Mak
     }
 }
 
-/// What was told durable is there after a crash.
+/// Batches that were reported durable survive a crash.
 pub fn what_is_settled_survives_a_crash<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for n in 0..50 {
@@ -287,7 +287,7 @@ pub fn a_batch_is_all_or_nothing_and_in_order<S: StoreUnderTest>(make: Make<'_, 
         let mut store = with_queues(make, 2);
         let batches = 2 + mix(seed) % 9;
         for n in 0..batches {
-            // Some are durable, the others under way.
+            // Make the first half durable, and leave the rest in flight.
             if n == batches / 2 {
                 store.settle();
             }
@@ -307,7 +307,7 @@ pub fn a_batch_is_all_or_nothing_and_in_order<S: StoreUnderTest>(make: Make<'_, 
     }
 }
 
-/// Head, content and length of an entry are those that were stored.
+/// An entry is recovered with the head, content and length that were stored.
 pub fn entries_come_back_as_they_were<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let heads: Vec<Head> = (0..12u8)
@@ -342,7 +342,7 @@ pub fn entries_come_back_as_they_were<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// Ranges of acknowledgements remove what they name, in any order, and nothing else.
+/// Acknowledgements remove exactly the entries in their ranges, in any order.
 pub fn acknowledged_is_gone<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let mut build = Build::default();
@@ -350,7 +350,7 @@ pub fn acknowledged_is_gone<S: StoreUnderTest>(make: Make<'_, S>) {
         build = build.enqueue(A, n, b"x").enqueue(B, n, b"y");
     }
     build.submit(&mut store, 0);
-    // One by one out of order, a range with numbers that name nothing, and one in the batch of its own enqueue.
+    // Acknowledge single entries out of order, a range with unused numbers, and an entry in the batch that enqueues it.
     Build::default().acknowledge(A, 7).acknowledge(A, 3).acknowledge(A, 4).submit(&mut store, 0);
     Build::default().op(Op::Acknowledge { queue: A, first: 30, last: 1000 }).submit(&mut store, 0);
     Build::default().enqueue(A, 2000, b"z").acknowledge(A, 2000).enqueue(A, 2001, b"z").submit(&mut store, 0);
@@ -368,7 +368,7 @@ fn overlay(text: &str) -> Box<Overlay> {
     Box::new(Overlay { annotations: Bytes::copy_from_slice(text.as_bytes()), dead_letter: None })
 }
 
-/// The last word on deliveries and attempts holds; an overlay stays until another replaces it.
+/// The latest delivery and attempt counts apply, and an overlay stays until another replaces it.
 pub fn redeliver_keeps_numbers_and_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let redeliver = |sequence, deliveries, attempts, overlay| Op::Redeliver {
@@ -418,7 +418,7 @@ fn relocate(from: EntryKey, to: EntryKey) -> Op {
     Op::Relocate { from, to, head: head(9), deliveries: 2, attempts: 1, overlay: dead_letter(from.sequence) }
 }
 
-/// One record takes an entry out of one queue and puts it into another, on another shard, with the same body.
+/// One record moves an entry with its body to a queue on another shard.
 pub fn relocate_moves_by_reference_across_shards<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let (from, to) = (EntryKey { queue: A, sequence: 1 }, EntryKey { queue: B, sequence: 77 });
@@ -435,13 +435,13 @@ pub fn relocate_moves_by_reference_across_shards<S: StoreUnderTest>(make: Make<'
     assert_eq!((there.head, there.deliveries, there.attempts, there.suspect), (head(9), 2, 1, None));
     assert_eq!(there.overlay, Some(dead_letter(1)));
     assert_eq!(bodies(&mut store, 2, B, 9), [(77, vec![b'1'; 5000])]);
-    // Acknowledged there, it is gone for good.
+    // Acknowledging the entry in the target queue removes it permanently.
     Build::default().acknowledge(B, 77).submit(&mut store, B.owner(2).0);
     let mut store = store.restart(2);
     assert_eq!(recover(&mut store, 2).sequences(B), [0u64; 0]);
 }
 
-/// Whatever a crash keeps, a relocated entry is in exactly one of both queues.
+/// After any crash, a relocated entry is in exactly one of the two queues.
 pub fn a_relocated_entry_is_in_one_place_at_any_crash<S: StoreUnderTest>(make: Make<'_, S>) {
     for seed in 0..12 {
         let mut store = with_queues(make, 2);
@@ -467,7 +467,8 @@ pub fn a_relocated_entry_is_in_one_place_at_any_crash<S: StoreUnderTest>(make: M
     }
 }
 
-/// A load answers the live entries of one level, ascending and without a gap, within its limits but with at least one.
+/// A load returns the live entries of one level in ascending order without gaps. It respects its limits but returns at
+/// least one entry.
 pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for n in 0..30u64 {
@@ -483,14 +484,14 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
     assert_eq!(sequences(load(&mut store, 1, ask(0, 100, 350))), [0, 3, 6], "at most bytes");
     assert_eq!(sequences(load(&mut store, 1, ask(0, 100, 1))), [0], "at least one");
     assert_eq!(sequences(load(&mut store, 1, ask(28, 100, 1 << 20))), [0u64; 0], "nothing is above");
-    // The same after a start, beside new entries.
+    // After a restart, a load returns both recovered and new entries.
     let mut store = store.restart(1);
     recover(&mut store, 1);
     Build::default().enqueue_at(A, RESERVE + 5, head(9), b"new", false).submit(&mut store, 0);
     store.settle();
     let all = sequences(load(&mut store, 1, ask(20, 100, 1 << 20)));
     assert_eq!(all, [21, 24, 27, RESERVE + 5]);
-    // Several loads at once are all answered, and what was acknowledged need not be in them.
+    // Concurrent loads are all answered. They may omit an entry that was just acknowledged.
     Build::default().acknowledge(A, 21).submit(&mut store, 0);
     store.handle(ShardId(0)).load(ask(0, 2, 1 << 20));
     store.handle(ShardId(0)).load(Load { level: 0, ..ask(0, 2, 1 << 20) });
@@ -499,7 +500,7 @@ pub fn loads_are_ascending_complete_and_of_one_level<S: StoreUnderTest>(make: Ma
     assert_eq!(answers, 2);
 }
 
-/// Each start gives a queue numbers above all that were reserved before, and a reservation counts once it is durable.
+/// Each startup gives a queue sequence numbers above all earlier reservations. A reservation counts once it is durable.
 pub fn numbers_jump_at_each_start<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for start in 1..4u64 {
@@ -516,7 +517,7 @@ pub fn numbers_jump_at_each_start<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!((found.queues[&B].2, found.queues[&B].3), (4 * RESERVE, 5 * RESERVE));
 }
 
-/// The lowest free id of a queue never falls, even if the queue with the highest id is deleted.
+/// The next queue id never decreases, even if the queue with the highest id is deleted.
 pub fn queue_ids_are_not_used_again<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     Build::default().queue(QueueId(20), "c").submit(&mut store, 0);
@@ -542,7 +543,7 @@ pub fn transient_queues_use_no_ordinary_ids<S: StoreUnderTest>(make: Make<'_, S>
     assert_eq!((found.queues.len(), found.next_queue), (3, 21));
 }
 
-/// A queue has the name it was created with and the settings it was given last.
+/// A queue is recovered with its original name and its latest settings.
 pub fn settings_change<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let limits = QueueLimits { max_messages: Some(3), max_bytes: Some(1 << 40), on_full: OnFull::Reject };
@@ -555,7 +556,7 @@ pub fn settings_change<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(found.queues[&B].1, QueueSettings::default());
 }
 
-/// A volatile entry can be loaded in its run, and no start finds it.
+/// A volatile entry can be loaded in the run that stored it, but is never recovered.
 pub fn volatile_is_skipped<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let passing = Head { flags: HeadFlags::default(), ..head(4) };
@@ -574,7 +575,7 @@ pub fn volatile_is_skipped<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(found.sequences(B), [0u64; 0], "it stays volatile where it moved");
 }
 
-/// With a queue its entries go; another queue of the same name is another queue.
+/// Deleting a queue deletes its entries. A new queue with the same name is unrelated to it.
 pub fn a_deleted_queue_takes_its_entries<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     Build::default().enqueue(A, 0, b"x").enqueue(B, 0, b"y").submit(&mut store, 0);
@@ -588,8 +589,8 @@ pub fn a_deleted_queue_takes_its_entries<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(bodies(&mut store, 1, QueueId(12), 4), [(5, b"z".to_vec())]);
 }
 
-/// A large message's file is told written and then synced; an entry that refers to it reads it back, after a crash too. It is gone
-/// with its entry, not only after the next start.
+/// A large message's file is reported as written and then as synced, and stays readable after a crash. It is deleted as
+/// soon as its entry is removed, without waiting for a restart.
 pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let id = LargeId(5);
@@ -649,7 +650,7 @@ pub fn large_files_are_whole_once_synced<S: StoreUnderTest>(make: Make<'_, S>) {
     assert!(events(&mut store, 0).contains(&Event::LargeLoaded { token: 1, bytes: None }), "it goes with its entry");
 }
 
-/// A file that was given up is not there, and its id is free of trouble for others.
+/// An aborted file is removed and does not affect other files.
 pub fn an_aborted_large_file_leaves_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     store.handle(ShardId(0)).large(LargeOp::Begin { id: LargeId(1) });
@@ -673,7 +674,7 @@ pub fn an_aborted_large_file_leaves_nothing<S: StoreUnderTest>(make: Make<'_, S>
     assert!(events(&mut store, 0).contains(&Event::LargeLoaded { token: 1, bytes: None }));
 }
 
-/// Recovery answers in pages of at most the size asked for, and says when nothing is left.
+/// Each recovery call returns at most the requested number of items, and the last call reports the end.
 pub fn recovery_comes_in_pages_queues_first<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let mut build = Build::default();
@@ -702,7 +703,7 @@ pub fn recovery_comes_in_pages_queues_first<S: StoreUnderTest>(make: Make<'_, S>
     assert!(!store.handle(ShardId(0)).recover(4, &mut all), "nothing comes after the end");
 }
 
-/// The count of shards may change between two starts: entries go to their queues' owners.
+/// The number of shards may change at a restart. Entries are recovered by their queue's new owner.
 pub fn shards_may_change_between_starts<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     for (queue, body) in [(A, b"a"), (B, b"b")] {
@@ -721,7 +722,7 @@ pub fn shards_may_change_between_starts<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// What one start found, the next one finds, however soon the second crash comes.
+/// A second crash right after recovery does not change what is recovered.
 pub fn a_second_crash_right_after_the_first_changes_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     for seed in 0..6 {
         let mut store = with_queues(make, 1);

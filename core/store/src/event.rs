@@ -1,4 +1,4 @@
-//! What the store answers.
+//! Load requests, the events that a store reports, and the state that it recovers.
 
 use crate::{
     Blame, LoadedEntries, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane, RecoveredOp, RecoveredPage,
@@ -14,32 +14,33 @@ use packhorse_model::{
     Xid,
 };
 
-/// A request for bodies: up to `count` live entries of one queue and priority level, ascending from `from`, together at most
-/// `bytes` (but at least one). What a branch in doubt holds is left out.
+/// A request for the bodies of up to `count` live entries of one queue and priority level, in ascending order from
+/// `from`. The reply has at most `bytes` bytes unless its first body is larger. Entries held by an in-doubt branch are
+/// omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
     /// The queue.
     pub queue: QueueId,
     /// The priority level, 0 to 9.
     pub level: u8,
-    /// Lowest number wanted.
+    /// The lowest sequence number to load.
     pub from: Sequence,
-    /// Most entries.
+    /// Maximum number of entries.
     pub count: u32,
-    /// Most bytes.
+    /// Maximum total size in bytes.
     pub bytes: u32,
 }
 
-/// A request for a part of a large message.
+/// A request for a byte range of a large message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadLarge {
     /// Echoed in the answer.
     pub token: u64,
     /// The file.
     pub id: LargeId,
-    /// First byte.
+    /// Offset of the first byte.
     pub offset: u64,
-    /// Most bytes; the answer is shorter only at the end of the file.
+    /// Number of bytes to read. The reply is shorter only at the end of the file.
     pub length: u32,
 }
 
@@ -59,45 +60,46 @@ pub struct Loaded {
     pub load: Load,
     /// The bytes of all bodies.
     pub buffer: Bytes,
-    /// The bodies in ascending order. Entries that are gone by now may be among them; entries never missing otherwise.
+    /// The bodies in ascending order. The list may include entries that were removed meanwhile, but skips no live
+    /// entry.
     pub bodies: Vec<LoadedBody>,
 }
 
-/// What comes back from the store.
+/// An event reported by the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// All batches of this shard up to here survive a crash.
+    /// Batches of this shard have become durable.
     Durable {
-        /// The last of them.
+        /// This batch and all earlier ones survive a crash.
         up_to: Ticket,
     },
-    /// Bodies asked for.
+    /// The reply to a [`Load`].
     Loaded(Box<Loaded>),
-    /// A chunk of a large message is written (not yet safe).
+    /// A chunk of a large message is written, but not yet durable.
     LargeWritten {
         /// The file.
         id: LargeId,
-        /// Bytes written in all.
+        /// Total bytes written to the file.
         written: u64,
     },
-    /// A large message's file is safe.
+    /// A large message's file is durable.
     LargeSynced {
         /// The file.
         id: LargeId,
-        /// Its length in bytes.
+        /// The file's length in bytes.
         length: u64,
     },
-    /// A part of a large message; `None`: damaged or unreadable.
+    /// The reply to a [`LoadLarge`].
     LargeLoaded {
-        /// As in the request.
+        /// The token of the request.
         token: u64,
-        /// The bytes.
+        /// The bytes, or `None` if the file is corrupt or unreadable.
         bytes: Option<Bytes>,
     },
-    /// The file system has no room for what is submitted, which waits (`full`); or there is room again. Told to every shard when
-    /// it changes. The store goes on by itself; nothing that waits is durable.
+    /// The file system has become full, or has space again. Sent to every shard on each change. While it is full,
+    /// submitted batches wait and are not durable. The store resumes automatically.
     Space {
-        /// There is no room.
+        /// Whether the file system is full.
         full: bool,
     },
     /// Free space has fallen below the watermark (`low`), or has recovered. While it is low, producers must get no credit;
@@ -107,11 +109,11 @@ pub enum Event {
         /// Free space is below the watermark.
         low: bool,
     },
-    /// The store has failed for good: nothing more becomes durable, the process must end (exit code 70).
+    /// The store has failed permanently. Nothing more becomes durable, and the process must exit with code 70.
     Failed(Failure),
     /// News about an address in the store's outbox. Shard 0 only.
     Outbox(Box<(Arc<str>, OutboxEvent)>),
-    /// Entries asked for.
+    /// The reply to a [`LoadEntries`].
     EntriesLoaded(Box<LoadedEntries>),
 }
 
@@ -132,35 +134,35 @@ impl Capacity {
 /// Why the store failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// One sentence: operation, file, error.
+    /// One sentence that names the operation, the file and the error.
     pub what: String,
 }
 
-/// One recovered thing.
+/// One item of state recovered at startup.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Recovered {
-    /// A queue (of any shard: every shard has the whole directory).
+    /// A queue. Every shard receives all queues, because each has a copy of the directory.
     Queue {
-        /// Its id.
+        /// The queue's id.
         id: QueueId,
-        /// Its name.
+        /// The queue's name.
         name: QueueName,
-        /// Its settings.
+        /// The queue's settings.
         settings: QueueSettings,
-        /// Numbers from here on may be drawn in this run, up to `reserved`; both are durable already.
+        /// The first sequence number that this run may assign.
         next: Sequence,
-        /// See above.
+        /// This run may assign sequence numbers below this one. The reservation is already durable.
         reserved: Sequence,
     },
-    /// Ids of queues below this one have been used.
+    /// The lowest queue id that has never been used.
     NextQueueId(QueueId),
     /// An entry of this shard.
     Entry(Box<RecoveredEntry>),
-    /// An operation of a branch in doubt in a queue of this shard.
+    /// An operation of an in-doubt branch in one of this shard's queues.
     BranchOp(Box<RecoveredOp>),
-    /// A producer of a queue of this shard that numbers its messages.
+    /// A producer that numbers its messages, in one of this shard's queues.
     Producer(Box<RecoveredProducer>),
-    /// The duplicate id of a message of a queue of this shard.
+    /// A duplicate id remembered by one of this shard's queues.
     DuplicateId {
         /// The queue.
         queue: QueueId,
@@ -169,18 +171,18 @@ pub enum Recovered {
         /// Broker time at which the message was stored, ms.
         at_ms: u64,
     },
-    /// A branch in doubt, or decided by an operator and not forgotten. Shard 0 only.
+    /// A branch that is in doubt, or heuristically decided and not yet forgotten. Shard 0 only.
     Branch(Box<RecoveredBranch>),
-    /// A branch that is completed and remembered. Shard 0 only.
+    /// The remembered outcome of a completed branch. Shard 0 only.
     Completed {
-        /// Which.
+        /// The branch.
         xid: Xid,
-        /// Committed, or else rolled back.
+        /// True if the branch was committed, false if it was rolled back.
         committed: bool,
-        /// Broker time, ms.
+        /// Broker time of the completion, in ms.
         at_ms: u64,
     },
-    /// A client's session with commits that are remembered. Shard 0 only.
+    /// A client session with remembered commits. Shard 0 only.
     Session(Box<RecoveredSession>),
     /// The origins of entries of this shard, in maximal runs.
     Origins {
@@ -197,55 +199,55 @@ pub enum Recovered {
     Page(Box<RecoveredPage>),
 }
 
-/// A recovered entry. It is not in memory: its content has buffer 0.
+/// A recovered entry. Its body is not in memory, which buffer 0 in `content` indicates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredEntry {
     /// The entry.
     pub key: EntryKey,
-    /// Its head.
+    /// The message's head.
     pub head: Head,
-    /// Its content's length or file.
+    /// The length of the body, or the file of a large message.
     pub content: Content,
-    /// Earlier deliveries, those among them of which only marks tell that they may have been.
+    /// The delivery count, including a possible delivery that only a dispatch mark indicates.
     pub deliveries: u32,
-    /// Attempts.
+    /// The attempt count.
     pub attempts: u32,
-    /// `Some`: the process has died since it may have been delivered, and it has not come back from a delivery since: a suspect,
-    /// to be dispatched under [`crate::Op::ExactMark`]. What crashes say of it.
+    /// The entry's crash counts if it is a suspect: the process crashed while the entry may have been in delivery, and
+    /// no consumer has returned it since. A suspect may only be dispatched under an [`crate::Op::ExactMark`].
     pub suspect: Option<Blame>,
-    /// What was added since it was stored.
+    /// The annotations and dead-letter information added since the message was stored.
     pub overlay: Option<Box<Overlay>>,
 }
 
-/// What is known of a producer's numbers in a queue, bounded as [`crate::Remember`] says.
+/// The message numbers that a queue has stored for one producer, within the limits of [`crate::Remember`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredProducer {
     /// The queue.
     pub queue: QueueId,
-    /// Which.
+    /// The producer.
     pub producer: ProducerId,
-    /// Of numbers below nothing is said.
+    /// Numbers below this are not tracked.
     pub floor: u64,
-    /// Runs of numbers that were stored, closed, ascending, none below the floor.
+    /// Inclusive ranges of stored numbers in ascending order, none below `floor`.
     pub runs: Vec<(u64, u64)>,
-    /// Broker time of its last use, ms.
+    /// Broker time of the producer's last use, in ms.
     pub used_ms: u64,
 }
 
-/// The store's figures for operators.
+/// Store statistics for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStatus {
     /// Segments in use.
     pub segments: u64,
     /// Bytes of the segments in use.
     pub segment_bytes: u64,
-    /// Highest block known durable.
+    /// The number of the highest block known to be durable.
     pub durable_block: u64,
-    /// Flushes since the start.
+    /// Number of flushes since startup.
     pub flushes: u64,
-    /// Sum of their times, µs.
+    /// Total time spent in flushes, in µs.
     pub flush_us_total: u64,
-    /// The longest of them, µs.
+    /// Duration of the longest flush, in µs.
     pub flush_us_max: u64,
     /// Bytes written to the journal since the start.
     pub written_bytes: u64,

@@ -1,7 +1,7 @@
-//! What operations mean: the fold of a log into the facts that a start recovers. The plainest possible code, for every other
-//! store is compared with it.
+//! The reference semantics of all operations: replays a log into the state that recovery returns. The code is
+//! deliberately simple, because every other store is tested against it.
 //!
-//! Must not know: tickets, flushes, shards.
+//! This module must not know about tickets, flushes or shards.
 
 mod branches;
 mod ids;
@@ -33,16 +33,17 @@ struct Entry {
     attempts: u32,
     overlay: Option<Box<Overlay>>,
     suspect: Option<Suspect>,
-    /// A branch in doubt removes it. It is not to be loaded, and its numbers are exact: marks do not touch it.
+    /// Whether an in-doubt branch removes this entry. A held entry is not loaded, and dispatch marks do not change its
+    /// counts.
     held: bool,
     origin: Option<Origin>,
 }
 
-/// An entry that may have been with a consumer when the process died.
+/// The state of an entry that may have been in delivery when the process crashed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Suspect {
     blame: Blame,
-    /// Broker time of its exact mark in this run.
+    /// Broker time of the entry's exact mark in the current run.
     marked_ms: Option<u64>,
 }
 
@@ -59,7 +60,7 @@ struct Queue {
     next: Sequence,
     reserved: Sequence,
     entries: BTreeMap<Sequence, Entry>,
-    /// First and last number of each marked range.
+    /// The first and last sequence number of each dispatch mark.
     marks: BTreeSet<(Sequence, Sequence)>,
 }
 
@@ -71,7 +72,7 @@ struct File {
     references: usize,
 }
 
-/// All facts.
+/// The complete state of a store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     queues: BTreeMap<QueueId, Queue>,
@@ -86,7 +87,7 @@ pub(crate) struct Image {
 }
 
 impl Stuff {
-    /// As a start tells it: not in memory.
+    /// Returns the content as recovery reports it, without the body in memory.
     fn recovered(&self) -> Content {
         match self {
             Stuff::Bytes(bytes) => Content::Body(Resident { buffer: 0, offset: 0, length: bytes.len() as u32 }),
@@ -122,19 +123,20 @@ impl Entry {
         }
     }
 
-    /// The process has ended. `marked`: it lies in a range from which something may have been dispatched.
+    /// Updates the entry for a restart. `marked` is whether a dispatch mark covers it, and `crashed_ms` is `None` after
+    /// a graceful shutdown.
     fn survive(&mut self, marked: bool, crashed_ms: Option<u64>) {
-        // Nobody is given what leaves.
+        // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
         if self.held || self.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
             return;
         }
-        // Suspects are never dispatched under the mark of a range.
+        // Suspects are dispatched only under exact marks, so dispatch marks do not apply to them.
         let delivered = self.suspect.map_or(marked, |s| s.marked_ms.is_some());
         if delivered {
             self.deliveries = crate::after_interruption(self.deliveries, self.attempts);
         }
         self.suspect = match (crashed_ms, self.suspect) {
-            // A stop in order kills nobody.
+            // A graceful shutdown clears all suspects.
             (None, _) => None,
             (Some(_), None) => marked.then(Suspect::default),
             (Some(crashed), Some(Suspect { blame, marked_ms })) => {
@@ -145,7 +147,7 @@ impl Entry {
 }
 
 impl Image {
-    /// Of a new store that remembers so much.
+    /// Creates the state of an empty store with the given limits.
     pub(crate) fn new(remember: Remember) -> Image {
         let (remembered, producers) = (Remembered::new(remember), Producers::new(remember));
         Image { remembered, producers, ids: Ids::new(remember), ..Image::default() }
@@ -292,7 +294,7 @@ impl Image {
         }
     }
 
-    /// An entry enters a queue, if that is there.
+    /// Adds an entry to a queue, or drops it if the queue does not exist.
     fn insert(&mut self, queue: QueueId, sequence: Sequence, entry: Entry) {
         if let Some(q) = self.queues.get_mut(&queue) {
             let before = q.entries.insert(sequence, entry);
@@ -302,7 +304,7 @@ impl Image {
         }
     }
 
-    /// A message is gone, and its file with the last one that shares it.
+    /// Releases a removed message's content. A file is deleted with its last reference.
     fn drop_content(&mut self, content: &Stuff) {
         if let Stuff::Large { id, .. } = content
             && let Some(file) = self.files.get_mut(id)
@@ -318,7 +320,7 @@ impl Image {
         self.queues.get_mut(&key.queue)?.entries.get_mut(&key.sequence)
     }
 
-    /// Applies a step of a large file; the file's length then, unless the file is not there any more.
+    /// Applies an operation to a large-message file. Returns the file's new length, or `None` if it no longer exists.
     pub(crate) fn large(&mut self, op: &LargeOp) -> Option<u64> {
         match op {
             LargeOp::Begin { id } => {
@@ -343,7 +345,7 @@ impl Image {
         }
     }
 
-    /// A part of a large file.
+    /// Reads a byte range of a large-message file.
     pub(crate) fn read_large(&self, id: LargeId, offset: u64, length: u32) -> Option<Bytes> {
         let file = self.files.get(&id)?;
         let from = (offset as usize).min(file.bytes.len());
@@ -360,8 +362,8 @@ impl Image {
         self.files.retain(|_, file| !file.bytes.is_empty());
     }
 
-    /// What a crash at this broker time or a stop in order (`None`) leaves for the next start, which comes at this broker time,
-    /// with its jump of the numbers.
+    /// Applies a restart at broker time `started_ms`, and reserves new sequence numbers for every queue. `crashed_ms`
+    /// is the time of the crash, or `None` after a graceful shutdown.
     pub(crate) fn start(&mut self, crashed_ms: Option<u64>, started_ms: u64) {
         let moving = self.moving();
         for (id, queue) in &mut self.queues {
@@ -394,7 +396,7 @@ impl Image {
         self.files.retain(|_, file| file.references > 0);
     }
 
-    /// All queues, then the lowest id that no queue had.
+    /// Returns all queues, followed by the lowest unused queue id.
     pub(crate) fn recover_queues(&self) -> Vec<Recovered> {
         let queues = self.queues.iter().map(|(id, q)| Recovered::Queue {
             id: *id,
@@ -406,7 +408,7 @@ impl Image {
         queues.chain([Recovered::NextQueueId(QueueId(self.next_queue))]).collect()
     }
 
-    /// The first entry after `after`, in queues that `owned` names.
+    /// Returns the first entry after `after` in the queues that `owned` accepts.
     pub(crate) fn recover_after(
         &self,
         after: Option<EntryKey>,
@@ -423,7 +425,8 @@ impl Image {
         None
     }
 
-    /// The operations of branches in doubt in queues that `owned` names, and producers of these; with `all` then the branches, and what is remembered.
+    /// Returns the in-doubt operations, producers and duplicate ids of the queues that `owned` accepts. With `all`,
+    /// also returns the branches, remembered outcomes and sessions.
     pub(crate) fn recover_transactions(&self, owned: impl Fn(QueueId) -> bool, all: bool) -> VecDeque<Recovered> {
         let mut out: VecDeque<Recovered> = self.branches.recover_ops(&owned).collect();
         out.extend(self.producers.recover(&owned));
@@ -436,7 +439,8 @@ impl Image {
         out
     }
 
-    /// Bodies of one level. What is held is left out: nobody gets it before it comes back. Large messages are left out: they have no body here.
+    /// Loads bodies of one priority level. Skips held entries, which cannot be dispatched, and large messages, whose
+    /// content is in files.
     pub(crate) fn load(&self, load: Load) -> Loaded {
         let mut buffer = Vec::new();
         let mut bodies = Vec::new();

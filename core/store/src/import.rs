@@ -16,7 +16,8 @@ use packhorse_model::{
 
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_OPS: usize = 16_384;
-/// A copy repeats each remembered commit, and a long-lived client has millions. It only asks about its latest ones.
+/// An import replays every remembered commit, and a long-lived client has millions. Clients query only their latest
+/// commits, so only this many are copied.
 const COMMITS_PER_SESSION: u64 = 1024;
 /// Exists during the import. It is transient, so it uses up no id.
 const SCRATCH_QUEUE: QueueId = QueueId(1 << 62);
@@ -174,7 +175,7 @@ impl<T: ImportTarget> Importer<T> {
         }
     }
 
-    /// Real runs are counted from 1.
+    /// Returns a transaction id with run 0, which cannot collide because real runs start at 1.
     fn unused_txn(&mut self) -> TxnId {
         self.transactions += 1;
         TxnId { run: 0, number: self.transactions, home: ShardId(0) }
@@ -191,7 +192,7 @@ impl<T: ImportTarget> Importer<T> {
 
     fn add_branch(&mut self, branch: RecoveredBranch) -> Result<(), T::Error> {
         let RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided } = branch;
-        // A store counts as non-persistent whatever the figures name beyond the operations.
+        // A store derives the non-persistent count from the difference between a part's totals and its operations.
         let parts = parts
             .into_iter()
             .chain((volatile > 0).then(|| (SCRATCH_QUEUE, Figures { adds: volatile, ..Figures::default() })));

@@ -1,8 +1,8 @@
 //! Operations of lanes, and what recovery returns of them.
 //!
-//! These operations only keep a lane's books. Messages enter and leave queues through the ordinary operations in the same
-//! batch, which makes both atomic: an arrival is [`Op::Enqueue`] with [`LaneOp::Arrive`], and a completed handover is
-//! [`Op::Acknowledge`] with [`LaneOp::Release`].
+//! These operations only do a lane's bookkeeping. Messages enter and leave queues through the ordinary operations in
+//! the same batch, which makes both atomic: an arrival is [`Op::Enqueue`] with [`LaneOp::Arrive`], and a completed
+//! handover is [`Op::Acknowledge`] with [`LaneOp::Release`].
 
 use crate::{Op, Run};
 use alloc::boxed::Box;

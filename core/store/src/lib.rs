@@ -1,10 +1,15 @@
-//! What "durable" means: operations, batches, tickets, and the `Store` trait that the journal, memory and later SQL implement.
+//! Defines durability: operations, batches, tickets, and the [`Store`] trait that the journal, memory and SQL stores
+//! implement.
 //!
-//! Must not know: files, SQL, queues' rules, protocols. A *batch* is all or nothing and in order: the operations of one turn
-//! of one shard. A *ticket* numbers a shard's batches, by one. `Durable { up_to }` is always a prefix of that shard's tickets.
+//! A *batch* holds the operations of one turn of one shard, and is applied atomically and in order. A *ticket* numbers
+//! a shard's batches consecutively. `Durable { up_to }` always covers a prefix of that shard's tickets. This crate must
+//! not know about files, SQL, queue logic or protocols.
 //!
-//! Rules for every implementation: confirm only past the durable ticket; a failed write or
-//! flush is final; recovery may lose an unflushed suffix of a shard's batches, never leave a hole.
+//! Every implementation must follow three rules:
+//!
+//! - Nothing is confirmed before its ticket is durable.
+//! - A failed write or flush is fatal.
+//! - Recovery may lose an unflushed suffix of a shard's batches, but never leaves a gap.
 #![no_std]
 
 extern crate alloc;
@@ -50,21 +55,22 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerClock, BrokerId};
 
-/// How many numbers each start reserves for a queue beyond those reserved before.
+/// How many additional sequence numbers each startup reserves for every queue.
 pub const RESERVE: u64 = 1 << 20;
 
-/// One shard's handle on the store. Called per turn, never per message. Never blocks, never promises a place.
+/// One shard's handle to the store. It is called per turn rather than per message, never blocks, and does not reveal
+/// where data is stored.
 pub trait Store {
     /// The ticket that the next [`submit`](Store::submit) will return.
     fn next_ticket(&self) -> Ticket;
 
-    /// Hands over a batch. The answer comes as [`Event::Durable`] through [`poll`](Store::poll).
+    /// Submits a batch. [`poll`](Store::poll) reports [`Event::Durable`] once it is durable.
     fn submit(&mut self, batch: Batch) -> Ticket;
 
-    /// One step in the life of a large message's file. Steps of one file take effect in order.
+    /// Performs one operation on a large message's file. Operations on the same file take effect in order.
     fn large(&mut self, op: LargeOp);
 
-    /// Asks for bodies; answered by [`Event::Loaded`]. An entry whose batch is not durable yet may be missing from the answer.
+    /// Requests message bodies. The reply is [`Event::Loaded`], which may omit entries whose batch is not yet durable.
     fn load(&mut self, load: Load);
 
     /// Returns whether the store answers [`Store::load_entries`] and may recover [`Recovered::Page`]s.
@@ -76,26 +82,33 @@ pub trait Store {
     /// Asks a [paged](Store::is_paged) store for entries; answered by [`Event::EntriesLoaded`].
     fn load_entries(&mut self, _load: LoadEntries) {}
 
-    /// Asks for a part of a large message; answered by [`Event::LargeLoaded`].
+    /// Requests a byte range of a large message. The reply is [`Event::LargeLoaded`].
     fn load_large(&mut self, load: LoadLarge);
 
-    /// Appends what has happened since the last call.
+    /// Appends the events since the last call to `out`.
     fn poll(&mut self, out: &mut Vec<Event>);
 
-    /// Appends at most `limit` recovered things: all queues, then this shard's entries, each queue's in sequence order; then the
-    /// operations of branches in doubt in this shard's queues, each part's in their order; then the producers of this shard's queues; and for shard 0 the branches, completed ones in
-    /// the order of their times, and clients' sessions; then the origins and lanes of this shard's queues, and all keyed values;
-    /// false when there is nothing more. Called before the first submit only. Each start gives every queue
-    /// numbers that no earlier start could draw: it begins at the highest number reserved before, and reserves [`RESERVE`] more.
+    /// Appends up to `limit` recovered items to `out`, and returns false when there are no more. Must only be called
+    /// before the first submit. Items arrive in this order:
+    ///
+    /// 1. All queues.
+    /// 2. This shard's entries, in sequence order within each queue.
+    /// 3. The operations of in-doubt branches in this shard's queues, in their original order within each part.
+    /// 4. The producers and duplicate ids of this shard's queues.
+    /// 5. On shard 0 only: the branches, the completed branches in time order, and the client sessions.
+    /// 6. The origins and lanes of this shard's queues, and all keyed values.
+    ///
+    /// Each startup gives every queue sequence numbers that no earlier run could have assigned: it continues at the
+    /// highest reserved number and reserves [`RESERVE`] more.
     fn recover(&mut self, limit: usize, out: &mut Vec<Recovered>) -> bool;
 
-    /// The store's identity, for ever: that of the broker.
+    /// Returns the broker's id, which is the store's permanent identity.
     fn broker(&self) -> BrokerId;
 
-    /// The number of this start of the store: 1 the first time, + 1 each start, never reused.
+    /// Returns the run number. It is 1 at the first startup, grows by 1 with each startup, and is never reused.
     fn run(&self) -> u64;
 
-    /// Broker time at this start, in ms.
+    /// Returns the broker time at this startup, in ms.
     fn started_at_ms(&self) -> u64;
 
     /// Returns the clock that the store stamps its writes with. By default the store started at monotonic time 0.
@@ -114,6 +127,6 @@ pub trait Store {
     /// Answers [`Event::Outbox`]. Only a store that has an outbox sends that event.
     fn outbox(&mut self, _address: Arc<str>, _request: OutboxRequest) {}
 
-    /// Figures for operators.
+    /// Returns statistics for operators.
     fn status(&self) -> StoreStatus;
 }

@@ -1,7 +1,7 @@
-//! The store in memory: the reference model of what the other stores promise, for tests and simulations.
+//! An in-memory store for tests and simulations. It is the reference model for the other stores.
 //!
-//! One [`Memory`] is the store, with a [`MemoryStore`] handle for each shard. Batches become durable when the test says so, or
-//! at once. A crash keeps what is durable and, of the rest, any prefix of each shard's batches.
+//! A [`Memory`] is the store, and each shard has a [`MemoryStore`] handle to it. Batches become durable immediately or
+//! when the test flushes them. A crash keeps all durable batches and an arbitrary prefix of each shard's other batches.
 #![expect(clippy::disallowed_types, reason = "the handles of all shards and the test share one store, on one thread")]
 
 use crate::image::Image;
@@ -18,10 +18,10 @@ use bytes::Bytes;
 use core::cell::RefCell;
 use packhorse_model::{BrokerId, EntryKey, ShardId};
 
-/// A batch that is not durable.
+/// A submitted batch that is not yet durable.
 #[derive(Debug)]
 struct Waiting {
-    /// Order over all shards.
+    /// The position in the submission order of all shards.
     number: u64,
     ops: Vec<Op>,
     pieces: Vec<Bytes>,
@@ -34,21 +34,21 @@ struct Shard {
     durable: Ticket,
     waiting: VecDeque<Waiting>,
     events: Vec<Event>,
-    /// Large messages that are safe once the disk is waited for.
+    /// `LargeSynced` events to report with the next flush.
     syncing: Vec<Event>,
-    /// Parts of large messages that are held back.
+    /// `LargeLoaded` events that [`Memory::hold_parts`] delays.
     parts: Vec<Event>,
     recovered: Option<Cursor>,
-    /// Branches and what is remembered, as far as it is not told yet.
+    /// Recovered transaction and lane state that has not been returned yet.
     doubt: VecDeque<Recovered>,
 }
 
-/// How far a shard's recovery has come.
+/// The progress of a shard's recovery.
 #[derive(Clone, Copy, Debug)]
 enum Cursor {
     Queues(usize),
     Entries(Option<EntryKey>),
-    /// What there is of transactions, in the shard's `doubt`.
+    /// Returning the items in the shard's `doubt` list.
     Transactions,
 }
 
@@ -70,7 +70,7 @@ struct World {
     status: StoreStatus,
 }
 
-/// The store itself: what a test holds. Cheap to clone; all clones are the same store.
+/// The in-memory store, as a test controls it. Clones are cheap and refer to the same store.
 #[derive(Clone, Debug)]
 pub struct Memory {
     world: Rc<RefCell<World>>,
@@ -84,13 +84,13 @@ pub struct MemoryStore {
 }
 
 impl Memory {
-    /// A new store without any queue, at its first start, for this many shards. `auto`: what is submitted is durable at
-    /// once; otherwise [`Memory::flush`] makes it so.
+    /// Creates an empty store for `shards` shards, in its first run. With `auto`, batches are durable as soon as they
+    /// are submitted. Otherwise [`Memory::flush`] makes them durable.
     pub fn new(shards: u16, auto: bool) -> Memory {
         Memory::remembering(shards, auto, Remember::default())
     }
 
-    /// The same, and it remembers so much of what is completed.
+    /// Like [`Memory::new`], with custom limits on remembered state.
     pub fn remembering(shards: u16, auto: bool, remember: Remember) -> Memory {
         let mut image = Image::new(remember);
         image.start(None, 0);
@@ -123,12 +123,12 @@ impl Memory {
         MemoryStore { world: self.world.clone(), shard: usize::from(shard.0) }
     }
 
-    /// Whether what is submitted from now on is durable at once.
+    /// Sets whether batches submitted from now on are durable immediately.
     pub fn set_auto(&self, auto: bool) {
         self.world.borrow_mut().auto = auto;
     }
 
-    /// Whether parts of large messages that are asked for come only when this is called with `false`, in the order of asking.
+    /// While `hold` is true, delays the replies to large-message reads. Passing `false` releases them in request order.
     pub fn hold_parts(&self, hold: bool) {
         let mut world = self.world.borrow_mut();
         world.hold_parts = hold;
@@ -137,7 +137,8 @@ impl Memory {
         }
     }
 
-    /// Whether files of large messages are safe only when this is called with `false`, whatever else is durable.
+    /// While `hold` is true, large-message files do not become durable, even if batches do. Passing `false` releases
+    /// them.
     pub fn hold_files(&self, hold: bool) {
         let mut world = self.world.borrow_mut();
         world.hold_files = hold;
@@ -151,17 +152,17 @@ impl Memory {
         self.world.borrow().shards.iter().any(|shard| !shard.events.is_empty())
     }
 
-    /// Batches submitted so far, of all shards.
+    /// Returns the number of batches that all shards have submitted.
     pub fn submitted(&self) -> u64 {
         self.world.borrow().submitted
     }
 
-    /// Makes up to `count` more batches of a shard durable; how many it were.
+    /// Makes up to `count` more batches of a shard durable, and returns how many it flushed.
     pub fn flush(&self, shard: ShardId, count: usize) -> usize {
         self.world.borrow_mut().flush(usize::from(shard.0), count)
     }
 
-    /// Makes everything durable that was submitted.
+    /// Makes all submitted batches durable.
     pub fn flush_all(&self) {
         let mut world = self.world.borrow_mut();
         for shard in 0..world.shards.len() {
@@ -169,7 +170,7 @@ impl Memory {
         }
     }
 
-    /// The store fails: nothing more becomes durable, and every shard is told.
+    /// Simulates a store failure: nothing more becomes durable, and every shard gets [`Event::Failed`].
     pub fn fail(&self, what: &str) {
         let mut world = self.world.borrow_mut();
         world.failed = true;
@@ -201,28 +202,29 @@ impl Memory {
         self.world.borrow_mut().capacity = capacity;
     }
 
-    /// Files of large messages, whole or not.
+    /// Returns the number of large-message files, including incomplete ones.
     pub fn large_files(&self) -> usize {
         self.world.borrow().image.large_files()
     }
 
-    /// Parts of transactions of which something went ahead, and nothing is decided.
+    /// Returns the number of transaction parts that were written ahead and are not yet committed, prepared or dropped.
     pub fn parts_ahead(&self) -> usize {
         self.world.borrow().image.parts_ahead()
     }
 
-    /// From now on no file of a large message has more bytes of content than this; 0: they are gone.
+    /// Truncates every large-message file to `length` bytes. A length of 0 deletes the files.
     pub fn cut_large_files(&self, length: usize) {
         self.world.borrow_mut().image.cut_large_files(length);
     }
 
-    /// Broker time, which the next start continues.
+    /// Sets the broker time, from which the next run continues.
     pub fn set_broker_time_ms(&self, now_ms: u64) {
         self.world.borrow_mut().now_ms = now_ms;
     }
 
-    /// What is left after a crash, started again with this many shards. Of the batches that are not durable each shard
-    /// keeps a prefix, which the seed chooses. Handles of this store stay what they were; they belong to a dead process.
+    /// Simulates a crash and returns the store restarted with `shards` shards. Each shard keeps a prefix of its
+    /// non-durable batches, chosen by `seed`. Existing handles still refer to the old store, like those of a dead
+    /// process.
     pub fn crash(&self, shards: u16, seed: u64) -> Memory {
         let crashed_ms = self.world.borrow().now_ms;
         self.end(shards, seed, Some(crashed_ms))
@@ -247,7 +249,7 @@ impl Memory {
         next
     }
 
-    /// An orderly stop, and a start with this many shards.
+    /// Simulates a graceful shutdown and returns the store restarted with `shards` shards.
     pub fn restart(&self, shards: u16) -> Memory {
         self.flush_all();
         self.end(shards, 0, None)
@@ -325,7 +327,7 @@ impl Store for MemoryStore {
         match (op, length) {
             (LargeOp::Chunk { id, .. }, Some(written)) => events.push(Event::LargeWritten { id, written }),
             (LargeOp::End { id }, Some(length)) if at_once => events.push(Event::LargeSynced { id, length }),
-            // The disk takes its time here too: told with the next flush.
+            // Simulates the latency of the sync: the event is reported with the next flush.
             (LargeOp::End { id }, Some(length)) => shard.syncing.push(Event::LargeSynced { id, length }),
             (LargeOp::Begin { .. } | LargeOp::Abort { .. }, _) | (_, None) => {}
         }

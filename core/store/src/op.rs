@@ -1,4 +1,4 @@
-//! Operations: the words in which a shard tells the store what happened.
+//! The operations with which a shard records its state changes in the store.
 
 use crate::{Commit, Decide, Heuristic, LaneOp, Meta, Prepare, TxOps};
 use alloc::boxed::Box;
@@ -8,7 +8,7 @@ use packhorse_model::{
     TxnId, Xid,
 };
 
-/// Bytes within a batch: a range of one of its pieces.
+/// The location of a body in a batch: a range within one of the batch's pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Body {
     /// Index of the piece.
@@ -19,7 +19,7 @@ pub struct Body {
     pub length: u32,
 }
 
-/// Where an Enqueue's content is.
+/// Where the content of an enqueued message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
     /// In this batch.
@@ -33,64 +33,66 @@ pub enum Stored {
     },
 }
 
-/// One atomic operation. What it may depend on was submitted before it.
+/// One atomic operation. Everything that it depends on must have been submitted before it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
     /// A message enters a queue.
     Enqueue {
         /// The queue.
         queue: QueueId,
-        /// Its number there.
+        /// The message's sequence number in the queue.
         sequence: Sequence,
-        /// Its head.
+        /// The message's head.
         head: Head,
-        /// Its content.
+        /// The message's content.
         content: Stored,
-        /// Kept for memory's sake only: recovery skips it.
+        /// Whether the message is stored only to free memory. Recovery skips such messages.
         volatile: bool,
     },
-    /// Entries are gone: acknowledged or purged. The range is closed; numbers in it that name no entry are no error.
+    /// Removes an inclusive range of entries that were acknowledged or purged. Sequence numbers without an entry are
+    /// ignored.
     Acknowledge {
         /// The queue.
         queue: QueueId,
-        /// First number.
+        /// The first sequence number.
         first: Sequence,
-        /// Last number.
+        /// The last sequence number.
         last: Sequence,
     },
-    /// An entry came back after a delivery that counts, or a suspect after any delivery: it is a suspect no more.
+    /// An entry was returned after a delivery that counts, or a suspect was returned after any delivery. The entry is
+    /// no longer a suspect.
     Redeliver {
         /// The entry.
         entry: EntryKey,
-        /// Earlier deliveries from now on, absolute.
+        /// The new delivery count.
         deliveries: u32,
-        /// Attempts from now on, absolute.
+        /// The new attempt count.
         attempts: u32,
-        /// The whole overlay from now on, when this return changed it.
+        /// The complete new overlay, if the return changed it.
         overlay: Option<Box<Overlay>>,
     },
-    /// An entry leaves one queue and enters another, body by reference, one record for both sides.
+    /// Moves an entry to another queue in one record. The body is referenced, not copied.
     Relocate {
-        /// Where it was.
+        /// The entry's old key.
         from: EntryKey,
-        /// Where it is now.
+        /// The entry's new key.
         to: EntryKey,
-        /// The head there.
+        /// The head in the target queue.
         head: Head,
-        /// Earlier deliveries there.
+        /// The delivery count in the target queue.
         deliveries: u32,
-        /// Attempts there.
+        /// The attempt count in the target queue.
         attempts: u32,
-        /// The overlay there, with the reason.
+        /// The overlay in the target queue, including the reason for the move.
         overlay: Box<Overlay>,
     },
-    /// From now on entries of this range may have been dispatched.
+    /// Records that entries in this range may be dispatched from now on, so that recovery flags them as redelivered.
     DispatchMark {
         /// The queue.
         queue: QueueId,
-        /// First number of the range.
+        /// The first sequence number of the range.
         first: Sequence,
-        /// How many numbers.
+        /// The length of the range.
         count: u32,
     },
     /// The queue's earlier dispatch marks cover nothing any more, because the outcome of every delivery is recorded.
@@ -98,64 +100,67 @@ pub enum Op {
         /// The queue.
         queue: QueueId,
     },
-    /// Suspects (`docs/decisions/0010-poison-guard.md`) of this range are about to be dispatched, and no others are. The range is
-    /// closed; numbers in it that name no suspect are no error.
+    /// Records exactly which suspects (`docs/decisions/0010-poison-guard.md`) are about to be dispatched. The range is
+    /// inclusive, and sequence numbers that are not suspects are ignored.
     ExactMark {
         /// The queue.
         queue: QueueId,
-        /// First number.
+        /// The first sequence number.
         first: Sequence,
-        /// Last number.
+        /// The last sequence number.
         last: Sequence,
-        /// Broker time, ms; with [`crate::PASSED`] that at which they were dispatched, and they have passed since.
+        /// Broker time of the dispatch, in ms. If [`crate::PASSED`] is set, the suspects have since passed their
+        /// probation.
         at_ms: u64,
     },
-    /// A queue exists. Sequences below `reserved` may be drawn from now on.
+    /// Creates a queue.
     QueueCreate {
-        /// Its id, never used before. A transient id does not count towards [`crate::Recovered::NextQueueId`].
+        /// The queue's id, never used before. A transient id does not count towards [`crate::Recovered::NextQueueId`].
         id: QueueId,
-        /// Its name.
+        /// The queue's name.
         name: QueueName,
-        /// Its settings.
+        /// The queue's settings.
         settings: QueueSettings,
-        /// See above.
+        /// The queue may assign sequence numbers below this one.
         reserved: Sequence,
     },
-    /// Settings of a queue from now on.
+    /// Replaces a queue's settings.
     QueueChange {
         /// The queue.
         id: QueueId,
         /// All settings.
         settings: QueueSettings,
     },
-    /// A queue and all its entries are gone, and parts of transactions in it. A branch in doubt stays, without its part there; that
-    /// should have been rolled back by force before ([`crate::HeuristicOutcome::PartRolledBack`]), for only then it is known as lost.
+    /// Deletes a queue with its entries and all transaction parts in it. An in-doubt branch remains, without its part
+    /// in this queue. That part should first be rolled back by force ([`crate::HeuristicOutcome::PartRolledBack`]),
+    /// because only then is its loss recorded.
     QueueDelete {
         /// The queue.
         id: QueueId,
     },
-    /// Sequences below `up_to` may be drawn from now on. A start begins at the highest `up_to` recorded.
+    /// Reserves sequence numbers. The next startup continues at the highest recorded `up_to`.
     Reserve {
         /// The queue.
         queue: QueueId,
-        /// See above.
+        /// The queue may assign sequence numbers below this one.
         up_to: Sequence,
     },
-    /// A producer numbers its messages ([`crate::RecoveredProducer`]). In a queue that is not there it is nothing.
+    /// Records the state of a producer that numbers its messages ([`crate::RecoveredProducer`]). Ignored if the queue
+    /// does not exist.
     Producer {
         /// The queue.
         queue: QueueId,
-        /// Which.
+        /// The producer.
         producer: ProducerId,
-        /// It sends nothing below again, or nothing is known of that.
+        /// Numbers below this are no longer tracked: the producer will not resend them, or their state is unknown.
         floor: u64,
-        /// The number of a message that enters the queue in this batch; nothing, if the producer is not known. `None`: it is known
-        /// from now on, and nothing of it was stored from the floor on.
+        /// The number of a message that this batch enqueues. It is ignored if the producer is not registered. `None`
+        /// registers the producer, and states that none of its numbers from `floor` on has been stored.
         stored: Option<u64>,
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// A message that enters the queue in this batch has this duplicate id. In a queue that is not there it is nothing.
+    /// Records the duplicate id of a message that this batch enqueues. Ignored if the queue does not exist.
     DuplicateId {
         /// The queue.
         queue: QueueId,
@@ -164,10 +169,10 @@ pub enum Op {
         /// Broker time, ms.
         at_ms: u64,
     },
-    /// Operations of a transaction that go ahead of its record.
+    /// Writes operations of a transaction ahead of its commit or prepare record.
     TxOps(Box<TxOps>),
-    /// No record will name what went ahead of a transaction in a queue: it was rolled back. Nothing of it is kept, and if the
-    /// transaction works there again, its records count from 0.
+    /// Discards what a transaction wrote ahead in a queue, because it was rolled back. If the transaction writes ahead
+    /// in that queue again, its record numbers restart at 0.
     TxDrop {
         /// The transaction.
         txn: TxnId,
@@ -180,9 +185,9 @@ pub enum Op {
     Prepare(Box<Prepare>),
     /// A prepared branch is decided by its transaction manager.
     Decide(Box<Decide>),
-    /// A prepared branch is decided by an operator, or after one had a hand in it.
+    /// A prepared branch is decided by an operator, or by its transaction manager after an operator rolled back a part.
     Heuristic(Box<Heuristic>),
-    /// Neither the branch nor a memory of it is kept.
+    /// Deletes a branch and any remembered outcome for its xid.
     Forget {
         /// The branch.
         xid: Xid,
@@ -192,9 +197,9 @@ pub enum Op {
     Reinsert {
         /// The key.
         entry: EntryKey,
-        /// Its head.
+        /// The message's head.
         head: Head,
-        /// Its content.
+        /// The message's content.
         content: Stored,
     },
     /// A lane changes. Submitted by the shard that owns the lane's queue.
@@ -214,8 +219,8 @@ impl Op {
         }
     }
 
-    /// Whether somebody may be waiting for this operation to be durable. Batches of only the others may wait up to 5 ms for
-    /// company.
+    /// Returns whether a caller may be waiting for this operation to become durable. A batch without urgent operations
+    /// may wait up to 5 ms to share a flush.
     pub fn urgent(&self) -> bool {
         match self {
             Op::Acknowledge { .. }
@@ -245,27 +250,27 @@ impl Op {
     }
 }
 
-/// A step in the life of a large message's file.
+/// An operation on a large message's file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LargeOp {
-    /// The file begins; nothing is at this id yet.
+    /// Creates the file. The id must be unused.
     Begin {
         /// The file.
         id: LargeId,
     },
-    /// Bytes at the end. Answered by [`crate::Event::LargeWritten`] when written.
+    /// Appends bytes. [`crate::Event::LargeWritten`] reports when they are written.
     Chunk {
         /// The file.
         id: LargeId,
         /// The bytes.
         bytes: Bytes,
     },
-    /// The file is whole: sync it and its directory entry. Answered by [`crate::Event::LargeSynced`].
+    /// Completes the file, and syncs it and its directory entry. The reply is [`crate::Event::LargeSynced`].
     End {
         /// The file.
         id: LargeId,
     },
-    /// The file is not wanted: its delivery was aborted. It may be removed.
+    /// Abandons the file because its transfer was aborted. The store may remove it.
     Abort {
         /// The file.
         id: LargeId,

@@ -23,7 +23,7 @@ pub struct OtherNode {
     pub virtual_queues: Vec<String>,
 }
 
-/// What the store says about one address.
+/// An outbox event for one address, sent by the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutboxEvent {
     /// Rows are waiting. This is not repeated before [`OutboxRequest::Close`].
@@ -41,7 +41,7 @@ pub enum OutboxEvent {
     },
 }
 
-/// What the broker says about one address.
+/// An outbox request for one address, sent by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutboxRequest {
     /// Asks for at most this many rows.

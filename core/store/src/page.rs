@@ -19,7 +19,7 @@ pub struct Summary {
     pub last: Sequence,
     /// The number of entries.
     pub count: u64,
-    /// The length of their contents.
+    /// The total content length in bytes.
     pub bytes: u64,
     /// The earliest time of arrival.
     pub arrived_ms: u64,
@@ -82,7 +82,7 @@ impl Summary {
     }
 }
 
-/// Entries that a start does not list one by one.
+/// A group of entries that recovery summarizes instead of listing them individually.
 ///
 /// Pages may overlap each other and listed entries in range, but every entry is recovered exactly once. A page has no
 /// suspect, and no entry that a branch holds, that is moving over a lane, or whose overlay says that it is leaving.

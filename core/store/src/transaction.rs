@@ -1,7 +1,8 @@
-//! Words for transactions: what their records carry, and what a start recovers of them.
+//! The contents of transaction records, and the transaction state that recovery returns.
 //!
-//! A transaction's work in one queue is its *part*. Where a part has much, most of it goes ahead in [`TxOps`] of about a MiB each, so
-//! that no record is long; the record that decides says how much went ahead, and a log in which less is found is damaged.
+//! A transaction's work in one queue is its *part*. Most of a large part is *written ahead* in [`TxOps`] records of
+//! about 1 MiB, so that no record is long. The commit or prepare record states how much was written ahead, and a log
+//! that contains less is corrupt.
 
 use crate::{Batch, Body, Stored};
 use alloc::boxed::Box;
@@ -16,96 +17,99 @@ use packhorse_model::{Content, DuplicateId, Head, Overlay, ProducerId, QueueId, 
 pub enum TxnOp {
     /// A persistent message that the transaction adds.
     Enqueue {
-        /// Which of the part's adds, from 0; those of messages that are not persistent count too, and have no operation. Its number
-        /// will be that of the part's first add + this.
+        /// The zero-based position among the messages that the part adds. Non-persistent messages use up an index but
+        /// have no operation. The message's sequence number will be the part's first sequence number plus this index.
         index: u32,
-        /// Its head.
+        /// The message's head.
         head: Head,
-        /// Its content.
+        /// The message's content.
         content: Stored,
     },
-    /// A delivery of a stored entry ends in the transaction, which keeps the entry from others.
+    /// The transaction settles a delivery of a stored entry, and withholds the entry from other consumers.
     Acknowledge {
         /// The entry.
         sequence: Sequence,
-        /// Earlier deliveries once a rollback brings it back, raised by the one that has ended.
+        /// The delivery count after a rollback, including the settled delivery.
         deliveries: u32,
-        /// Attempts once a rollback brings it back.
+        /// The attempt count after a rollback.
         attempts: u32,
-        /// What a commit makes of it; `None`: it is acknowledged, and gone.
+        /// How a commit returns the entry to its queue. `None` means that a commit removes it.
         redelivery: Option<Arc<Redelivery>>,
     },
-    /// A message that the transaction adds has this number. It counts as [`crate::Op::Producer`] does once the transaction is committed,
-    /// at the time of the record that says so.
+    /// The producer's number for a message that the transaction adds. On commit it takes effect like
+    /// [`crate::Op::Producer`], with the time of the committing record.
     Number {
-        /// Whose.
+        /// The producer.
         producer: ProducerId,
-        /// The number.
+        /// The message's number.
         number: u64,
-        /// The producer sends nothing below again, or nothing is known of that.
+        /// Numbers below this are no longer tracked: the producer will not resend them, or their state is unknown.
         floor: u64,
     },
-    /// The same of a message with a duplicate id, and [`crate::Op::DuplicateId`].
+    /// The duplicate id of a message that the transaction adds. On commit it takes effect like
+    /// [`crate::Op::DuplicateId`].
     DuplicateId(DuplicateId),
 }
 
 impl TxnOp {
-    /// Whether it adds or removes a message.
+    /// Returns whether the operation adds or removes a message.
     #[must_use]
     pub fn counts(&self) -> bool {
         !matches!(self, TxnOp::Number { .. } | TxnOp::DuplicateId(_))
     }
 }
 
-/// At the commit the entry comes back as [`crate::Op::Redeliver`] says it: it was released, modified or rejected. A rejected one
-/// has an overlay that leaves ([`packhorse_model::DeadLetter::leaving`]).
+/// The state of an entry that was released, modified or rejected in a transaction. The commit applies it like
+/// [`crate::Op::Redeliver`]. A rejected entry's overlay marks it as leaving for the dead-letter queue
+/// ([`packhorse_model::DeadLetter::leaving`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redelivery {
-    /// Earlier deliveries from then on.
+    /// The new delivery count.
     pub deliveries: u32,
-    /// Attempts from then on.
+    /// The new attempt count.
     pub attempts: u32,
-    /// The whole overlay from then on, if the outcome changes it.
+    /// The complete new overlay, if the outcome changes it.
     pub overlay: Option<Box<Overlay>>,
 }
 
-/// What of a part was written before the record that names it.
+/// How much of a part was written ahead of its commit or prepare record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ahead {
-    /// Records.
+    /// Number of [`TxOps`] records.
     pub records: u32,
-    /// Operations in them, but for numbers.
+    /// Number of operations in those records that add or remove a message.
     pub ops: u64,
-    /// Bytes of bodies in them; a large message has none.
+    /// Total body bytes in those records. Large messages count as 0.
     pub bytes: u64,
 }
 
-/// Numbers that a queue drew for a part's adds, one after the other.
+/// The consecutive sequence numbers that a queue assigned to the messages that a part adds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbers {
-    /// That of the first add.
+    /// The first sequence number.
     pub first: Sequence,
-    /// How many.
+    /// The number of messages.
     pub count: u32,
 }
 
-/// A transaction's part in a queue, as far as it did not go ahead.
+/// A transaction's part in one queue, without the operations that were written ahead.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TxnPart {
-    /// In the order in which they came.
+    /// The operations, in their original order.
     pub ops: Vec<TxnOp>,
-    /// On the way between shards: what the bodies of `ops` refer to. In a batch empty, for they refer to the batch's pieces.
+    /// The buffers that the bodies in `ops` refer to while the part travels between shards. Empty once the part is in a
+    /// batch, where the bodies refer to the batch's pieces.
     pub pieces: Vec<Bytes>,
-    /// What went ahead.
+    /// How much of the part was written ahead.
     pub ahead: Ahead,
-    /// With a commit: the numbers of its adds, if it has any.
+    /// For a commit, the sequence numbers of the added messages, if there are any.
     pub numbers: Option<Numbers>,
-    /// On the way between shards: messages that it does not add after all, because they are there already.
+    /// Messages that were dropped from the part as duplicates. Only used while the part travels between shards.
     pub duplicates: Figures,
 }
 
 impl TxnPart {
-    /// Hands the bodies over to a batch, without a copy.
+    /// Moves the part's bodies into `batch` without copying them.
     pub fn hand_over(&mut self, batch: &mut Batch) {
         let pieces: Vec<u32> = self.pieces.drain(..).map(|piece| batch.share_piece(piece)).collect();
         for op in &mut self.ops {
@@ -116,60 +120,65 @@ impl TxnPart {
     }
 }
 
-/// Operations of a part that go ahead. Kept under the transaction until a record names it, or [`crate::Op::TxDrop`] says that none will,
-/// or a start, which drops what none names.
-/// They mean nothing before: an entry that they remove is like any other. In a queue that is not there, here as in the records below,
-/// a part is nothing: the queue was deleted meanwhile.
+/// Operations of a part that are written ahead of the commit or prepare record.
+///
+/// The store keeps them until that record refers to them or [`crate::Op::TxDrop`] discards them. Recovery drops any
+/// that no record refers to. Until then they have no effect, so an entry that they remove is still an ordinary entry.
+///
+/// In this and all other transaction records, a part is ignored if its queue has been deleted meanwhile.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TxOps {
     /// The transaction.
     pub txn: TxnId,
     /// The queue.
     pub queue: QueueId,
-    /// Which record of the part, from 0.
+    /// The zero-based position of this record within the part.
     pub record: u32,
     /// The operations.
     pub ops: Vec<TxnOp>,
 }
 
-/// Everything that the transaction did happens.
+/// Commits a transaction: all of its operations take effect.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Commit {
     /// The transaction.
     pub txn: TxnId,
-    /// By queue, in the order of ids.
+    /// The parts, sorted by queue id.
     pub parts: Vec<(QueueId, TxnPart)>,
-    /// Names the commit: the store remembers it.
+    /// Identifies the commit. The store remembers it for status queries.
     pub token: Option<Token>,
-    /// A branch committed in one phase: the store remembers it.
+    /// The xid of a branch that commits in one phase. The store remembers the outcome.
     pub xid: Option<Xid>,
     /// Broker time, ms.
     pub at_ms: u64,
 }
 
-/// A part in figures.
+/// The operation counts and size of a part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
-    /// Messages that it adds.
+    /// Number of messages added.
     pub adds: u64,
-    /// Messages that it removes.
+    /// Number of messages removed.
     pub removes: u64,
-    /// Bytes of the messages that it adds.
+    /// Total size of the added messages, in bytes.
     pub bytes: u64,
 }
 
-/// The branch is in doubt: its bodies are kept, what it removes is *held*. A held entry stays, is no suspect any more, is not touched by
-/// marks, and is not loaded. When the branch commits it is acknowledged, or comes back as the operation's [`Redelivery`] says; when it
-/// rolls back it comes back with the numbers that the operation names.
+/// Prepares a branch, which is then in doubt. The store keeps the bodies that it adds, and *holds* the entries that it
+/// removes.
+///
+/// A held entry stays stored, is no longer a suspect, is unaffected by dispatch marks, and is not loaded. A commit
+/// removes it, or returns it as the operation's [`Redelivery`] specifies. A rollback returns it with the operation's
+/// delivery and attempt counts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Prepare {
     /// The transaction.
     pub txn: TxnId,
     /// The branch.
     pub xid: Xid,
-    /// The client.
+    /// The name of the client that started the branch.
     pub client: Arc<str>,
-    /// By queue, in the order of ids: the part, and the whole of it in figures, with what is not persistent.
+    /// The parts, sorted by queue id. Each has the totals for the whole part, including non-persistent messages.
     pub parts: Vec<(QueueId, TxnPart, Figures)>,
     /// Wall clock, ms.
     pub wall_ms: i64,
@@ -177,46 +186,47 @@ pub struct Prepare {
     pub at_ms: u64,
 }
 
-/// A prepared branch is decided, and remembered.
+/// Commits or rolls back a prepared branch. The store remembers the outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decide {
     /// The branch.
     pub xid: Xid,
-    /// What it added happens; else what it removed comes back.
+    /// True to commit. False discards the added messages and returns the removed ones.
     pub commit: bool,
-    /// With a commit, the numbers of each queue's adds.
+    /// For a commit, the sequence numbers of the messages added to each queue.
     pub numbers: Vec<(QueueId, Numbers)>,
     /// Broker time, ms.
     pub at_ms: u64,
 }
 
-/// What an operator made of a branch.
+/// The outcome of an operator's decision for a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeuristicOutcome {
     /// Committed.
     Committed,
     /// Rolled back.
     RolledBack,
-    /// One part was rolled back before, the rest as decided now.
+    /// One part was rolled back earlier, and the others follow this decision.
     Mixed,
     /// The part in this queue is rolled back; the rest stays in doubt.
     PartRolledBack(QueueId),
 }
 
-/// As [`Decide`], but the branch stays, without contents, until [`crate::Op::Forget`]; see also [`HeuristicOutcome::PartRolledBack`].
+/// Like [`Decide`], but the branch stays, without its parts, until [`crate::Op::Forget`]. The exception is
+/// [`HeuristicOutcome::PartRolledBack`], which ends only one part.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Heuristic {
     /// The branch.
     pub xid: Xid,
-    /// How it ended.
+    /// The heuristic outcome.
     pub outcome: HeuristicOutcome,
-    /// What becomes of the parts that it has.
+    /// Whether the branch's remaining parts are committed.
     pub commit: bool,
-    /// With a commit, the numbers of each queue's adds.
+    /// For a commit, the sequence numbers of the messages added to each queue.
     pub numbers: Vec<(QueueId, Numbers)>,
-    /// Who decided.
+    /// The operator's name.
     pub who: String,
-    /// Why.
+    /// The operator's reason.
     pub reason: String,
     /// Wall clock, ms.
     pub wall_ms: i64,
@@ -224,127 +234,135 @@ pub struct Heuristic {
     pub at_ms: u64,
 }
 
-/// A part of a branch that an operator rolled back alone.
+/// A part of a branch that an operator rolled back separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostPart {
     /// The queue.
     pub queue: QueueId,
-    /// Who decided.
+    /// The operator's name.
     pub who: String,
-    /// Why.
+    /// The operator's reason.
     pub reason: String,
     /// Wall clock, ms.
     pub wall_ms: i64,
 }
 
-/// A recovered branch: in doubt, or decided by an operator and not forgotten.
+/// A recovered branch that is in doubt, or heuristically decided and not yet forgotten.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecoveredBranch {
-    /// Its id, as in its operations.
+    /// The transaction id, which its [`RecoveredOp`]s also carry.
     pub txn: TxnId,
-    /// Its name.
+    /// The branch's xid.
     pub xid: Xid,
-    /// The client.
+    /// The name of the client that started the branch.
     pub client: Arc<str>,
     /// Wall clock of the prepare, ms.
     pub wall_ms: i64,
     /// Broker time of the prepare, ms.
     pub at_ms: u64,
-    /// Parts in doubt, as far as they survived; none of which nothing did.
+    /// The totals of the surviving operations in each in-doubt part. Parts without surviving operations are omitted.
     pub parts: Vec<(QueueId, Figures)>,
     /// Parts that an operator rolled back.
     pub lost: Vec<LostPart>,
-    /// Operations of messages that are not persistent: they did not survive. As at the prepare, whatever became of parts since.
+    /// Number of operations that were lost because their messages were not persistent. It refers to the branch as
+    /// prepared, regardless of what happened to its parts later.
     pub volatile: u64,
-    /// An operator's decision of the whole: never [`HeuristicOutcome::PartRolledBack`], for which see `lost`.
+    /// An operator's decision for the whole branch. Never [`HeuristicOutcome::PartRolledBack`], which is listed in
+    /// `lost`.
     pub decided: Option<Box<Heuristic>>,
 }
 
-/// A recovered operation of a branch in doubt, for the shard of its queue.
+/// A recovered operation of an in-doubt branch. It is returned to the shard that owns the queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecoveredOp {
     /// The transaction.
     pub txn: TxnId,
     /// The queue.
     pub queue: QueueId,
-    /// What it does.
+    /// The operation.
     pub op: RecoveredWork,
 }
 
-/// See [`RecoveredOp`].
+/// The recovered form of a [`TxnOp`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum RecoveredWork {
-    /// A message to be added. It is not in memory: its content has buffer 0.
+    /// A message that the branch adds. Its body is not in memory, which buffer 0 in `content` indicates.
     Enqueue {
         /// As in [`TxnOp::Enqueue`].
         index: u32,
-        /// Its head.
+        /// The message's head.
         head: Head,
-        /// Its content's length or file.
+        /// The length of the body, or the file of a large message.
         content: Content,
     },
-    /// An entry to be removed, recovered before as an entry, with the numbers that it had when it was dispatched: marks do not touch it.
+    /// An entry that the branch removes. The entry itself was recovered earlier, with the counts that it had when it
+    /// was dispatched, because dispatch marks do not affect it.
     Acknowledge {
-        /// As in [`TxnOp::Acknowledge`].
+        /// The entry's sequence number.
         sequence: Sequence,
-        /// See there.
+        /// The delivery count after a rollback.
         deliveries: u32,
-        /// See there.
+        /// The attempt count after a rollback.
         attempts: u32,
-        /// See there.
+        /// How a commit returns the entry to its queue. `None` means that a commit removes it.
         redelivery: Option<Arc<Redelivery>>,
     },
     /// See [`TxnOp::Number`].
     Number {
-        /// Whose.
+        /// The producer.
         producer: ProducerId,
-        /// The number.
+        /// The message's number.
         number: u64,
-        /// See there.
+        /// The producer's floor, below which numbers are no longer tracked.
         floor: u64,
     },
     /// See [`TxnOp::DuplicateId`].
     DuplicateId(DuplicateId),
 }
 
-/// What is remembered of a client's commits.
+/// The remembered commits of a client session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredSession {
     /// The session.
     pub session: packhorse_model::ClientSession,
-    /// Numbers below are forgotten.
+    /// Commit numbers below this are forgotten.
     pub floor: u64,
-    /// Runs of committed numbers, closed, ascending.
+    /// Inclusive ranges of committed numbers, in ascending order.
     pub runs: Vec<(u64, u64)>,
-    /// Broker time of its last commit, ms.
+    /// Broker time of the session's last commit, in ms.
     pub used_ms: u64,
 }
 
-/// How much a store remembers of what is completed. Of branches it never remembers what the home of transactions has forgotten.
+/// Limits on how long and how many branch outcomes, client sessions, producers and duplicate ids a store remembers. The
+/// store must never remember a branch outcome that the transaction home has forgotten.
 ///
-/// What is as old as the bound, by the time of a record before it adds something to remember or by that of a start, is forgotten. Beyond the
-/// count those with the lowest times go first: of branches with the same time the one whose record came first, of sessions that with the
-/// lowest name. A session that is not known begins with its first number as its floor, before which nothing is said: it may have
-/// been forgotten. A message of a producer that is not known says nothing: a record without a message makes it known, with its floor.
+/// - An item expires when it reaches its age limit. Ages are checked at startup and, against the record's time, before
+///   a record adds an item.
+/// - Above the count limit, the oldest items are evicted first. Ties between branches go to the earlier record, and
+///   ties between sessions to the lower id.
+/// - An unknown session may be a forgotten one, so its first commit number becomes its floor, and lower numbers stay
+///   unknown.
+/// - A message number from an unknown producer is ignored. A record without a message registers the producer and its
+///   floor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remember {
     /// How long the outcome of a completed branch is remembered, ms of broker time.
     pub branches_ms: u64,
-    /// How many of them.
+    /// Maximum number of remembered branch outcomes.
     pub branches_max: u32,
     /// How long a client's session is remembered after its last commit, ms of broker time.
     pub sessions_ms: u64,
-    /// How many of them.
+    /// Maximum number of remembered sessions.
     pub sessions_max: u32,
-    /// Most gaps among the committed numbers of one; beyond that the lowest are forgotten. The same holds for a producer's.
+    /// Maximum gaps between the numbers of one session or producer. Beyond that, the lowest numbers are forgotten.
     pub gaps_max: u32,
     /// How long a producer that numbers its messages is remembered after its last use, ms of broker time.
     pub producers_ms: u64,
-    /// How many of them, each in each queue.
+    /// Maximum number of remembered producers over all queues. A producer counts once for each queue that it uses.
     pub producers_max: u32,
     /// How long a duplicate id is remembered after its message was stored, ms of broker time.
     pub ids_ms: u64,
-    /// How many of them, each in each queue.
+    /// Maximum number of remembered duplicate ids over all queues. An id counts once for each queue that has it.
     pub ids_max: u32,
 }
 

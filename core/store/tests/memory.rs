@@ -1,4 +1,4 @@
-//! The memory store passes the contract, with batches durable at once and with batches durable when settled.
+//! Runs the contract against the memory store, with both immediate and deferred flushes.
 
 use packhorse_model::ShardId;
 use packhorse_store::contract::{FEW, StoreUnderTest};
@@ -66,7 +66,7 @@ mod paged {
     });
 }
 
-/// With the bounds of a store of which nobody wants others.
+/// Runs the contract with the default limits on remembered state.
 mod with_the_usual_memory {
     use super::*;
 

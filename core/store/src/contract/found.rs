@@ -1,6 +1,6 @@
-//! What a start of a store finds, gathered and compared, and what must be so of whatever is found.
+//! Collects the state that a store recovers, and checks the invariants that must always hold for it.
 //!
-//! Must not know: the rules.
+//! This module must not depend on individual rules.
 
 use super::StoreUnderTest;
 use crate::{
@@ -14,7 +14,7 @@ use packhorse_model::{
     Sequence, ShardId, TxnId, Xid,
 };
 
-/// All that a start finds, over all shards.
+/// The recovered state of all shards.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Found {
     pub(super) queues: BTreeMap<QueueId, (QueueName, QueueSettings, Sequence, Sequence)>,
@@ -78,7 +78,7 @@ impl Found {
         }
     }
 
-    /// What must be so of whatever is found.
+    /// Asserts the invariants of any recovered state.
     pub(super) fn check(&self) {
         for (id, (.., next, reserved)) in &self.queues {
             assert!(next < reserved, "queue {id} may draw numbers");
@@ -118,7 +118,7 @@ impl Found {
     }
 }
 
-/// Content that a start tells of: not in memory.
+/// Returns content as recovery reports it, without the body in memory.
 pub(super) fn not_in_memory(length: usize) -> Content {
     Content::Body(Resident { buffer: 0, offset: 0, length: length as u32 })
 }
@@ -138,7 +138,7 @@ pub(super) fn figures_of(part: &[RecoveredWork]) -> Figures {
     figures
 }
 
-/// Whose a recovered thing is, and its place in the order of recovery.
+/// Returns a recovered item's rank in the recovery order, and the queue that it belongs to.
 pub(super) fn kind(thing: &Recovered) -> (u8, Option<QueueId>) {
     match thing {
         Recovered::Queue { .. } | Recovered::NextQueueId(_) => (0, None),

@@ -1,4 +1,4 @@
-//! Random histories: whatever happened, a crash leaves the fold of some prefix of each shard's batches.
+//! Random histories. After any crash, the recovered state must equal the replay of some prefix of each shard's batches.
 
 mod transactor;
 
@@ -16,11 +16,12 @@ use bytes::Bytes;
 use packhorse_model::{EntryKey, QueueId, Sequence, ShardId};
 use transactor::{Transactor, transact};
 
-/// Two queues for each shard, and one with a line for each batch, which tells how many batches survived.
+/// Each shard has two queues for random operations, and a third that gets one entry per batch to show how many batches
+/// survived.
 const SHARDS: u16 = 2;
 const QUEUES: [[QueueId; 3]; 2] = [[QueueId(2), QueueId(4), QueueId(6)], [QueueId(3), QueueId(5), QueueId(7)]];
 
-/// A generator for the test's choices.
+/// The test's seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -30,22 +31,22 @@ impl Dice {
     }
 }
 
-/// What a history may do next.
+/// Tracks which operations are valid next.
 #[derive(Default)]
 struct State {
-    /// Where each queue's numbers go on; the lines of the third queue count batches.
+    /// The next sequence number of each queue. For each shard's third queue, this counts batches.
     next: [[Sequence; 3]; 2],
-    /// What each queue has and nobody has removed.
+    /// The entries of each queue that are still available.
     alive: [[Vec<Sequence>; 3]; 2],
-    /// Entries that came or changed, and it may not be durable.
+    /// Entries that were added or changed by a batch that may not be durable yet.
     fresh: BTreeSet<EntryKey>,
-    /// Entries that are there once a record of the other shard is durable.
+    /// Entries that become available once a record of the other shard is durable.
     later: Vec<EntryKey>,
     transactor: Transactor,
 }
 
 impl State {
-    /// A run begins, with what was found.
+    /// Resets the state for a new run from what was recovered.
     fn begin(&mut self, found: &Found, run: u64, now_ms: u64) {
         let transactor = Transactor::new(found, run, now_ms, &self.transactor);
         *self = State { transactor, ..State::default() };
@@ -62,7 +63,7 @@ impl State {
     }
 }
 
-/// A batch as it was submitted.
+/// A copy of a submitted batch.
 #[derive(Clone)]
 struct Said {
     shard: u16,
@@ -70,8 +71,8 @@ struct Said {
     pieces: Vec<Bytes>,
 }
 
-/// Random batches over two shards with crashes and stops between; after each start the store is compared with the fold of
-/// what survived.
+/// Submits random batches on two shards, with crashes and restarts in between. After each startup, the store must match
+/// the reference replay of the surviving batches.
 pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut met = [0usize; 9];
     for seed in 0..24 {
@@ -80,7 +81,7 @@ pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>)
     assert!(!met.contains(&0), "histories meet all that there is of transactions and producers: {met:?}");
 }
 
-/// Counts what a start tells of transactions and producers.
+/// Counts the kinds of transaction and producer state that were recovered, to check the test's coverage.
 fn meet(found: &Found, met: &mut [usize; 9]) {
     let branches = found.branches.values();
     let doubt = branches.clone().filter(|b| b.decided.is_none());
@@ -104,7 +105,7 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]
     image.start(None, store.handle(ShardId(0)).started_at_ms());
     let mut build = Build::default();
     for (n, name) in ["a", "b", "c", "d", "e", "f"].into_iter().enumerate() {
-        // Ids are drawn ascending.
+        // Queues must be created in ascending id order.
         build = build.queue(QUEUES[n % 2][n / 2], name);
     }
     let (ops, pieces) = build.0.clone().into_parts();
@@ -152,7 +153,7 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]
                 image.apply(&batch.ops, &batch.pieces);
             }
         }
-        // Exact marks are young at whatever time the crash comes.
+        // The exact marks have times in the far future, so they count as recent for any crash time.
         image.start((!orderly).then_some(0), store.handle(ShardId(0)).started_at_ms());
         let expected = facts(&image);
         meet(&found, met);
@@ -174,7 +175,8 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]
     }
 }
 
-/// A random batch of a shard: enqueues, acknowledgements, redeliveries, moves within the shard, marks, transactions, and its line.
+/// Generates a random batch: enqueues, acknowledgements, redeliveries, moves within the shard, marks and transactions,
+/// plus the entry that counts the batch.
 fn batch(dice: &mut Dice, shard: usize, state: &mut State) -> Build {
     let mut build = Build::default();
     let draw = |state: &mut State, queue: usize| {
@@ -237,7 +239,7 @@ fn batch(dice: &mut Dice, shard: usize, state: &mut State) -> Build {
     build.enqueue(QUEUES[shard][2], line, b"line")
 }
 
-/// What a start over this image finds.
+/// Returns the state that recovery would report for `image`.
 fn facts(image: &Image) -> Found {
     let mut found = Found::default();
     let things = image.recover_queues().into_iter().chain(image.recover_transactions(|_| true, true));

@@ -1,4 +1,4 @@
-//! Duplicate ids of messages: which are known, and for how long ([`crate::Remember`]).
+//! Rules for duplicate ids: what a store remembers, and for how long ([`crate::Remember`]).
 
 use super::remembered::now_ms;
 use super::transactions::{Do, add, from, numbered, part, told, txn, unnamed, xid};
@@ -7,7 +7,7 @@ use crate::Op;
 use alloc::vec::Vec;
 use packhorse_model::{DuplicateId, QueueId};
 
-/// An id that sorts as its number.
+/// Returns a duplicate id that sorts by `n`.
 pub(super) fn duplicate(n: u64) -> DuplicateId {
     let mut id = [3; 16];
     id[..8].copy_from_slice(&n.to_be_bytes());
@@ -24,7 +24,8 @@ fn ids(found: &Found) -> Vec<(QueueId, DuplicateId, u64)> {
     found.ids.iter().map(|((queue, id), at_ms)| (*queue, *id, *at_ms)).collect()
 }
 
-/// An id and its message are one: after a crash both are there or neither is. Ids go with their queue.
+/// A duplicate id and its message are stored atomically: a crash keeps both or neither. Deleting a queue deletes its
+/// ids.
 pub fn ids_come_with_their_messages<S: StoreUnderTest>(make: Make<'_, S>) {
     for seed in 0..8 {
         let mut store = with_queues(make, 2);
@@ -50,7 +51,7 @@ pub fn ids_come_with_their_messages<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// Beyond the count those of the oldest messages are forgotten, whatever their queue, and each after its time.
+/// Above the count limit, the oldest ids are evicted, regardless of their queue. Each id also expires by age.
 pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, max) = (now_ms(&mut store), u64::from(store.remember().ids_max));
@@ -66,7 +67,7 @@ pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     expected.sort_unstable();
     let mut store = store.restart(1);
     assert!(ids(&recover(&mut store, 1)) == expected);
-    // One whose time comes by the record of another is gone.
+    // The time of a new record expires the older ids.
     let keep = store.remember().ids_ms;
     Build::default().id(A, max + 5, t + keep + max).submit(&mut store, 0);
     store.settle();
@@ -76,7 +77,7 @@ pub fn the_last_ids_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     assert!(ids(&recover(&mut store.crash(1, 1), 1)) == expected);
 }
 
-/// In a transaction they count when it is committed, and are kept with what is in doubt.
+/// Duplicate ids in a transaction are recorded when it commits, and stay with a branch while it is in doubt.
 pub fn ids_in_transactions_count_with_them<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);

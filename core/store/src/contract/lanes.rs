@@ -35,7 +35,8 @@ impl Build {
     }
 }
 
-/// Makes a batch durable, then checks what is found after a crash and after an orderly restart with other shards.
+/// Makes a batch durable, then checks the recovered state after a crash and after a graceful restart, each with a
+/// different number of shards.
 fn survive<S: StoreUnderTest>(mut store: S, build: Build, check: impl Fn(&Found)) -> S {
     build.submit(&mut store, 0);
     store.settle();

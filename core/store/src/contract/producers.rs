@@ -1,4 +1,4 @@
-//! What is known of producers that number their messages, and for how long ([`crate::Remember`]).
+//! Rules for producers that number their messages: what a store remembers, and for how long ([`crate::Remember`]).
 
 use super::remembered::{later, now_ms};
 use super::transactions::{
@@ -9,7 +9,7 @@ use crate::{HeuristicOutcome, Op, RecoveredProducer};
 use alloc::vec::Vec;
 use packhorse_model::{ProducerId, QueueId};
 
-/// A name that sorts as its number.
+/// Returns a producer id that sorts by `n`.
 pub(super) fn producer(n: u64) -> ProducerId {
     let mut name = [9; 16];
     name[..8].copy_from_slice(&n.to_be_bytes());
@@ -17,12 +17,12 @@ pub(super) fn producer(n: u64) -> ProducerId {
 }
 
 impl Build {
-    /// A producer is known to a queue from now on.
+    /// Registers a producer with a queue.
     fn opens(self, queue: QueueId, of: u64, floor: u64, at_ms: u64) -> Build {
         self.op(Op::Producer { queue, producer: producer(of), floor, stored: None, at_ms })
     }
 
-    /// A message of a producer has entered a queue.
+    /// Records that a queue stored a numbered message.
     fn stored(self, queue: QueueId, of: u64, floor: u64, number: u64, at_ms: u64) -> Build {
         self.op(Op::Producer { queue, producer: producer(of), floor, stored: Some(number), at_ms })
     }
@@ -36,8 +36,9 @@ fn producers(found: &Found) -> Vec<RecoveredProducer> {
     found.producers.values().cloned().collect()
 }
 
-/// Numbers come back as runs from the floor on, in the shard of their queue, as long as that is there. The floor only rises. Of a producer
-/// that was not announced nothing is known: it may have been forgotten, and higher numbers with it.
+/// Stored numbers are recovered as ranges from the floor on, by the queue's shard, for as long as the queue exists. The
+/// floor never decreases. Numbers from an unregistered producer are ignored, because it may have been forgotten along
+/// with higher numbers.
 pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
@@ -56,7 +57,7 @@ pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         store = if start == 1 { store.restart(shards) } else { store.crash(shards, start as u64) };
         assert_eq!(producers(&recover(&mut store, shards)), all);
     }
-    // A floor within a run cuts it, one beyond all leaves none.
+    // Raising the floor truncates the range that contains it and drops the ranges below it.
     let build = Build::default().stored(A, 1, 6, 8, t + 3).opens(B, 1, 3, t);
     build.submit(&mut store, 0);
     store.settle();
@@ -70,7 +71,7 @@ pub fn numbers_of_producers_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(producers(&recover(&mut store, 2)), [all[2].clone()]);
 }
 
-/// A message and its number are one: after a crash both are there or neither is.
+/// A message and its number are stored atomically: a crash keeps both or neither.
 pub fn a_number_comes_with_its_message<S: StoreUnderTest>(make: Make<'_, S>) {
     for seed in 0..12 {
         let mut store = with_queues(make, 1);
@@ -91,7 +92,7 @@ pub fn a_number_comes_with_its_message<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// Beyond so many gaps a producer's lowest numbers are forgotten, and its floor says so.
+/// Above the gap limit, a producer's lowest numbers are forgotten and its floor rises.
 pub fn a_producer_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, gaps) = (now_ms(&mut store), u64::from(store.remember().gaps_max));
@@ -105,14 +106,14 @@ pub fn a_producer_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = store.crash(1, 1);
     assert_eq!(producers(&recover(&mut store, 1)), [known(A, 1, 10, &runs(1, gaps + 2), t)]);
     named(gaps + 2, gaps + 4).submit(&mut store, 0);
-    // It is forgotten, and stays so.
+    // Storing a forgotten number again does not restore it.
     Build::default().stored(A, 1, 0, 10, t).submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(1, 1);
     assert_eq!(producers(&recover(&mut store, 1)), [known(A, 1, 22, &runs(3, gaps + 4), t)]);
 }
 
-/// Beyond the count those that were not used for longest are forgotten, whatever their queue.
+/// Above the count limit, the least recently used producers are evicted, regardless of their queue.
 pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, max) = (now_ms(&mut store), u64::from(store.remember().producers_max));
@@ -124,7 +125,7 @@ pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
         store.settle();
         from = upper;
     }
-    // The first is used again, so the second and third make room for two that are new.
+    // The first producer is used again, so the two new ones evict the second and third.
     let build = Build::default().stored(A, 0, 0, 1, t + max).opens(A, max, 0, t + max);
     build.opens(B, max + 1, 0, t + max + 1).submit(&mut store, 0);
     let mut store = store.restart(1);
@@ -135,7 +136,7 @@ pub fn the_producers_used_last_are_known<S: StoreUnderTest>(make: Make<'_, S>) {
     assert!(producers(&recover(&mut store, 1)) == expected);
 }
 
-/// A producer that was not used for its time is forgotten when another is used, when it is used itself, and at a start.
+/// An expired producer is forgotten at the next record for any producer, including itself, and at startup.
 pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, keep) = (now_ms(&mut store), store.remember().producers_ms);
@@ -156,13 +157,13 @@ pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// What a transaction adds, with its number.
+/// Returns the operations that add a numbered message in a transaction.
 fn message(index: u32, of: u64, number: u64) -> [Do; 2] {
     [add(index, b"numbered"), Do::Number(producer(of), number, 0)]
 }
 
-/// What a transaction calls its messages counts when it is committed, whether it went ahead or came with the record, in all queues; and
-/// never if it is not.
+/// Message numbers in a transaction are recorded in all its queues if and only if it commits, whether they were written
+/// ahead or are in the record.
 pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let t = now_ms(&mut store);
@@ -183,7 +184,7 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
         assert_eq!(producers(&found), all);
         assert_eq!((found.sequences(A), found.sequences(B)), (alloc::vec![10, 11], alloc::vec![10]));
     }
-    // In a queue that has gone meanwhile it is nothing, and neither is it of a producer that is not known.
+    // A number is ignored if its queue was deleted or its producer is not registered.
     let gone = numbered(&message(0, 1, 5), 20, 1);
     let here = numbered(&[message(0, 2, 5), message(1, 2, 6)].concat(), 20, 2);
     let build = Build::default().op(Op::QueueDelete { id: A });
@@ -193,8 +194,8 @@ pub fn numbers_count_with_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(producers(&recover(&mut store, 1)), [all[1].clone()]);
 }
 
-/// A branch in doubt keeps the numbers of its messages over starts. They count when it is committed, by its manager or by an operator, and
-/// not when it, or the part that has them, is rolled back.
+/// An in-doubt branch keeps its message numbers across restarts. They are recorded when the transaction manager or an
+/// operator commits it, and not when the branch or their part is rolled back.
 pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
@@ -226,7 +227,7 @@ pub fn numbers_of_branches_count_with_their_decision<S: StoreUnderTest>(make: Ma
     let build = build.heuristic(&operator(4, HeuristicOutcome::Mixed, &[(A, from(30, 1))]));
     build.heuristic(&operator(5, HeuristicOutcome::RolledBack, &[])).submit(&mut store, 0);
     store.settle();
-    // An operator's decisions have their own time.
+    // An operator's decision carries its own time.
     let at_ms = operator(3, HeuristicOutcome::Committed, &[]).at_ms;
     let a = known(A, 1, 0, &[(1, 2), (30, 30), (40, 40)], at_ms.max(t + 1));
     let all = [a, known(B, 1, 0, &[(1, 1), (30, 30)], at_ms.max(t + 1))];

@@ -1,4 +1,4 @@
-//! What is remembered of what is completed, and for how long ([`crate::Remember`]).
+//! Rules for branch outcomes and client sessions: what a store remembers, and for how long ([`crate::Remember`]).
 
 use super::transactions::{unnamed, xid};
 use super::{A, Build, Found, Make, StoreUnderTest, recover, with_queues};
@@ -11,7 +11,7 @@ fn txn() -> TxnId {
     TxnId { run: 1, number: 1, home: ShardId(0) }
 }
 
-/// A name that sorts as its number.
+/// Returns a session id that sorts by `n`.
 pub(super) fn session(n: u64) -> ClientSession {
     let mut name = [7; 16];
     name[..8].copy_from_slice(&n.to_be_bytes());
@@ -19,24 +19,24 @@ pub(super) fn session(n: u64) -> ClientSession {
 }
 
 impl Build {
-    /// A branch is committed in one phase. It had nothing.
+    /// Commits an empty branch in one phase.
     fn complete(self, number: u64, at_ms: u64) -> Build {
         self.commit(txn(), &[], Commit { xid: Some(xid(number)), ..unnamed(at_ms) })
     }
 
-    /// A commit of a session.
+    /// Commits an empty transaction with number `counter` in session `of`.
     fn token(self, of: u64, counter: u64, at_ms: u64) -> Build {
         let token = Some(Token { broker: BrokerId([1; 16]), session: session(of), counter });
         self.commit(txn(), &[], Commit { token, ..unnamed(at_ms) })
     }
 }
 
-/// The broker time of this start, ms.
+/// Returns the broker time at startup, in ms.
 pub(super) fn now_ms<S: StoreUnderTest>(store: &mut S) -> u64 {
     store.handle(ShardId(0)).started_at_ms()
 }
 
-/// Lets so much time pass and something happen; then a crash. False: time does not pass.
+/// Advances time by `ms`, writes a record and crashes. The flag is false if the store's clock cannot be moved.
 pub(super) fn later<S: StoreUnderTest>(mut store: S, ms: u64) -> (S, bool) {
     let before = now_ms(&mut store);
     let passed = store.pass(ms);
@@ -51,7 +51,7 @@ fn completed(found: &Found) -> Vec<(Xid, u64)> {
     found.completed.iter().map(|(xid, _, at_ms)| (xid.clone(), *at_ms)).collect()
 }
 
-/// Outcomes of branches come back in the order of their times, until they are forgotten. A name has the last one that it had.
+/// Branch outcomes are recovered in time order until they are forgotten. A reused xid has only its latest outcome.
 pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
@@ -65,7 +65,7 @@ pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
         let found = recover(&mut store, 2);
         assert_eq!((&found.completed[..], found.branches.len()), (&expected[..], 0));
     }
-    // The name of one is used again.
+    // Reuse one xid.
     let forget = Op::Forget { xid: xid(3) };
     Build::default()
         .op(forget)
@@ -77,12 +77,12 @@ pub fn outcomes_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(found.completed, [&expected[1..], &[(xid(3), false, t + 4)]].concat());
 }
 
-/// Beyond the count the oldest outcomes are forgotten, of those with the same time the first.
+/// Above the count limit, the oldest outcomes are evicted. Outcomes with equal times are evicted in record order.
 pub fn the_oldest_outcomes_are_forgotten_first<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, max) = (now_ms(&mut store), u64::from(store.remember().branches_max));
     let at = |n: u64| t + n / 3;
-    // In an order that is not that of their names.
+    // Complete the branches in an order that differs from xid order.
     let name = |n: u64| if n.is_multiple_of(2) { n } else { 1_000_000 - n };
     let expected = |last: u64| (last - max..last).map(|n| (xid(name(n)), at(n))).collect::<Vec<_>>();
     let mut next = 0;
@@ -99,7 +99,7 @@ pub fn the_oldest_outcomes_are_forgotten_first<S: StoreUnderTest>(make: Make<'_,
     }
 }
 
-/// An outcome that has its age when another is remembered, or at a start, is forgotten.
+/// An expired outcome is forgotten when another item is remembered, and at startup.
 pub fn outcomes_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, keep) = (now_ms(&mut store), store.remember().branches_ms);
@@ -131,15 +131,15 @@ fn remembered(of: u64, floor: u64, runs: &[(u64, u64)], used_ms: u64) -> Recover
     RecoveredSession { session: session(of), floor, runs: runs.to_vec(), used_ms }
 }
 
-/// Numbers of a session's commits come back as runs, whatever their order. The first number that is known of a session is its floor.
-/// What it committed and its name are one.
+/// A session's commit numbers are recovered as ranges, in whatever order they were committed. Its first known number is
+/// its floor. A commit and its token are stored atomically.
 pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     let t = now_ms(&mut store);
     let named = [5, 6, 8, 7, 12, 11, 6].iter().enumerate();
     let build = named.fold(Build::default(), |build, (n, counter)| build.token(1, *counter, t + n as u64));
     build.submit(&mut store, 0);
-    // A branch has no session and a commit need not have one.
+    // A branch never has a session, and a local commit need not have one.
     Build::default()
         .token(2, u64::MAX, t + 9)
         .complete(1, t + 9)
@@ -153,7 +153,8 @@ pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) 
             [remembered(1, 5, &[(5, 8), (11, 12)], t + 6), remembered(2, u64::MAX, &[(u64::MAX, u64::MAX)], t + 9)];
         assert_eq!(found, expected);
     }
-    // It goes on where it was: one that was on its way joins two runs, one is below the floor; and time does not go back.
+    // After the restart, late commits join two ranges and add a number below the floor. The time of last use never
+    // decreases.
     let build = Build::default().token(1, 10, t + 8).token(1, 9, t + 7).token(1, 4, t + 3).token(2, 0, t + 3);
     build.submit(&mut store, 0);
     store.settle();
@@ -163,7 +164,7 @@ pub fn commits_of_sessions_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) 
     assert_eq!(found, [remembered(1, 5, &[(4, 12)], t + 8), remembered(2, u64::MAX, &both, t + 9)]);
 }
 
-/// Beyond so many gaps a session's lowest numbers are forgotten, and its floor says so.
+/// Above the gap limit, a session's lowest numbers are forgotten and its floor rises.
 pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, gaps) = (now_ms(&mut store), u64::from(store.remember().gaps_max));
@@ -176,15 +177,15 @@ pub fn a_session_has_so_many_gaps<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = store.crash(1, 1);
     assert_eq!(sessions(&recover(&mut store, 1)), [remembered(1, 10, &runs(1, gaps + 2), t)]);
     named(gaps + 2, gaps + 4).submit(&mut store, 0);
-    // It is forgotten, and stays so.
+    // Committing a forgotten number again does not restore it.
     Build::default().token(1, 10, t).submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(1, 1);
     assert_eq!(sessions(&recover(&mut store, 1)), [remembered(1, 22, &runs(3, gaps + 4), t)]);
 }
 
-/// Beyond the count the sessions that were not used for longest are forgotten. One that comes again after that has its number as its
-/// floor: what it committed before is not denied.
+/// Above the count limit, the least recently used sessions are evicted. If one returns, its new commit number becomes
+/// its floor, so its earlier commits are unknown rather than rolled back.
 pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, max) = (now_ms(&mut store), u64::from(store.remember().sessions_max));
@@ -196,7 +197,7 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
         store.settle();
         from = upper;
     }
-    // The first is used again, so the second and third make room for two that are new.
+    // The first session is used again, so the two new ones evict the second and third.
     let build = Build::default().token(name(0), 2, t + max).token(name(max), 1, t + max + 1);
     build.token(name(max + 1), 1, t + max + 2).submit(&mut store, 0);
     let mut store = store.restart(1);
@@ -214,7 +215,7 @@ pub fn the_sessions_used_last_are_remembered<S: StoreUnderTest>(make: Make<'_, S
     assert!(!found.sessions.contains_key(&session(name(3))));
 }
 
-/// A session that was not used for its time is forgotten when another is used, when it is used itself, and at a start.
+/// An expired session is forgotten at the next commit of any session, including itself, and at startup.
 pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let (t, keep) = (now_ms(&mut store), store.remember().sessions_ms);

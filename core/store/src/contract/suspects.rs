@@ -1,4 +1,4 @@
-//! Marks, suspects, and who is blamed for a crash (`docs/formats/journal.md`, "Marks and suspects").
+//! Rules for dispatch marks, suspects and crash blame (`docs/formats/journal.md`, "Marks and suspects").
 
 use super::{A, B, Build, Make, StoreUnderTest, recover, relocate, with_queues};
 use crate::{BLAME_MS, Op, PASSED, RESERVE};
@@ -6,7 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use packhorse_model::{EntryKey, Sequence, ShardId};
 
-/// Number, earlier deliveries and crashes of each entry of the queue A at this start.
+/// Recovers the store and returns the sequence number, delivery count and blame of each entry in queue A.
 fn suspects<S: StoreUnderTest>(store: &mut S) -> Vec<(Sequence, u32, Option<u32>)> {
     let found = recover(store, 1);
     let (own, others): (Vec<_>, Vec<_>) = found.entries.values().partition(|e| e.key.queue == A);
@@ -14,8 +14,9 @@ fn suspects<S: StoreUnderTest>(store: &mut S) -> Vec<(Sequence, u32, Option<u32>
     own.into_iter().map(|e| (e.key.sequence, e.deliveries, e.suspect.map(|blame| blame.0))).collect()
 }
 
-/// Entries within a marked range, whenever they were stored, are suspects after a crash and have one delivery more; others are
-/// not. Once: neither the next crash nor a mark of the range for others' sake tells anything new of them.
+/// A crash makes exactly the entries in a marked range suspects and raises their delivery count, whether they were
+/// stored before or after the mark. This happens once: another crash, or a new dispatch mark over the range, does not
+/// change them.
 pub fn a_mark_makes_suspects_of_its_range_once<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     Build::default().enqueue(A, 255, b"x").enqueue(A, 256, b"x").submit(&mut store, 0);
@@ -37,7 +38,7 @@ fn exact(first: Sequence, last: Sequence, at_ms: u64) -> Op {
     Op::ExactMark { queue: A, first, last, at_ms }
 }
 
-/// A store with suspects 0 to 9 in the queue A, and an entry 300 that is none.
+/// Creates a store whose queue A has suspects 0 to 9 and the ordinary entry 300.
 fn with_suspects<S: StoreUnderTest>(make: Make<'_, S>) -> S {
     let mut store = with_queues(make, 1);
     let mut build = Build::default().op(Op::DispatchMark { queue: A, first: 0, count: 256 }).enqueue(A, 300, b"x");
@@ -53,8 +54,8 @@ fn with_suspects<S: StoreUnderTest>(make: Make<'_, S>) -> S {
     store
 }
 
-/// A crash soon after an exact mark counts for the suspects that it names; another crash without takes
-/// the count back. Acknowledged, returned or moved in between, an entry is no suspect.
+/// A crash soon after an exact mark is blamed on the suspects that the mark covers. A later crash without such a mark
+/// resets their counts. An entry that is acknowledged, returned or moved is no longer a suspect.
 pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let now_ms = store.handle(ShardId(0)).started_at_ms();
@@ -69,7 +70,7 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
     let untouched = [(7, 1, Some(0)), (8, 1, Some(0)), (9, 1, Some(0)), (300, 0, None)];
     let first = [(0, 1, Some(1)), (1, 1, Some(0)), (2, 1, Some(1)), (4, 1, None), (6, 1, Some(1))];
     assert_eq!(suspects(&mut store), [&first[..], &untouched].concat());
-    // Again 0 and, twice, 1, as if it had gone once more; 2 and 6 not this time.
+    // Mark 0 again, and mark 1 twice as if it were dispatched twice. Leave 2 and 6 unmarked.
     let now_ms = store.handle(ShardId(0)).started_at_ms();
     Build::default().op(exact(0, 1, now_ms)).submit(&mut store, 0);
     Build::default().op(exact(1, 1, now_ms)).submit(&mut store, 0);
@@ -77,14 +78,14 @@ pub fn an_exact_mark_names_what_is_blamed<S: StoreUnderTest>(make: Make<'_, S>) 
     let mut store = store.crash(1, 5);
     let second = [(0, 1, Some(2)), (1, 1, Some(1)), (2, 1, Some(0)), (4, 1, None), (6, 1, Some(0))];
     assert_eq!(suspects(&mut store), [&second[..], &untouched].concat());
-    // A crash right after takes all counts back, and nothing else.
+    // An immediate further crash resets all blame counts and changes nothing else.
     let mut store = store.crash(1, 6);
     let third = second.map(|(sequence, deliveries, crashes)| (sequence, deliveries, crashes.map(|_| 0)));
     assert_eq!(suspects(&mut store), [&third[..], &untouched].concat());
 }
 
-/// One that has passed is not blamed, and not cleared either: it counts as blamed once at most, and that it was there is counted
-/// apart.
+/// A suspect that has passed its probation is neither blamed nor cleared. Its blame count is capped at one, and the
+/// crash is counted separately.
 pub fn one_that_has_passed_keeps_its_count<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let passed = 1 << 16;
@@ -106,7 +107,7 @@ pub fn one_that_has_passed_keeps_its_count<S: StoreUnderTest>(make: Make<'_, S>)
     }
 }
 
-/// Ten seconds after its exact mark a crash is not blamed on a suspect, also if nothing else happened in all that time.
+/// A crash ten seconds or more after an exact mark is not blamed on the suspect, even if the store was idle meanwhile.
 pub fn an_exact_mark_of_some_age_blames_nobody<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let now_ms = store.handle(ShardId(0)).started_at_ms();
@@ -128,11 +129,11 @@ pub fn an_exact_mark_of_some_age_blames_nobody<S: StoreUnderTest>(make: Make<'_,
     assert_eq!(suspects(&mut store)[..3], [(0, 1, Some(0)), (1, 1, Some(0)), (2, 1, Some(0))]);
 }
 
-/// After a stop in order nothing is a suspect. What may have been delivered, by any mark, is flagged.
+/// A graceful shutdown clears all suspects. Entries under either kind of mark are still flagged as redelivered.
 pub fn a_stop_in_order_clears_all_suspects<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_suspects(make);
     let now_ms = store.handle(ShardId(0)).started_at_ms();
-    // The first number of this run.
+    // `RESERVE` is the first sequence number of this run.
     let build = Build::default().op(exact(0, 1, now_ms)).enqueue(A, RESERVE, b"x");
     build.op(Op::DispatchMark { queue: A, first: RESERVE, count: 256 }).submit(&mut store, 0);
     let mut store = store.restart(1);
@@ -140,12 +141,12 @@ pub fn a_stop_in_order_clears_all_suspects<S: StoreUnderTest>(make: Make<'_, S>)
     assert!(found.iter().all(|(.., crashes)| crashes.is_none()), "{found:?}");
     let deliveries: Vec<u32> = found.iter().map(|(_, deliveries, _)| *deliveries).collect();
     assert_eq!(deliveries, [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1]);
-    // The stop has ended all marks; also a second one right after it, and a crash.
+    // The shutdown cleared all marks, so another restart and a crash change nothing.
     let mut store = store.restart(1).crash(1, 2);
     assert_eq!(suspects(&mut store), found);
 }
 
-/// Clearing a queue's marks ends those before it, and leaves later ones and other queues alone.
+/// Clearing a queue's marks removes its earlier marks, and does not affect later marks or other queues.
 pub fn cleared_marks_flag_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let mark = |queue, first, count| Op::DispatchMark { queue, first, count };
@@ -158,7 +159,7 @@ pub fn cleared_marks_flag_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(counts, [(A, 1, 0), (A, 2, 1), (B, 1, 1)]);
 }
 
-/// However many starts find an entry marked, its delivery count exceeds its attempts by one.
+/// However many restarts find an entry marked, its delivery count exceeds its attempt count by only one.
 pub fn starts_add_one_delivery_in_all<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let failed = Op::Redeliver { entry: EntryKey { queue: A, sequence: 2 }, deliveries: 3, attempts: 3, overlay: None };

@@ -1,4 +1,4 @@
-//! Transactions: what goes ahead, branches in doubt, and how they end.
+//! Rules for transactions: writes ahead, in-doubt branches, and their completion.
 
 pub(super) mod dropped;
 mod work;
@@ -18,7 +18,7 @@ pub(super) use work::{
     xid,
 };
 
-/// Enqueues a message for each of these numbers, with the number as its body.
+/// Enqueues a message for each sequence number, with that number as its body.
 fn enqueued<S: StoreUnderTest>(store: &mut S, shards: u16, queue: QueueId, numbers: &[Sequence]) {
     let build = numbers.iter().fold(Build::default(), |b, n| b.enqueue(queue, *n, &n.to_be_bytes()));
     build.submit(store, queue.owner(shards).0);
@@ -29,7 +29,7 @@ fn with_bodies(numbers: &[Sequence]) -> Vec<(Sequence, Vec<u8>)> {
     numbers.iter().map(|n| (*n, n.to_be_bytes().to_vec())).collect()
 }
 
-/// Much comes and goes, so that a store has a reason to use its room again.
+/// Enqueues and acknowledges enough data to make a store reuse its space.
 fn churn<S: StoreUnderTest>(store: &mut S, shards: u16, first: Sequence) {
     for n in first..first + 40 {
         let build = Build::default().enqueue(B, n, &[n as u8; 9_000]);
@@ -41,14 +41,14 @@ fn churn<S: StoreUnderTest>(store: &mut S, shards: u16, first: Sequence) {
     store.settle();
 }
 
-/// Number, deliveries, attempts and whether it is a suspect, of each entry of a queue.
+/// Returns each entry's sequence number, delivery count, attempt count, and whether it is a suspect.
 fn numbers(found: &Found, queue: QueueId) -> Vec<(Sequence, u32, u32, bool)> {
     let entries = found.entries.values().filter(|e| e.key.queue == queue);
     entries.map(|e| (e.key.sequence, e.deliveries, e.attempts, e.suspect.is_some())).collect()
 }
 
-/// All of a commit happens: messages get the part's numbers, entries are gone, in queues of several shards. Indexes without an
-/// operation leave gaps.
+/// A commit applies in queues on several shards: added messages get the part's sequence numbers, and acknowledged
+/// entries are removed. An index without an operation leaves a gap.
 pub fn a_commit_happens_in_all_queues<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2]);
@@ -72,9 +72,12 @@ pub fn a_commit_happens_in_all_queues<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// What was given back in a transaction comes back at the commit, under its number, with the numbers and the overlay that its operation
-/// names; a rollback makes nothing of that. So if it is in the record itself or ahead of it, and of a branch. What leaves for the
-/// dead-letter queue is nobody's to have: marks do not touch it, however often the process dies, until it is moved.
+/// A commit returns the entries that were released, modified or rejected, at their sequence numbers and with the
+/// operation's counts and overlay. A rollback ignores those outcomes. This holds for operations in the record, written
+/// ahead, or in a branch.
+///
+/// An entry that is leaving for the dead-letter queue cannot be dispatched. Until it is moved, dispatch marks do not
+/// affect it, however often the process crashes.
 pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, S>) {
     let back = |deliveries, attempts, overlay| Arc::new(Redelivery { deliveries, attempts, overlay });
     let mut letter = super::dead_letter(3);
@@ -84,7 +87,7 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         Do::Return(1, 6, 6, back(6, 6, Some(super::overlay("new")))),
         Do::Remove(2, 7, 7),
         Do::Return(3, 8, 8, back(7, 7, Some(letter.clone()))),
-        // What it had stays.
+        // Without a new overlay, the old one stays.
         Do::Return(4, 9, 9, back(9, 9, None)),
     ];
     for (prepares, goes_ahead, commits) in
@@ -129,12 +132,13 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
         }
         store = store.crash(2, 2);
         let found = recover(&mut store, 2);
-        // A commit in the run of the mark: they may have been delivered again since, but for what leaves.
+        // If the commit was in the same run as the mark, the entries may have been delivered again, except for the one
+        // that is leaving.
         let again = u32::from(!prepares);
         let expected = [(0, 4 + again, 4, !prepares), (1, 6 + again, 6, !prepares), (3, 7, 7, false)];
         assert_eq!(numbers(&found, A)[..3], expected, "prepared {prepares}, ahead {goes_ahead}");
         assert_eq!(numbers(&found, A)[3], (4, 9 + again, 9, !prepares));
-        // Another run, with a mark, in which the log uses its room again.
+        // Another run with a dispatch mark, in which the log reuses its space.
         Build::default().op(mark).submit(&mut store, A.owner(2).0);
         churn(&mut store, 2, 100 + 2 * RESERVE);
         store = store.crash(2, 3);
@@ -155,7 +159,8 @@ pub fn a_commit_brings_back_what_was_returned<S: StoreUnderTest>(make: Make<'_, 
     }
 }
 
-/// Operations that went ahead, in several records and queues, belong to the commit that names them, before its own.
+/// Operations written ahead, in several records and queues, take effect with their commit and precede the operations in
+/// its record.
 pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2]);
@@ -166,7 +171,7 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
     let b_work = [add(0, b""), remove(0)];
     Build::default().ahead(txn(1), A, 0, &first).submit(&mut store, a);
     Build::default().ahead(txn(1), B, 0, &b_work).submit(&mut store, b);
-    // Another transaction, which names nothing of this one.
+    // A second transaction, which never commits.
     Build::default().ahead(txn(2), A, 0, &[add(0, b"other"), remove(0)]).submit(&mut store, a);
     Build::default().ahead(txn(1), A, 1, &second).submit(&mut store, a);
     store.settle();
@@ -185,19 +190,20 @@ pub fn operations_ahead_belong_to_their_commit<S: StoreUnderTest>(make: Make<'_,
         store = store.crash(2, crash);
         let found = recover(&mut store, 2);
         assert_eq!((found.sequences(A), found.sequences(B)), (vec![1, 20, 21, 22], vec![1, 300]));
-        // Their numbers are as they were: nobody took them.
+        // The remaining entry's counts are unchanged.
         assert_eq!(numbers(&found, A)[0], (1, 0, 0, false));
     }
 }
 
-/// What no record names by then, a start drops: nothing of it is seen, nothing is held, also after a stop in order.
+/// Recovery drops operations that were written ahead without a commit or prepare, even after a graceful shutdown. They
+/// add nothing and hold nothing.
 pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(make: Make<'_, S>) {
     for orderly in [false, true] {
         let mut store = with_queues(make, 1);
         enqueued(&mut store, 1, A, &[0, 1, 2]);
         let work = [add(0, &[9; 2_000]), remove(0), remove(1)];
         Build::default().ahead(txn(1), A, 0, &work).submit(&mut store, 0);
-        // It was rolled back meanwhile, which nobody writes down, and one of its entries went to another consumer.
+        // The transaction rolls back without a record, and another consumer acknowledges one of its entries.
         Build::default().acknowledge(A, 1).submit(&mut store, 0);
         store.settle();
         assert_eq!(bodies(&mut store, 1, A, 4), with_bodies(&[0, 2]));
@@ -205,7 +211,7 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
         let found = recover(&mut store, 1);
         assert_eq!(numbers(&found, A), [(0, 0, 0, false), (2, 0, 0, false)]);
         assert!(found.branches.is_empty() && found.parts.is_empty());
-        // It is forgotten, then: the same name means another transaction, which would not be allowed otherwise.
+        // The store has forgotten the transaction, so its id can be reused. Otherwise this commit would be invalid.
         let again = numbered(&[add(0, b"again")], RESERVE, 1);
         Build::default().commit_all(1, &[(A, again)]).submit(&mut store, 0);
         store.settle();
@@ -214,7 +220,8 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
     }
 }
 
-/// A store with a branch in doubt over both queues, much of it ahead of its record, and what a start should tell of its parts.
+/// Creates a store with an in-doubt branch in both queues, partly written ahead. Also returns the operations that
+/// recovery should report for each part.
 fn with_doubt<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 2]) {
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
@@ -231,8 +238,8 @@ fn with_doubt<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 
     (store, [told(&all), told(&b)])
 }
 
-/// A prepared branch is there after any number of crashes and stops, with its operations in their order. What it adds is not
-/// seen, what it removes is an entry and cannot be had.
+/// A prepared branch survives any number of crashes and restarts, with its operations in order. The messages that it
+/// adds are invisible. The entries that it removes are recovered but cannot be loaded.
 pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
     let (mut store, [a, b]) = with_doubt(make);
     for start in 0..5u64 {
@@ -254,7 +261,7 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// The number of shards may change while a branch is in doubt: its parts go to their queues' owners.
+/// The number of shards may change while a branch is in doubt. Each part is recovered by its queue's new owner.
 pub fn a_prepared_branch_follows_its_queues_to_other_shards<S: StoreUnderTest>(make: Make<'_, S>) {
     let (mut store, [a, b]) = with_doubt(make);
     for shards in [1, 3, 2] {
@@ -265,8 +272,8 @@ pub fn a_prepared_branch_follows_its_queues_to_other_shards<S: StoreUnderTest>(m
     }
 }
 
-/// A decision to commit gives what was added its numbers, and the bodies can be loaded by them; what was removed is gone. It is
-/// remembered, and the branch is over.
+/// Committing a prepared branch assigns sequence numbers to its messages, makes their bodies loadable and removes its
+/// acknowledged entries. Only the outcome is remembered.
 pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>) {
     for starts in 0..3u64 {
         let (mut store, _) = with_doubt(make);
@@ -290,7 +297,7 @@ pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>
             assert_eq!(found.completed, [(xid(1), true, 3_000)]);
             assert!(found.branches.is_empty() && found.parts.is_empty());
         }
-        // They are entries like others.
+        // The committed messages behave like ordinary entries.
         let to = EntryKey { queue: B, sequence: next + 9 };
         let moved = super::relocate(EntryKey { queue: A, sequence: next }, to);
         Build::default().acknowledge(A, next + 1).op(moved).submit(&mut store, A.owner(2).0);
@@ -301,8 +308,8 @@ pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>
     }
 }
 
-/// After a decision to roll back nothing is there of what was added, and what was removed comes back under its number, with
-/// deliveries and attempts as its operation says.
+/// Rolling back a prepared branch discards its messages and returns its acknowledged entries at their sequence numbers,
+/// with the operation's delivery and attempt counts.
 pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Make<'_, S>) {
     for starts in 0..3u64 {
         let (mut store, _) = with_doubt(make);
@@ -324,7 +331,7 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
             assert_eq!(found.completed, [(xid(1), false, 3_000)]);
             assert!(found.branches.is_empty() && found.parts.is_empty());
         }
-        // They are entries like others.
+        // The returned entries behave like ordinary entries.
         let back =
             Op::Redeliver { entry: EntryKey { queue: A, sequence: 1 }, deliveries: 5, attempts: 3, overlay: None };
         Build::default().acknowledge(A, 3).op(back).submit(&mut store, A.owner(2).0);
@@ -335,8 +342,9 @@ pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Mak
     }
 }
 
-/// Marks, before and after the prepare, of ranges and exact, do not touch what a branch in doubt removes: its numbers are those of
-/// the store and of the operation, and it is no suspect. Once it has come back it is like any other in a marked range.
+/// Dispatch marks and exact marks, before or after the prepare, do not affect an entry that an in-doubt branch holds.
+/// Its counts come only from the store and the operation, and it is not a suspect. Once it is returned, marks apply to
+/// it again.
 pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     enqueued(&mut store, 1, A, &[0, 1, 2, 3]);
@@ -348,9 +356,9 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     store.settle();
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
-    // 1 came back in the run of the mark, so it may have been delivered again.
+    // Entry 1 was returned in the run of the mark, so it may have been delivered again.
     assert_eq!(numbers(&found, A), [(0, 0, 0, false), (1, 2, 1, true), (2, 1, 0, true), (3, 1, 0, true)]);
-    // Suspects that are acknowledged in branches under exact marks.
+    // Branches acknowledge suspects that are under exact marks.
     let now_ms = store.handle(ShardId(0)).started_at_ms();
     let exact = Op::ExactMark { queue: A, first: 0, last: 3, at_ms: now_ms };
     let build = Build::default().op(exact.clone()).prepare_all(3, &[(A, part(&[Do::Remove(2, 2, 1)]))]);
@@ -360,21 +368,21 @@ pub fn marks_do_not_touch_what_is_held<S: StoreUnderTest>(make: Make<'_, S>) {
     let found = recover(&mut store, 1);
     assert_eq!(numbers(&found, A), [(0, 0, 0, false), (1, 2, 1, true), (2, 1, 0, false), (3, 1, 0, false)]);
     assert_eq!(found.entry(A, 1).suspect.map(|blame| blame.crashes()), Some(1));
-    // Back in a run without a mark: exact, and nobody is blamed.
+    // Entries returned in a run without a mark have exactly the operation's counts, and are not suspects.
     let build = Build::default().decide(xid(1), false, &[], 3_000).decide(xid(3), false, &[], 3_000);
     build.submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(1, 3);
     let found = recover(&mut store, 1);
     assert_eq!(numbers(&found, A), [(0, 1, 1, false), (1, 2, 1, true), (2, 2, 1, false), (3, 1, 0, false)]);
-    // And in a run with one, whichever came first.
+    // In a run with a mark, a returned entry is flagged even if the mark came first.
     Build::default().op(mark).decide(xid(4), false, &[], 4_000).submit(&mut store, 0);
     let mut store = store.restart(1);
     let found = recover(&mut store, 1);
     assert_eq!(numbers(&found, A), [(0, 2, 1, false), (1, 2, 1, false), (2, 2, 1, false), (3, 2, 1, false)]);
 }
 
-/// An entry that had an overlay has it while it is held and when it comes back.
+/// An entry keeps its overlay while it is held and after it is returned.
 pub fn what_is_held_keeps_its_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     enqueued(&mut store, 1, A, &[0]);
@@ -392,7 +400,7 @@ pub fn what_is_held_keeps_its_overlay<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!((&found.entry(A, 0).overlay, numbers(&found, A)), (&overlay, vec![(0, 3, 2, false)]));
 }
 
-/// Branches in doubt are apart: each has its own operations, and a decision of one leaves the others alone.
+/// In-doubt branches are independent: each has its own operations, and deciding one does not affect the others.
 pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     enqueued(&mut store, 1, A, &[0, 1, 2, 3, 4, 5, 6, 7]);
@@ -419,8 +427,8 @@ pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// An operator rolls back the part in one queue: what it removed is back, the rest stays in doubt, and the branch says who did it.
-/// Then the rest is decided.
+/// An operator rolls back the part in one queue. Its entries return, the other part stays in doubt, and the branch
+/// records the operator. The other part is decided later.
 pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
     for commit in [true, false] {
         let (mut store, [_, b]) = with_doubt(make);
@@ -455,7 +463,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
     }
 }
 
-/// Every part of a branch may be rolled back by force: it is in doubt still, and has nothing.
+/// A branch whose parts are all rolled back by force stays in doubt, without parts.
 pub fn a_branch_without_parts_stays_in_doubt<S: StoreUnderTest>(make: Make<'_, S>) {
     let (mut store, _) = with_doubt(make);
     Build::default().heuristic(&force(1, A)).heuristic(&force(1, B)).submit(&mut store, 0);
@@ -467,8 +475,8 @@ pub fn a_branch_without_parts_stays_in_doubt<S: StoreUnderTest>(make: Make<'_, S
     assert_eq!((found.sequences(A), found.sequences(B)), (vec![0, 1, 2, 3], vec![0, 1]));
 }
 
-/// An operator's decision does what one of the manager does, and the branch stays, as it was decided, until it is forgotten. It is
-/// not among those that are remembered for a time.
+/// An operator's decision has the same effect as a transaction manager's, but the branch and its decision stay until
+/// they are forgotten. It is not listed among the remembered outcomes, which expire.
 pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: Make<'_, S>) {
     for outcome in [HeuristicOutcome::Committed, HeuristicOutcome::RolledBack] {
         let (mut store, _) = with_doubt(make);
@@ -497,7 +505,7 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
         let found = recover(&mut store, 2);
         assert!(found.branches.is_empty() && found.completed.is_empty());
         assert_eq!((found.sequences(A), found.sequences(B)), expected, "what it did is done");
-        // The name is free.
+        // The xid can be reused.
         let next = found.queues[&A].2;
         Build::default().prepare_all(1, &[(A, part(&[remove(2)]))]).submit(&mut store, 0);
         Build::default().enqueue(A, next, b"x").submit(&mut store, A.owner(2).0);
@@ -506,8 +514,8 @@ pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: 
     }
 }
 
-/// Messages that are not persistent count in the figures and as indexes, and are lost at a start; so are removes of entries that
-/// are kept for memory's sake only. The rest of the branch is as it was.
+/// Non-persistent messages count in a part's totals and use up indexes, but are lost at a restart. So are removals of
+/// volatile entries. The rest of the branch is unchanged.
 pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let passing = Head { flags: packhorse_model::HeadFlags::default(), ..head(4) };
@@ -541,7 +549,7 @@ pub fn volatile_work_is_counted_and_lost<S: StoreUnderTest>(make: Make<'_, S>) {
     assert_eq!(bodies(&mut store, 1, A, 4), [(next + 2, b"third".to_vec())]);
 }
 
-/// A part of many operations, most of them ahead of its record, is told in their order and applied to the last.
+/// A large part that was mostly written ahead is recovered in order and applied completely.
 pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     enqueued(&mut store, 1, A, &(0..500).collect::<Vec<_>>());
@@ -577,8 +585,8 @@ pub fn a_large_part_is_whole_and_in_order<S: StoreUnderTest>(make: Make<'_, S>) 
     }
 }
 
-/// What a transaction did is seen all or not at all, wherever a crash comes between its records; a decision is there or the branch
-/// is in doubt.
+/// A transaction is atomic wherever a crash falls between its records. A prepared branch is either decided or still in
+/// doubt.
 pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut met = [[false; 4]; 2];
     for seed in 0..24u64 {
@@ -624,11 +632,11 @@ pub fn a_crash_between_any_two_records_leaves_one_state<S: StoreUnderTest>(make:
             assert_eq!(bodies(&mut store, 2, B, 4), [with_bodies(&[0]), vec![(2 * RESERVE, vec![3; 2_000])]].concat());
         }
     }
-    // Where a store makes all of it durable at once, or loses all of it, other states are not met.
+    // A store may flush or lose all of these batches together, so not every state has to occur.
     assert!(met.iter().all(|states| states.contains(&true)));
 }
 
-/// A whole large message of 100 000 equal bytes, synced.
+/// Writes and syncs a large-message file of 100,000 equal bytes.
 fn large<S: StoreUnderTest>(store: &mut S, id: u64) -> LargeId {
     let id = LargeId(id);
     store.handle(ShardId(0)).large(LargeOp::Begin { id });
@@ -639,7 +647,7 @@ fn large<S: StoreUnderTest>(store: &mut S, id: u64) -> LargeId {
     id
 }
 
-/// Whether a large message's file is there, with what it had.
+/// Returns whether a large message's file exists, and checks its content.
 fn readable<S: StoreUnderTest>(store: &mut S, id: u64) -> bool {
     let load = LoadLarge { token: 9, id: LargeId(id), offset: 99_990, length: 100 };
     store.handle(ShardId(0)).load_large(load);
@@ -653,8 +661,9 @@ fn readable<S: StoreUnderTest>(store: &mut S, id: u64) -> bool {
     bytes.is_some()
 }
 
-/// The files of large messages that a prepared branch adds or removes stay; then, as it ends, one of them or the other is gone. That
-/// of an add that went ahead of nothing is gone at the next start.
+/// The files of large messages that a prepared branch adds or removes stay until it is decided. Then a commit deletes
+/// the removed files, and a rollback the added ones. A file that was written ahead without a record is deleted at the
+/// next startup.
 pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<'_, S>) {
     for commit in [true, false] {
         let mut store = with_queues(make, 1);
@@ -694,7 +703,8 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
     }
 }
 
-/// With a queue its part of a branch goes, rolled back by force before or not; the branch and its other parts stay in doubt.
+/// Deleting a queue deletes its part of a branch, whether or not the part was first rolled back by force. The branch
+/// and its other parts stay in doubt.
 pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<'_, S>) {
     for forced in [true, false] {
         let (mut store, [_, b]) = with_doubt(make);
@@ -723,7 +733,7 @@ pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<
     }
 }
 
-/// A record that names a part in a queue that was deleted meanwhile does what it says elsewhere, and there is nothing amiss.
+/// A record with a part in a deleted queue is valid, and its other parts take effect.
 pub fn a_part_in_a_deleted_queue_is_nothing<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1]);

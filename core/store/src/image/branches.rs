@@ -1,6 +1,6 @@
-//! What operations of transactions mean: work that went ahead, branches in doubt, and how they end.
+//! The reference semantics of transaction operations: writes ahead, in-doubt branches, and their completion.
 //!
-//! Must not know: how long what is completed is remembered.
+//! This module must not know how long outcomes are remembered.
 
 use super::{Entry, Image, Stuff};
 use crate::{
@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{DuplicateId, EntryKey, Head, LargeId, ProducerId, QueueId, Sequence, TxnId, Xid};
 
-/// One operation, with its content.
+/// One operation of a transaction, with its content.
 #[derive(Clone, Debug)]
 enum Work {
     Enqueue { index: u32, head: Head, content: Stuff },
@@ -23,11 +23,11 @@ enum Work {
     DuplicateId(DuplicateId),
 }
 
-/// What of a part went ahead.
+/// The operations of a part that were written ahead.
 #[derive(Clone, Debug, Default)]
 struct Ahead {
     records: u32,
-    /// Of bodies.
+    /// Total size of the bodies.
     bytes: u64,
     work: Vec<Work>,
 }
@@ -44,7 +44,7 @@ struct Branch {
     decided: Option<Box<Heuristic>>,
 }
 
-/// Transactions that are not over.
+/// The transactions that have stored state: parts written ahead, and prepared or heuristically decided branches.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Branches {
     ahead: BTreeMap<(TxnId, QueueId), Ahead>,
@@ -52,7 +52,8 @@ pub(super) struct Branches {
 }
 
 impl Image {
-    /// Operations are kept, and mean nothing yet. Those for a queue that is not there are nothing, here and below.
+    /// Stores operations that are written ahead, without applying them. As in all transaction records, operations for a
+    /// deleted queue are dropped.
     pub(super) fn tx_ops(&mut self, ops: &TxOps, pieces: &[Bytes]) {
         let (work, bytes) = self.work(&ops.ops, pieces);
         if !self.queues.contains_key(&ops.queue) {
@@ -70,15 +71,15 @@ impl Image {
         self.branches.ahead.len()
     }
 
-    /// What went ahead in a queue will never be.
+    /// Discards what a transaction wrote ahead in a queue.
     pub(super) fn tx_drop(&mut self, txn: TxnId, queue: QueueId) {
         if let Some(ahead) = self.branches.ahead.remove(&(txn, queue)) {
             self.drop_work(&ahead.work);
         }
     }
 
-    /// The queue is deleted, and every part in it with it. A branch in doubt stays, without that part; nobody deletes a queue
-    /// with such a part before that was rolled back by force.
+    /// Discards all parts in a deleted queue. An in-doubt branch remains without that part. The broker rolls such a
+    /// part back by force before it deletes the queue.
     pub(super) fn parts_gone(&mut self, queue: QueueId) {
         let ahead = self.branches.ahead.extract_if(.., |(_, id), _| *id == queue).map(|(_, ahead)| ahead.work);
         let parts = self.branches.branches.values_mut().filter_map(|branch| branch.parts.remove(&queue));
@@ -86,7 +87,7 @@ impl Image {
         self.drop_work(&gone);
     }
 
-    /// Messages are not added after all.
+    /// Releases the content of messages that will not be added.
     fn drop_work(&mut self, work: &[Work]) {
         for work in work {
             if let Work::Enqueue { content, .. } = work {
@@ -95,7 +96,7 @@ impl Image {
         }
     }
 
-    /// What went ahead and is named by no part of the record that has decided.
+    /// Discards what a transaction wrote ahead in queues that its commit or prepare record does not list.
     fn give_up(&mut self, txn: TxnId) {
         let left: Vec<QueueId> =
             self.branches.ahead.keys().filter(|(t, _)| *t == txn).map(|(_, queue)| *queue).collect();
@@ -117,7 +118,8 @@ impl Image {
         }
     }
 
-    /// What the branch removes is held from now on: it stays, and is not touched by what may happen to those that are ready.
+    /// Prepares a branch. The entries that it removes are held: they stay stored, but nothing that applies to ready
+    /// entries affects them.
     pub(super) fn prepare(&mut self, prepare: &Prepare, pieces: &[Bytes]) {
         let mut parts = BTreeMap::new();
         let mut volatile = 0;
@@ -130,7 +132,7 @@ impl Image {
                     && let Some(entry) = self.entry(&EntryKey { queue: *queue, sequence })
                 {
                     assert!(!entry.held, "an entry is in one branch");
-                    // It was acknowledged, so nobody died of it.
+                    // The consumer settled the entry, so it did not cause a crash.
                     (entry.held, entry.suspect) = (true, None);
                 }
             }
@@ -171,7 +173,8 @@ impl Image {
         self.remembered.forget(xid);
     }
 
-    /// The operations of a part: those that went ahead and those that came with the record. `None`: the queue is not there.
+    /// Returns all operations of a part: those written ahead, then those in the record. Returns `None` if the queue
+    /// does not exist.
     fn whole(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Option<Vec<Work>> {
         if !self.queues.contains_key(&queue) {
             let work = self.work(&part.ops, pieces).0;
@@ -185,7 +188,7 @@ impl Image {
         Some(whole)
     }
 
-    /// Operations with their contents, and bytes of bodies among them.
+    /// Resolves the contents of `ops`. Also returns the total size of their bodies.
     fn work(&mut self, ops: &[TxnOp], pieces: &[Bytes]) -> (Vec<Work>, u64) {
         let mut bytes = 0;
         let work = ops.iter().map(|op| match op.clone() {
@@ -204,7 +207,7 @@ impl Image {
         (work.collect(), bytes)
     }
 
-    /// Parts of a branch come to their end.
+    /// Commits or rolls back parts of a branch.
     fn end(&mut self, parts: BTreeMap<QueueId, Vec<Work>>, commit: bool, numbers: &[(QueueId, Numbers)], at_ms: u64) {
         for (queue, work) in parts {
             if commit {
@@ -216,7 +219,8 @@ impl Image {
         }
     }
 
-    /// Adds get their numbers, removes are acknowledged or come back, and what producers call what is added counts.
+    /// Commits a part: enqueues the added messages, removes or returns the settled entries, and records producer
+    /// numbers and duplicate ids.
     fn happen(&mut self, queue: QueueId, work: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
         for work in work {
             match work {
@@ -251,7 +255,7 @@ impl Image {
         }
     }
 
-    /// Adds are gone, removes come back as if they had been returned.
+    /// Rolls back a part: discards the added messages and returns the settled entries to their queue.
     fn undo(&mut self, queue: QueueId, work: Vec<Work>) {
         for work in work {
             match work {
@@ -266,7 +270,8 @@ impl Image {
         }
     }
 
-    /// After a start of the queues: what nothing names is gone, and removes of entries that are gone.
+    /// Applies a restart, after the queues have applied it. Drops what was written ahead without a record, and removals
+    /// of entries that did not survive.
     pub(super) fn start_branches(&mut self) {
         self.branches.ahead.clear();
         for branch in self.branches.branches.values_mut() {
@@ -284,7 +289,7 @@ impl Image {
 }
 
 impl Branches {
-    /// The operations of branches in doubt in queues that `owned` names.
+    /// Returns the operations of in-doubt branches in the queues that `owned` accepts.
     pub(super) fn recover_ops(&self, owned: impl Fn(QueueId) -> bool) -> impl Iterator<Item = Recovered> {
         let parts = self.branches.values().flat_map(|b| b.parts.iter().map(|(q, work)| (b.txn, *q, work)));
         let parts = parts.filter(move |(_, queue, _)| owned(*queue));
@@ -310,7 +315,7 @@ impl Branches {
         })
     }
 
-    /// The branches.
+    /// Returns all prepared and heuristically decided branches.
     pub(super) fn recover(&self) -> impl Iterator<Item = Recovered> {
         self.branches.iter().map(|(xid, b)| {
             let parts = b.parts.iter().filter(|(_, work)| !work.is_empty());
@@ -328,7 +333,7 @@ impl Branches {
         })
     }
 
-    /// Files of messages that branches in doubt add.
+    /// Returns the files of the large messages that in-doubt branches add.
     pub(super) fn files(&self) -> impl Iterator<Item = LargeId> {
         let work = self.branches.values().flat_map(|b| b.parts.values().flatten());
         work.filter_map(|work| match work {
@@ -338,7 +343,7 @@ impl Branches {
     }
 }
 
-/// How many of them add or remove a message.
+/// Counts the operations that add or remove a message.
 fn messages(work: &[Work]) -> u64 {
     work.iter().filter(|work| !matches!(work, Work::Number { .. } | Work::DuplicateId(_))).count() as u64
 }

@@ -1,6 +1,6 @@
-//! Duplicate ids that a store knows, under the bounds of [`Remember`].
+//! The duplicate ids that a store remembers, within the limits of [`Remember`].
 //!
-//! Must not know: messages, whether the queues are there.
+//! This module must not know about messages or whether a queue exists.
 
 use crate::{Recovered, Remember};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use packhorse_model::{DuplicateId, QueueId};
 
 type Key = (QueueId, DuplicateId);
 
-/// See the file's head.
+/// The remembered duplicate ids of all queues, each with the time at which it was stored.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ids {
     bounds: Remember,
@@ -21,7 +21,7 @@ impl Ids {
         Ids { bounds, ..Ids::default() }
     }
 
-    /// See [`crate::Op::DuplicateId`].
+    /// Applies [`crate::Op::DuplicateId`].
     pub(super) fn take(&mut self, key: Key, at_ms: u64) {
         if let Some(before) = self.known.insert(key, at_ms) {
             self.by_age.remove(&(before, key));
@@ -38,7 +38,7 @@ impl Ids {
         self.by_age.retain(|(_, (id, _))| *id != queue);
     }
 
-    /// It is this time: what is too old is forgotten.
+    /// Forgets the ids that have expired at `now_ms`.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while let Some(&(at_ms, key)) = self.by_age.first()
             && at_ms.saturating_add(self.bounds.ids_ms) <= now_ms
@@ -48,7 +48,7 @@ impl Ids {
         }
     }
 
-    /// Those of queues that `owned` names.
+    /// Returns the ids of the queues that `owned` accepts.
     pub(super) fn recover(&self, owned: impl Fn(QueueId) -> bool) -> impl Iterator<Item = Recovered> {
         let own = self.known.iter().filter(move |((queue, _), _)| owned(*queue));
         own.map(|(&(queue, id), &at_ms)| Recovered::DuplicateId { queue, id, at_ms })

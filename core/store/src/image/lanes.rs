@@ -1,4 +1,4 @@
-//! What the operations of lanes mean, with one map entry per number.
+//! The reference semantics of lane operations, with one map entry per number.
 
 use super::Image;
 use crate::{Handover, LaneOp, Meta, Recovered, RecoveredEpoch, RecoveredLane, Run};
@@ -86,7 +86,7 @@ impl Image {
         moving
     }
 
-    /// The origins and lanes of the queues that `owned` names, then all keyed values.
+    /// Returns the origins and lanes of the queues that `owned` accepts, followed by all keyed values.
     pub(crate) fn recover_lanes(&self, owned: impl Fn(QueueId) -> bool) -> Vec<Recovered> {
         let mut out = Vec::new();
         for (&queue, contents) in self.queues.iter().filter(|(id, _)| owned(**id)) {

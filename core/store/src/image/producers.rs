@@ -1,6 +1,6 @@
-//! What a store knows of producers that number their messages, under the bounds of [`Remember`].
+//! The message numbers that a store remembers for each producer, within the limits of [`Remember`].
 //!
-//! Must not know: messages, whether the queues are there.
+//! This module must not know about messages or whether a queue exists.
 
 use crate::{Recovered, RecoveredProducer, Remember};
 use alloc::boxed::Box;
@@ -13,12 +13,12 @@ type Key = (QueueId, ProducerId);
 #[derive(Clone, Debug)]
 struct Producer {
     floor: u64,
-    /// The lowest ones may be missing: `floor` says from where on all are here.
+    /// The stored numbers from `floor` on.
     stored: BTreeSet<u64>,
     used_ms: u64,
 }
 
-/// See the file's head.
+/// The remembered producers of all queues, with their stored message numbers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Producers {
     bounds: Remember,
@@ -31,10 +31,10 @@ impl Producers {
         Producers { bounds, ..Producers::default() }
     }
 
-    /// See [`crate::Op::Producer`].
+    /// Applies [`crate::Op::Producer`].
     pub(super) fn take(&mut self, key: Key, floor: u64, stored: Option<u64>, at_ms: u64) {
         if stored.is_some() && !self.known.contains_key(&key) {
-            // Other numbers, higher ones too, may have been stored and forgotten.
+            // The producer may have been forgotten, along with other and possibly higher numbers.
             return;
         }
         let new = Producer { floor, stored: BTreeSet::new(), used_ms: at_ms };
@@ -60,7 +60,7 @@ impl Producers {
         self.by_use.retain(|(_, (id, _))| *id != queue);
     }
 
-    /// It is this time: what is too old is forgotten.
+    /// Forgets the producers that have expired at `now_ms`.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while let Some(&(used_ms, key)) = self.by_use.first()
             && used_ms.saturating_add(self.bounds.producers_ms) <= now_ms
@@ -70,7 +70,7 @@ impl Producers {
         }
     }
 
-    /// Those of queues that `owned` names.
+    /// Returns the producers of the queues that `owned` accepts.
     pub(super) fn recover(&self, owned: impl Fn(QueueId) -> bool) -> impl Iterator<Item = Recovered> {
         self.known.iter().filter(move |((queue, _), _)| owned(*queue)).map(|(&(queue, producer), p)| {
             let (floor, runs, used_ms) = (p.floor, p.runs(), p.used_ms);

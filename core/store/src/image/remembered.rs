@@ -1,6 +1,6 @@
-//! What a store remembers of what is completed, under the bounds of [`Remember`]: outcomes of branches, and clients' sessions.
+//! The branch outcomes and client sessions that a store remembers, within the limits of [`Remember`].
 //!
-//! Must not know: branches in doubt, queues.
+//! This module must not know about in-doubt branches or queues.
 
 use crate::{Recovered, RecoveredSession, Remember};
 use alloc::boxed::Box;
@@ -10,19 +10,19 @@ use packhorse_model::{ClientSession, Token, Xid};
 #[derive(Clone, Copy, Debug)]
 struct Outcome {
     committed: bool,
-    /// Broker time, and the how-manieth outcome it was.
+    /// The eviction key: broker time, then a counter that orders outcomes with equal times.
     order: (u64, u64),
 }
 
 #[derive(Clone, Debug)]
 struct Session {
     floor: u64,
-    /// Committed numbers: first to last of each run.
+    /// Inclusive ranges of committed numbers, as a map from first to last.
     runs: BTreeMap<u64, u64>,
     used_ms: u64,
 }
 
-/// See the file's head.
+/// The remembered branch outcomes and client sessions, each indexed by age for eviction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Remembered {
     bounds: Remember,
@@ -38,7 +38,7 @@ impl Remembered {
         Remembered { bounds, ..Remembered::default() }
     }
 
-    /// A branch is completed at this broker time.
+    /// Remembers that a branch completed at broker time `at_ms`.
     pub(super) fn complete(&mut self, xid: &Xid, committed: bool, at_ms: u64) {
         self.forget(xid);
         self.completed += 1;
@@ -58,10 +58,10 @@ impl Remembered {
         }
     }
 
-    /// A commit with this name is durable.
+    /// Remembers the commit that `token` identifies.
     pub(super) fn committed(&mut self, token: &Token, at_ms: u64) {
         let Token { session, counter, .. } = *token;
-        // A session that is too old by now is forgotten before it comes again: of its lower numbers nothing is known.
+        // Expire first, so that an expired session starts afresh with its lower numbers unknown.
         self.expire(at_ms);
         let new = Session { floor: counter, runs: BTreeMap::new(), used_ms: at_ms };
         let s = self.sessions.entry(session).or_insert(new);
@@ -79,7 +79,7 @@ impl Remembered {
         }
     }
 
-    /// It is this time: what is too old is forgotten.
+    /// Forgets the outcomes and sessions that have expired at `now_ms`.
     pub(super) fn expire(&mut self, now_ms: u64) {
         let Remember { branches_ms, sessions_ms, .. } = self.bounds;
         while let Some((&(at_ms, _), _)) = self.by_order.first_key_value()
@@ -97,7 +97,7 @@ impl Remembered {
         }
     }
 
-    /// Outcomes in the order of their times.
+    /// Returns the outcomes in time order.
     pub(super) fn recover_completed(&self) -> impl Iterator<Item = Recovered> {
         self.by_order.iter().filter_map(|(&(at_ms, _), xid)| {
             let committed = self.outcomes.get(xid)?.committed;

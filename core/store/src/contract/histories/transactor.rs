@@ -1,6 +1,7 @@
-//! Random transactions: what goes ahead of them, how they end or do not, branches in doubt and who decides them.
+//! Generates random transactions: writes ahead, commits, rollbacks, in-doubt branches and operator decisions.
 //!
-//! A record may name what another shard has written only when that is durable, as in a broker: so this keeps account of what is.
+//! As in a broker, a record may refer to another shard's writes only once they are durable, so the generator tracks
+//! durability.
 
 use super::super::ids::duplicate;
 use super::super::producers::producer;
@@ -21,23 +22,23 @@ use packhorse_model::{BrokerId, EntryKey, QueueId, Sequence, ShardId, Token, Txn
 struct Share {
     ahead: Ahead,
     figures: Figures,
-    /// How many indexes it has used, and which of them are of persistent messages.
+    /// The number of indexes used. `stored` lists those of persistent messages.
     adds: u32,
     stored: Vec<u32>,
-    /// What it removes, and whether a commit brings that back.
+    /// The settled entries, each with whether a commit returns it to the queue.
     removes: Vec<(Sequence, bool)>,
 }
 
-/// A transaction of which nothing is decided.
+/// A transaction that is not yet committed, prepared or rolled back.
 #[derive(Debug)]
 struct Open {
     txn: TxnId,
     shares: BTreeMap<QueueId, Share>,
-    /// Shards that have written something ahead which may not be durable.
+    /// Shards whose writes ahead may not be durable yet.
     unsettled: BTreeSet<usize>,
 }
 
-/// See the file's head.
+/// The generator's state: open transactions, in-doubt branches and the xids in use.
 #[derive(Debug, Default)]
 pub(super) struct Transactor {
     run: u64,
@@ -45,11 +46,11 @@ pub(super) struct Transactor {
     now_ms: u64,
     open: Vec<Open>,
     doubt: Vec<(Xid, BTreeMap<QueueId, Share>, bool)>,
-    /// Decided by an operator, or remembered.
+    /// Xids of branches that are completed or heuristically decided.
     over: Vec<Xid>,
-    /// Names that are free again.
+    /// Xids that were forgotten and can be reused.
     free: Vec<Xid>,
-    /// What went ahead of rollbacks, and its shard has not dropped.
+    /// Rolled-back parts whose writes ahead the queue's shard has not dropped yet.
     dropping: Vec<(TxnId, QueueId)>,
 }
 
@@ -78,7 +79,7 @@ impl State {
         self.next[shard][at] - u64::from(count)
     }
 
-    /// An entry is there by a record of this shard.
+    /// Notes that a record written by `shard` makes an entry available.
     fn place(&mut self, shard: usize, queue: QueueId, sequence: Sequence) {
         let key = EntryKey { queue, sequence };
         if shard_of(queue) == shard {
@@ -89,7 +90,7 @@ impl State {
         }
     }
 
-    /// Everything is durable.
+    /// Notes that all submitted batches are durable.
     pub(super) fn settled(&mut self) {
         self.fresh.clear();
         for key in core::mem::take(&mut self.later) {
@@ -99,7 +100,8 @@ impl State {
     }
 }
 
-/// What a commit makes of an entry: perhaps with a new overlay, perhaps on its way to the dead-letter queue.
+/// Returns a random commit outcome for a returned entry: unchanged, with a new overlay, or leaving for the dead-letter
+/// queue.
 fn redelivery(dice: &mut Dice, deliveries: u32) -> Arc<Redelivery> {
     let overlay = match dice.below(3) {
         0 => None,
@@ -113,7 +115,7 @@ fn redelivery(dice: &mut Dice, deliveries: u32) -> Arc<Redelivery> {
     Arc::new(Redelivery { deliveries: deliveries + 7, attempts: deliveries, overlay })
 }
 
-/// Some work of a transaction in a queue, for a record of this shard.
+/// Generates random operations in one queue, for a record that `shard` writes.
 fn stage(dice: &mut Dice, state: &mut State, shard: usize, queue: QueueId, share: &mut Share) -> Vec<Do> {
     let mut work = Vec::new();
     for _ in 0..dice.below(4) {
@@ -157,7 +159,7 @@ fn stage(dice: &mut Dice, state: &mut State, shard: usize, queue: QueueId, share
 }
 
 impl Transactor {
-    /// A run begins, with what was found and nothing else.
+    /// Creates the state for a new run from what was recovered.
     pub(super) fn new(found: &Found, run: u64, now_ms: u64, before: &Transactor) -> Transactor {
         let mut this =
             Transactor { run, drawn: before.drawn, now_ms: now_ms.max(before.now_ms), ..Transactor::default() };
@@ -203,7 +205,7 @@ impl Transactor {
     }
 }
 
-/// What transactions do in a batch of this shard. Branches are at home in shard 0.
+/// Adds a random transaction step to a batch of `shard`. Only shard 0 handles branches.
 pub(super) fn transact(dice: &mut Dice, state: &mut State, shard: usize, mut build: Build) -> Build {
     if dice.below(3) > 0 {
         let own = state.transactor.dropping.extract_if(.., |(_, queue)| shard_of(*queue) == shard);
@@ -219,7 +221,7 @@ pub(super) fn transact(dice: &mut Dice, state: &mut State, shard: usize, mut bui
     }
 }
 
-/// An open transaction that this shard may name, or a new one.
+/// Takes an open transaction that `shard` may write a record for, or begins a new one.
 fn take_open(dice: &mut Dice, state: &mut State, shard: usize) -> Open {
     let open = &mut state.transactor.open;
     let may: Vec<usize> = (0..open.len()).filter(|at| open[*at].unsettled.iter().all(|s| *s == shard)).collect();
@@ -249,7 +251,7 @@ fn write_ahead(dice: &mut Dice, state: &mut State, shard: usize, mut build: Buil
     build
 }
 
-/// A commit, or in shard 0 a prepare.
+/// Writes a commit or, on shard 0, possibly a prepare.
 fn write_record(dice: &mut Dice, state: &mut State, shard: usize, build: Build) -> Build {
     let Open { txn, mut shares, .. } = take_open(dice, state, shard);
     let mut parts: BTreeMap<QueueId, Vec<Do>> = shares.keys().map(|queue| (*queue, Vec::new())).collect();
@@ -283,7 +285,7 @@ fn write_record(dice: &mut Dice, state: &mut State, shard: usize, build: Build) 
             commit.xid = Some(xid);
         }
         1 if shard == 0 => {
-            // Few sessions with many numbers, and many sessions.
+            // Mix a few sessions that have many commits with many sessions that have few.
             let many = dice.below(2) == 0;
             let session = session(dice.below(if many { 60 } else { 2 }));
             let counter = (state.transactor.drawn + 3).saturating_sub(dice.below(9));
@@ -294,7 +296,7 @@ fn write_record(dice: &mut Dice, state: &mut State, shard: usize, build: Build) 
     build.commit(txn, &parts, Commit { txn, ..commit })
 }
 
-/// Numbers for what is added.
+/// Assigns sequence numbers to the added messages.
 fn draw(state: &mut State, shares: &BTreeMap<QueueId, Share>) -> BTreeMap<QueueId, Numbers> {
     let with_adds = shares.iter().filter(|(_, share)| share.adds > 0);
     with_adds.map(|(queue, s)| (*queue, Numbers { first: state.draw(*queue, s.adds), count: s.adds })).collect()
@@ -319,7 +321,8 @@ fn undo(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, Share>) {
     }
 }
 
-/// What was not prepared is rolled back: each shard drops what went ahead in its queues, now or later. Then it may begin again.
+/// Rolls back an open transaction. Each shard drops the writes ahead in its own queues, now or later. The transaction
+/// may then start over.
 fn roll_back(dice: &mut Dice, state: &mut State, shard: usize, mut build: Build) -> Build {
     let count = state.transactor.open.len() as u64;
     if count == 0 {
@@ -356,7 +359,7 @@ fn decide(dice: &mut Dice, state: &mut State, build: Build) -> Build {
     build.decide(xid, commit, &numbers, at_ms)
 }
 
-/// All parts of a branch end, by a record of shard 0.
+/// Commits or rolls back all parts of a branch, as a record of shard 0 does.
 fn end(state: &mut State, shares: &BTreeMap<QueueId, Share>, commit: bool) -> Vec<(QueueId, Numbers)> {
     if !commit {
         undo(state, 0, shares);
@@ -367,7 +370,7 @@ fn end(state: &mut State, shares: &BTreeMap<QueueId, Share>, commit: bool) -> Ve
     numbers.into_iter().collect()
 }
 
-/// An operator decides, a part or the whole.
+/// Generates an operator's decision for one part or for a whole branch.
 fn operate(dice: &mut Dice, state: &mut State, build: Build) -> Build {
     let count = state.transactor.doubt.len() as u64;
     if count == 0 {

@@ -1,4 +1,5 @@
-//! What went ahead of a transaction and will never be: dropped when it is rolled back, or given up with its queue or by its record.
+//! Rules for operations that were written ahead and are then discarded: by a rollback, by deleting their queue, or by a
+//! record that omits them.
 
 use super::{
     Do, Part, add, ahead, churn, enqueued, figures, large, numbered, numbers, part, readable, remove, told, txn,
@@ -15,8 +16,9 @@ impl Build {
     }
 }
 
-/// What went ahead in a queue is dropped, alone: entries that it was to remove are like others, the transaction's part in another queue
-/// and other transactions stay as they were. If the transaction works there again, it begins anew.
+/// `TxDrop` discards only one transaction's writes ahead in one queue, and the entries that they would have removed
+/// stay ordinary entries. Other queues and transactions are unaffected. The transaction can then start over in that
+/// queue.
 pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
@@ -30,7 +32,7 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
     Build::default().ahead(txn(1), A, 1, &[add(1, b"more")]).submit(&mut store, a);
     store.settle();
     churn(&mut store, 2, 100);
-    // Of a transaction that has nothing there, and again, it is no error.
+    // Dropping a part that does not exist, or dropping one twice, is not an error.
     let build = Build::default().drop_ahead(txn(1), A).acknowledge(A, 1).drop_ahead(txn(3), A);
     build.drop_ahead(txn(1), A).submit(&mut store, a);
     store.settle();
@@ -58,13 +60,13 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
     }
 }
 
-/// An entry of which nothing is known but that it came.
+/// Returns the expected state of an entry that was never delivered.
 fn at_first(sequence: u64) -> (u64, u32, u32, bool) {
     (sequence, 0, 0, false)
 }
 
-/// Wherever a crash comes before, between or after what went ahead, its drop and what came then, one state is left: nothing was
-/// seen of what was dropped, and what was committed is whole. After a start a drop finds nothing, which is no error.
+/// A crash at any point around a write ahead, its drop and a later commit leaves a consistent state: dropped operations
+/// have no effect, and the commit is atomic. A drop after the restart finds nothing, which is not an error.
 pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut met = [false; 2];
     for seed in 0..24u64 {
@@ -102,8 +104,8 @@ pub fn a_crash_around_a_drop_leaves_one_state<S: StoreUnderTest>(make: Make<'_, 
     assert!(met[1], "what comes after a drop is committed");
 }
 
-/// Files of adds that went ahead and will never be go at once: those of a part that is dropped, of one in a queue that is deleted, or
-/// was, and of one that the record which decides does not name. All others stay.
+/// The file of a large message that was written ahead is deleted as soon as its part is discarded: by a drop, by
+/// deleting the queue before or after the write, or by a commit or prepare that omits the part. All other files stay.
 pub fn files_of_what_never_will_be_go_at_once<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     for id in 1..=8 {
@@ -138,7 +140,7 @@ pub fn files_of_what_never_will_be_go_at_once<S: StoreUnderTest>(make: Make<'_, 
     let mut store = store.crash(1, 1);
     let found = recover(&mut store, 1);
     assert_eq!((found.entries.len(), found.sequences(B)), (1, vec![5]));
-    // What nobody names is gone at a start, in whatever way it came.
+    // Recovery deletes every unreferenced file, regardless of its origin.
     assert_eq!(there(&mut store), [false, true, false, false, false, false, false, false]);
     assert!(found.branches[&xid(3)].parts.is_empty());
 }

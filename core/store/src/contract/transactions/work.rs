@@ -1,4 +1,5 @@
-//! The work of transactions as the rules write it: operations, parts, the records of their ends, and what a start is to tell of them.
+//! Test helpers that build transaction operations, parts and records, and the state that recovery should return for
+//! them.
 
 use super::super::{Build, head, not_in_memory};
 use crate::{
@@ -12,24 +13,24 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{Content, DuplicateId, LargeId, ProducerId, QueueId, Sequence, ShardId, TxnId, Xid};
 
-/// An operation of a transaction, as the rules write them.
+/// A transaction operation in the short form that the rules use.
 #[derive(Clone, Debug)]
 pub(in crate::contract) enum Do {
-    /// An add of this index, of this priority, with this body.
+    /// Adds a message: index, priority and body.
     Add(u32, u8, Vec<u8>),
-    /// An add of this index, with the content of this file.
+    /// Adds a large message: index, file and length.
     Large(u32, LargeId, u64),
-    /// A remove of this entry, and what its deliveries and attempts are when it comes back.
+    /// Removes an entry: sequence number, and the delivery and attempt counts after a rollback.
     Remove(Sequence, u32, u32),
-    /// The same, and what a commit makes of the entry, which does not remove it.
+    /// Like `Remove`, but a commit returns the entry with the given state.
     Return(Sequence, u32, u32, Arc<Redelivery>),
-    /// What is added has this number of this producer; its floor.
+    /// Numbers an added message: producer, number and the producer's floor.
     Number(ProducerId, u64, u64),
-    /// What is added has this duplicate id.
+    /// Gives an added message a duplicate id.
     Id(DuplicateId),
 }
 
-/// Adds a message of the usual priority.
+/// Adds a message with the default priority.
 pub(in crate::contract) fn add(index: u32, body: &[u8]) -> Do {
     Do::Add(index, 4, body.to_vec())
 }
@@ -47,13 +48,13 @@ pub(in crate::contract) fn txn(number: u64) -> TxnId {
     TxnId { run: 1, number, home: ShardId(0) }
 }
 
-/// What went ahead of a part, if it was all of it in one record.
+/// Returns the totals for `work` written ahead in a single record.
 pub(in crate::contract) fn ahead(work: &[Do]) -> Ahead {
     let bytes = work.iter().map(|work| if let Do::Add(_, _, body) = work { body.len() as u64 } else { 0 });
     Ahead { records: 1, ops: messages(work), bytes: bytes.sum() }
 }
 
-/// How many of them add or remove a message.
+/// Counts the operations that add or remove a message.
 pub(in crate::contract) fn messages(work: &[Do]) -> u64 {
     work.iter().filter(|work| !matches!(work, Do::Number(..) | Do::Id(_))).count() as u64
 }
@@ -73,7 +74,7 @@ pub(in crate::contract) fn figures(work: &[Do]) -> Figures {
     figures
 }
 
-/// As a start tells it.
+/// Returns `work` as recovery should report it.
 pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
     let one = |work: &Do| match work {
         Do::Add(index, priority, body) => {
@@ -100,22 +101,22 @@ pub(in crate::contract) fn told(work: &[Do]) -> Vec<RecoveredWork> {
     work.iter().map(one).collect()
 }
 
-/// A part as the rules write it.
+/// A transaction part in the short form that the rules use.
 #[derive(Clone, Debug, Default)]
 pub(in crate::contract) struct Part {
     pub(in crate::contract) ahead: Ahead,
     pub(in crate::contract) work: Vec<Do>,
     pub(in crate::contract) numbers: Option<Numbers>,
-    /// The whole, with what went ahead and what is not persistent.
+    /// Totals for the whole part, including operations that were written ahead or are not persistent.
     pub(in crate::contract) figures: Figures,
 }
 
-/// A part of which nothing went ahead.
+/// Returns a part with nothing written ahead.
 pub(in crate::contract) fn part(work: &[Do]) -> Part {
     Part { work: work.to_vec(), figures: figures(work), ..Part::default() }
 }
 
-/// The same, and its adds have so many numbers, from here on.
+/// Like `part`, with `count` sequence numbers from `first` on for the added messages.
 pub(in crate::contract) fn numbered(work: &[Do], first: Sequence, count: u32) -> Part {
     Part { numbers: Some(Numbers { first, count }), ..part(work) }
 }
@@ -124,7 +125,7 @@ impl Build {
     fn txn_ops(&mut self, work: &[Do]) -> Vec<TxnOp> {
         let one = |work: &Do| match work {
             Do::Add(index, priority, body) => {
-                // Long bodies travel as pieces of their own.
+                // Long bodies become separate pieces.
                 let content = Stored::Body(if body.len() < 512 {
                     self.0.copy_body(body)
                 } else {
@@ -195,7 +196,7 @@ impl Build {
     }
 }
 
-/// A commit without a name, at this broker time.
+/// Returns a commit at broker time `at_ms`, without a token or xid.
 pub(in crate::contract) fn unnamed(at_ms: u64) -> Commit {
     Commit { txn: txn(0), parts: Vec::new(), token: None, xid: None, at_ms }
 }
