@@ -3,6 +3,8 @@
 //! Inputs and bytes in, effects and bytes out; no clock, no I/O, no threads. `shell/runtime` drives it in production,
 //! `testing/sim` under a seed; both call the same functions in the same order (`ARCHITECTURE.md`, "Shards").
 
+#![expect(dead_code, unused_imports, reason = "the front ends are being moved to the session layer")]
+
 mod admin;
 mod command;
 mod config;
@@ -20,6 +22,7 @@ mod options;
 mod outbox;
 mod peers;
 mod queues;
+mod session;
 mod shard;
 mod storage;
 mod topology;

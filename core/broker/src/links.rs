@@ -33,17 +33,18 @@ mod txn_work;
 
 pub(crate) use crate::topology::{check_not_service, virtual_topic_of};
 pub(crate) use consumer::{Consumer, DeliveryId, Window};
+pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
 pub(crate) use implicit_xa::XaMode;
 pub(crate) use login::{Login, LoginStep};
 pub(crate) use membership::NodeLogin;
-pub(crate) use open::{ConsumerSpec, Destination, ProducerSpec};
+pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
 pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published};
 pub(crate) use settle::{RETURN_SEEN, Settlement, Settling};
 pub(crate) use subscribe::TopicSpec;
-pub(crate) use transact::{Asker, Ended, TxnRequest, TxnResponse};
+pub(crate) use transact::{Asker, Ended, TxnMark, TxnRequest, TxnResponse};
 pub(crate) use txn_work::TxnWork;
 
 use crate::config::Config;
@@ -54,6 +55,7 @@ use crate::mail::{
     Answer, Body, ClientIdEvent, LinkRef, LinksMail, PeerEvent, ProducerSignal, QueuesMail, REGISTRY, Request,
     TransactionsMail, TxnAnswer,
 };
+use crate::options::NetworkOptions;
 use crate::queues::QueueSet;
 use crate::storage::Due;
 use crate::topology::Topology;
@@ -165,6 +167,20 @@ impl Links {
     }
 }
 
+/// The settings, the identity and the clocks of the broker in the current turn.
+#[derive(Clone, Copy)]
+pub(crate) struct Environment<'a> {
+    pub(crate) id: BrokerId,
+    pub(crate) config: &'a Config,
+    pub(crate) network: &'a NetworkOptions,
+    pub(crate) mono_ms: u64,
+    pub(crate) wall_ms: i64,
+    pub(crate) broker_ms: u64,
+    pub(crate) has_users: bool,
+    /// See [`crate::Options::javax_exceptions`].
+    pub(crate) javax_exceptions: bool,
+}
+
 /// The interface for front ends. It borrows the owners and has no state of its own.
 pub(crate) struct Broker<'a> {
     cx: &'a mut Context,
@@ -183,6 +199,21 @@ impl<'a> Broker<'a> {
         links: &'a mut Links,
     ) -> Broker<'a> {
         Broker { cx, topology, queues, transactions, links }
+    }
+
+    #[inline]
+    pub(crate) fn env(&self) -> Environment<'_> {
+        let cx = &*self.cx;
+        Environment {
+            id: cx.storage.broker_id(),
+            config: &cx.config,
+            network: &cx.network,
+            mono_ms: cx.now.mono_ms(),
+            wall_ms: cx.now.wall_ms,
+            broker_ms: cx.broker_ms(),
+            has_users: !cx.access.is_open(),
+            javax_exceptions: cx.javax_exceptions,
+        }
     }
 
     pub(crate) fn id(&self) -> BrokerId {

@@ -19,6 +19,7 @@ use crate::greeting::Greeting;
 use crate::io::{Endpoint, Protocol, Security};
 use crate::links::{Broker, Event};
 use crate::mail::{CloseReason, DialPlan, LinkRef};
+use crate::session::{Status, clip};
 
 /// Why the shard closes a connection.
 #[derive(Clone, Copy, Debug)]
@@ -26,16 +27,6 @@ pub(crate) enum Closing<'a> {
     /// The socket is gone, for this reason.
     Lost(&'a str),
     Shutdown,
-}
-
-/// A connection's state at the end of a turn.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Status {
-    /// `deadline_ms` is the monotonic time at which [`Frontend::tick`] is due.
-    Open {
-        deadline_ms: Option<u64>,
-    },
-    Closed,
 }
 
 /// A connection's statistics.
@@ -218,9 +209,4 @@ impl Frontend {
             Frontend::Test(_) => {}
         }
     }
-}
-
-/// Shortens a peer's text for a log line or an alarm.
-fn clip(text: &str) -> &str {
-    text.char_indices().nth(200).map_or(text, |(end, _)| &text[..end])
 }

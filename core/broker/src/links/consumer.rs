@@ -31,6 +31,10 @@ pub(crate) struct Window {
     pub(crate) drain: bool,
 }
 
+impl Window {
+    pub(crate) const CLOSED: Window = Window { credit: 0, drain: false };
+}
+
 /// What the consumer's credit is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Acquisition {
@@ -154,9 +158,9 @@ impl Consumer {
         self.pending.is_empty() && std::mem::take(&mut self.drained)
     }
 
-    /// Returns whether `Answer::Drained` with this limit is current, and left credit unused.
-    pub(crate) fn is_exhausted(&self, limit: u64) -> bool {
-        self.granted == limit && self.received < limit
+    /// Returns the `limit` of an `Answer::Drained` that is current and leaves credit unused.
+    pub(crate) fn unused_limit(&self) -> Option<u64> {
+        (self.received < self.granted).then_some(self.granted)
     }
 
     /// Notes that the peer has issued credit, for deliveries that are acquired in `txn` if it names one.

@@ -9,7 +9,36 @@ use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_access::Right;
 
+/// A request that needs no link.
+#[derive(Debug)]
+pub(crate) enum Operation<'a> {
+    /// Creates a destination, if the user could do so by using it.
+    Create(&'a str),
+    /// Deletes a destination with its messages, unless it has consumers or work in doubt.
+    Delete(&'a str),
+    /// Removes a durable subscription, unless it has a consumer.
+    RemoveSubscription(SubscriptionKey),
+    /// Waits until all that this shard has asked of any queue is durable.
+    Barrier,
+}
+
 impl Broker<'_> {
+    /// Begins an operation for `user`. Returns how many answers follow.
+    pub(crate) fn operate(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        operation: Operation<'_>,
+    ) -> Result<u32, Error> {
+        match operation {
+            Operation::Create(address) => self.create_destination(receipt, user, address)?,
+            Operation::Delete(address) => self.delete_destination(receipt, user, address)?,
+            Operation::RemoveSubscription(key) => self.remove_subscription(receipt, user, key),
+            Operation::Barrier => return Ok(self.barrier(receipt)),
+        }
+        Ok(1)
+    }
+
     /// Creates a destination, if `user` could do so by using it.
     pub(crate) fn create_destination(
         &mut self,

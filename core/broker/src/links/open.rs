@@ -46,17 +46,17 @@ pub(crate) struct ConsumerSpec {
 }
 
 #[derive(Debug)]
-enum Spec {
+pub(crate) enum LinkSpec {
     Producer(ProducerSpec),
     Consumer(ConsumerSpec),
 }
 
-impl Spec {
+impl LinkSpec {
     fn right(&self) -> Right {
         match self {
-            Spec::Producer(_) => Right::Send,
-            Spec::Consumer(spec) if spec.subscription.browses => Right::Browse,
-            Spec::Consumer(_) => Right::Receive,
+            LinkSpec::Producer(_) => Right::Send,
+            LinkSpec::Consumer(spec) if spec.subscription.browses => Right::Browse,
+            LinkSpec::Consumer(_) => Right::Receive,
         }
     }
 }
@@ -65,7 +65,7 @@ impl Spec {
 pub(super) struct Opening {
     user: Principal,
     address: Option<Address>,
-    spec: Spec,
+    spec: LinkSpec,
     name: Arc<LinkName>,
     peer: Arc<str>,
 }
@@ -79,7 +79,7 @@ impl Broker<'_> {
         to: Destination<'_>,
         spec: ProducerSpec,
     ) -> Result<(), Error> {
-        self.open(link, user, to, Spec::Producer(spec))
+        self.open_link(link, user, to, LinkSpec::Producer(spec))
     }
 
     /// Begins to open a consumer. Fails at once if the address is unusable.
@@ -90,12 +90,12 @@ impl Broker<'_> {
         from: Destination<'_>,
         spec: ConsumerSpec,
     ) -> Result<(), Error> {
-        self.open(link, user, from, Spec::Consumer(spec))
+        self.open_link(link, user, from, LinkSpec::Consumer(spec))
     }
 
     /// Closes a link that has not finished opening, also after `Answer::Ended`.
     pub(crate) fn cancel_open(&mut self, link: LinkRef) {
-        if let Some(Opening { spec: Spec::Consumer(_), .. }) = self.links.opening.remove(&link)
+        if let Some(Opening { spec: LinkSpec::Consumer(_), .. }) = self.links.opening.remove(&link)
             && self.cx.network.cluster.is_some()
         {
             self.cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::OpenCancelled(link)));
@@ -109,21 +109,22 @@ impl Broker<'_> {
         self.cx.outbox.post(Body::Frontend(FrontendMail::Release(link)));
     }
 
-    fn open(
+    /// Begins to open a link. Fails at once if the address is unusable.
+    pub(crate) fn open_link(
         &mut self,
         link: LinkRef,
         user: &Principal,
         destination: Destination<'_>,
-        mut spec: Spec,
+        mut spec: LinkSpec,
     ) -> Result<(), Error> {
         let Destination { address, bare_is_topic, client_id, link_name, peer } = destination;
         let (address, options) = address.map(|address| self.split_address(address, bare_is_topic)).unzip();
         // Applications often use one destination object for both sending and receiving.
         let options = AddressOptions::parse(options.unwrap_or_default())?;
-        if let Spec::Consumer(spec) = &mut spec {
+        if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
         }
-        let role = if let Spec::Producer(_) = spec { LinkRole::Producer } else { LinkRole::Consumer };
+        let role = if let LinkSpec::Producer(_) = spec { LinkRole::Producer } else { LinkRole::Consumer };
         let address = address.map(|address| self.parse_address(address, bare_is_topic)).transpose()?;
         // A link that cannot open must not take over another one.
         if let Some(address) = &address {
@@ -185,7 +186,7 @@ impl Broker<'_> {
             }
             OpenStep::Resolve => self.resolve(link).err().and_then(ended),
             OpenStep::ProducerRegistered { queue, floor } => {
-                let Opening { user, address, spec: Spec::Producer(spec), name, .. } =
+                let Opening { user, address, spec: LinkSpec::Producer(spec), name, .. } =
                     self.links.opening.remove(&link)?
                 else {
                     return None;
@@ -197,7 +198,7 @@ impl Broker<'_> {
                 Some(Event::ProducerOpened { producer, floor })
             }
             OpenStep::Subscribed { queue, consumer } => {
-                let Some(Opening { spec: Spec::Consumer(spec), .. }) = self.links.opening.remove(&link) else {
+                let Some(Opening { spec: LinkSpec::Consumer(spec), .. }) = self.links.opening.remove(&link) else {
                     self.request(queue, Request::Unsubscribe { consumer, reason: CloseReason::Clean });
                     return None;
                 };
@@ -214,7 +215,7 @@ impl Broker<'_> {
             self.cx.outbox.post(OpenStep::ProducerRegistered { queue: Route::NONE.queue, floor: None }.of(link));
             return Ok(());
         };
-        if let (Address::Topic(name), Spec::Consumer(spec)) = (address, spec)
+        if let (Address::Topic(name), LinkSpec::Consumer(spec)) = (address, spec)
             && (self.topology.directory().by_address(address).is_some() || Pattern::of_topic(name).has_wildcards())
         {
             self.cx.outbox.send(REGISTRY, spec.join(link, user, name).into());
@@ -226,14 +227,14 @@ impl Broker<'_> {
             return Ok(());
         };
         match *spec {
-            Spec::Producer(ProducerSpec { numbering: None, .. }) => {
+            LinkSpec::Producer(ProducerSpec { numbering: None, .. }) => {
                 self.cx.outbox.post(OpenStep::ProducerRegistered { queue: route.queue, floor: None }.of(link));
             }
-            Spec::Producer(ProducerSpec { numbering: Some(mut numbering), .. }) => {
+            LinkSpec::Producer(ProducerSpec { numbering: Some(mut numbering), .. }) => {
                 numbering.producer = ProducerId(user.scope(numbering.producer.0));
                 self.request(route.queue, Request::OpenProducer { from: link, numbering });
             }
-            Spec::Consumer(ConsumerSpec { subscription, ref options, .. }) => {
+            LinkSpec::Consumer(ConsumerSpec { subscription, ref options, .. }) => {
                 let options = Box::new(options.clone());
                 self.request(route.queue, Request::Subscribe { from: link, subscription, options });
             }

@@ -64,6 +64,18 @@ struct Backlogged {
     unsynced: Option<LargeId>,
 }
 
+/// What a front end may know about a producer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProducerState {
+    pub(crate) link: LinkRef,
+    /// Each message names its destination.
+    pub(crate) is_relay: bool,
+    /// Complete messages have not reached their queue.
+    pub(crate) has_backlog: bool,
+    /// The producer is closed and has published its backlog, so that it can be dropped.
+    pub(crate) is_finished: bool,
+}
+
 /// A link on which the peer publishes.
 #[derive(Debug)]
 pub(crate) struct Producer {
@@ -100,6 +112,12 @@ impl Producer {
             uses_credit: true,
             closed: false,
         }
+    }
+
+    #[inline]
+    pub(crate) fn producer_state(&self) -> ProducerState {
+        let (is_relay, has_backlog) = (self.is_relay(), self.has_backlog());
+        ProducerState { link: self.link, is_relay, has_backlog, is_finished: self.closed && !has_backlog }
     }
 
     pub(crate) fn link(&self) -> LinkRef {

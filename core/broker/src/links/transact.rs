@@ -84,6 +84,17 @@ pub(crate) enum TxnResponse {
     Status(TxStatus),
 }
 
+/// A change to a connection's transactions that has no response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TxnMark {
+    /// Makes a transaction rollback-only, because one of its operations failed.
+    Failed(TxnHandle, Cause),
+    /// Makes all active transactions rollback-only, because work of any of them may be dropped unseen.
+    AllFailed(Cause),
+    /// Asks for `TxnAnswer::Decided`, which precedes the reply to whoever ends the transaction.
+    Watched(TxnHandle),
+}
+
 /// The deliveries of a transaction that has ended. Each must be passed to [`Broker::complete`].
 #[derive(Debug, Default)]
 pub(crate) struct Ended {
@@ -216,6 +227,14 @@ impl Broker<'_> {
         (ended, response)
     }
 
+    pub(crate) fn mark_txn(&mut self, txns: &TxnWork, mark: TxnMark) {
+        match mark {
+            TxnMark::Failed(handle, cause) => self.fail_txn(txns, handle, cause),
+            TxnMark::AllFailed(cause) => self.fail_all_txns(txns, cause),
+            TxnMark::Watched(handle) => self.watch_outcome(txns, handle),
+        }
+    }
+
     /// Marks a transaction rollback-only, because one of its operations failed.
     pub(crate) fn fail_txn(&mut self, txns: &TxnWork, handle: TxnHandle, cause: Cause) {
         if let Some((txn, _)) = txns.get(handle) {
@@ -259,6 +278,7 @@ impl Broker<'_> {
     /// Rolls back all unprepared work of a connection, after its links were closed.
     pub(crate) fn close_connection(&mut self, txns: &mut TxnWork, connection: ConnectionId) {
         txns.permit = None;
+        self.unwatch_directory(connection);
         self.end_pacing(txns, connection);
         if let Some(session) = txns.client_session.take() {
             self.links.client_sessions.remove(&(session, connection));

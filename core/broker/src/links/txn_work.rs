@@ -72,9 +72,12 @@ pub(crate) struct TxnWork {
 
 impl TxnWork {
     /// Prepares for a new login on the same socket. Late answers for the previous one are ignored.
-    pub(crate) fn reset(&mut self, xa_mode: XaMode) {
-        *self =
-            TxnWork { xa_mode, last_handle: self.last_handle, last_question: self.last_question, ..TxnWork::default() };
+    pub(crate) fn reset(&mut self) {
+        *self = TxnWork { last_handle: self.last_handle, last_question: self.last_question, ..TxnWork::default() };
+    }
+
+    pub(crate) fn set_xa_mode(&mut self, xa_mode: XaMode) {
+        self.xa_mode = xa_mode;
     }
 
     /// Returns the name under which homes know this connection's client and user.

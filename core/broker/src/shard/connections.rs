@@ -1,9 +1,10 @@
 //! A shard's connections and their timers. A turn visits only the connections that something happened to.
 
-use crate::frontend::{Frontend, Report, Status, StoreOutbox};
+use crate::frontend::{Frontend, Report, StoreOutbox};
 use crate::idle::IdleSlots;
 use crate::links::{Broker, Event};
 use crate::mail::{LinkRef, STORE_OUTBOX};
+use crate::session::Status;
 use packhorse_model::{ConnectionId, Map, Seed, ShardId};
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;

@@ -75,7 +75,8 @@ impl Connection {
         self.peer.resends = info.fault_tolerant || info.failover_reconnect || self.peer.is_broker;
         self.peer.expects = self.replies.take_over();
         self.transactions = Default::default();
-        self.txns.reset(if info.failover_reconnect { XaMode::Replaying } else { XaMode::Implicit });
+        self.txns.reset();
+        self.txns.set_xa_mode(if info.failover_reconnect { XaMode::Replaying } else { XaMode::Implicit });
         if info.failover_reconnect {
             // A consumer remembers the last number that it saw on the old socket, which must cover nothing here.
             self.output.sequence = broker.wall_ms().saturating_mul(SEQUENCES_PER_MS);

@@ -221,7 +221,9 @@ impl Subscriber {
                 }
                 self.ready.push_back(link);
             }
-            Answer::Drained { limit } if is_draining && source.link.is_exhausted(limit) => source.is_exhausted = true,
+            Answer::Drained { limit } if is_draining && source.link.unused_limit() == Some(limit) => {
+                source.is_exhausted = true
+            }
             Answer::Halted => {
                 sink.broker.return_pending(&mut source.link);
                 source.link.end_halt();

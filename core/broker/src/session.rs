@@ -1,0 +1,265 @@
+//! The session layer: what a connection needs whatever its protocol. A front end decodes, encodes and maps errors.
+//!
+//! | owner | state |
+//! |---|---|
+//! | [`Session`] | Login, client ids, admission, heartbeats, read pausing and uploads of one connection |
+//! | [`Pump`] | The deliveries of one consumer on their way to the front end's [`Sink`] |
+//! | [`Output`] | The encoded frames that wait for the socket, unless a protocol engine keeps them |
+
+mod admission;
+mod heartbeats;
+mod inspect;
+mod output;
+mod publish;
+mod pump;
+mod reading;
+
+pub(crate) use admission::Credentials;
+pub(crate) use heartbeats::Intervals;
+pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
+pub(crate) use output::{KEPT_BYTES, Output, Piece};
+pub(crate) use publish::{Body, Message, Upload};
+pub(crate) use pump::{Control, Delivery, Pump, Sink, Unsent};
+
+use crate::error::Error;
+use crate::io::{Effect, Endpoint, Protocol, Security};
+use crate::links::{Broker, Event, Login, LoginStep, Producer, TxnWork, XaMode};
+use crate::mail::{CloseReason, LinkRef, Principal};
+use admission::Admission;
+use heartbeats::Heartbeats;
+use packhorse_access::Channel;
+use reading::Reading;
+use std::sync::Arc;
+
+/// What is known about the other end of a connection.
+pub(crate) struct Peer {
+    /// The address of the connection itself. Its links differ from this only in `link` and `generation`.
+    pub(crate) origin: LinkRef,
+    pub(crate) address: Arc<str>,
+    pub(crate) user: Principal,
+    /// The name under which operators and transactions know the client. The front end sets it.
+    pub(crate) client_id: Arc<str>,
+    pub(crate) is_authenticated: bool,
+    /// The socket is gone. Commands that had arrived may still run.
+    pub(crate) is_lost: bool,
+    pub(crate) pause: Option<Pause>,
+}
+
+/// Who is responsible for a socket not being read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    /// The peer's silence does not count towards its idle timeout.
+    Broker,
+    /// The peer does not read its output, and its idle timeout keeps running.
+    Peer,
+}
+
+/// Something that a session tells its front end.
+#[derive(Debug)]
+pub(crate) enum Notice {
+    /// The result of a login that was pending.
+    Login(Result<LoginStep, Error>),
+    /// The peer has not completed its handshake, or was not admitted, in time.
+    LoginTimeout,
+    /// The login is no longer valid, and the connection must close.
+    Revoked(Error),
+    /// The latest claim was granted.
+    ClientIdGranted,
+    /// The id of the latest claim is still in use after the grace period.
+    ClientIdInUse,
+    /// A newer connection has taken over an id, and this one must close.
+    Evicted,
+    /// The heartbeat interval has passed, or a rival for an id needs to know whether the socket still works.
+    HeartbeatDue,
+    IdleTimeout,
+}
+
+/// A front end's state at the end of a turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Turn {
+    pub(crate) has_output: bool,
+    /// Input that is held in memory until its message is complete. It counts against the shard's budget.
+    pub(crate) buffered_bytes: usize,
+    /// The front end's own reason to stop reading.
+    pub(crate) pause: Option<Pause>,
+    /// The monotonic time at which the front end needs a tick.
+    pub(crate) deadline_ms: Option<u64>,
+    /// All links are closed, and the socket is to be closed after the output.
+    pub(crate) is_finished: bool,
+}
+
+/// A connection's state at the end of a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Status {
+    /// `deadline_ms` is the monotonic time at which a tick is due.
+    Open {
+        deadline_ms: Option<u64>,
+    },
+    Closed,
+}
+
+/// A link to close.
+pub(crate) enum Link {
+    /// It has not finished opening, or has failed to.
+    Opening(LinkRef),
+    Producer(Box<Producer>),
+    Consumer(Pump),
+}
+
+/// The protocol-neutral state of one connection.
+///
+/// Its methods are of four kinds:
+///
+/// 1. **Inputs**, which `Frontend` passes in before the protocol's code sees them: [`Session::on_received`],
+///    [`Session::on_event`] and [`Session::poll_timeout`]. They produce [`Notice`]s.
+/// 2. **The handshake**: [`Session::log_in`], then [`Session::admit`] and [`Session::claim_client_id`] in the order that
+///    the protocol needs, and [`Session::start_heartbeats`].
+/// 3. **Publishing**, for each message: [`Session::check_message`], [`Session::upload`] if it is large, and
+///    [`Session::publish`]. [`Session::on_signal`] continues with messages that had to wait.
+/// 4. **Ending**: [`Session::close_link`] for each link, then [`Session::log_out`].
+///
+/// Every turn that has touched the connection ends with [`Session::end_turn`].
+pub(crate) struct Session {
+    pub(crate) peer: Peer,
+    pub(crate) txns: TxnWork,
+    login: Login,
+    admission: Admission,
+    heartbeats: Heartbeats,
+    reading: Reading,
+    /// The monotonic time at which the socket was accepted.
+    began_ms: u64,
+    /// Whether the protocol limits producers by credit.
+    uses_credit: bool,
+}
+
+impl Session {
+    /// `secret` must be unique to the connection and unknown to peers.
+    pub(crate) fn new(
+        broker: &Broker<'_>,
+        origin: LinkRef,
+        endpoint: &Endpoint,
+        security: &Security,
+        secret: u64,
+    ) -> Session {
+        let (config, now_ms, address) = (broker.config(), broker.mono_ms(), Arc::<str>::from(&*endpoint.peer));
+        let (encrypted, identity) = (security.encrypted, security.identity.clone());
+        let channel = Channel { peer: address.clone(), loopback: endpoint.loopback, encrypted, identity };
+        let (uses_credit, handshake_ms) = match security.protocol {
+            // The engine times each step of its handshake.
+            Protocol::Amqp10 => (true, None),
+            Protocol::OpenWire => (false, Some(config.first_byte_timeout_ms).filter(|ms| *ms > 0)),
+            Protocol::Stomp => (false, Some(config.sasl_timeout_ms)),
+        };
+        Session {
+            peer: Peer {
+                origin,
+                address,
+                user: Principal::Guest(None),
+                client_id: Arc::default(),
+                is_authenticated: false,
+                is_lost: false,
+                pause: None,
+            },
+            txns: TxnWork::default(),
+            login: Login::new(origin.connection, channel, secret),
+            admission: Admission::new(handshake_ms.map(|ms| now_ms + u64::from(ms))),
+            heartbeats: Heartbeats::default(),
+            reading: Reading::default(),
+            began_ms: now_ms,
+            uses_credit,
+        }
+    }
+
+    pub(crate) fn on_received(&mut self, broker: &Broker<'_>) {
+        self.heartbeats.on_received(broker.mono_ms());
+    }
+
+    /// Takes in the part of an event that concerns the session.
+    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: &mut Event) -> Option<Notice> {
+        match event {
+            Event::Login(verdict) => self.on_verdict(broker, *verdict),
+            Event::AccessChanged if self.peer.is_authenticated => {
+                broker.check_login(&self.peer.user).err().map(Notice::Revoked)
+            }
+            Event::ClientId(event) => self.admission.on_client_id(*event, broker.mono_ms()),
+            Event::ProducerOpened { producer, .. } => {
+                if self.uses_credit {
+                    self.reading.add_credited_producer();
+                } else {
+                    producer.waive_credit();
+                }
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the timeout that has expired, if any.
+    pub(crate) fn poll_timeout(&mut self, broker: &Broker<'_>) -> Option<Notice> {
+        let now_ms = broker.mono_ms();
+        self.admission.poll_timeout(now_ms).or_else(|| self.heartbeats.poll_timeout(&self.peer, now_ms))
+    }
+
+    /// Ends the timeout of the handshake, and begins to send and expect heartbeats.
+    pub(crate) fn start_heartbeats(&mut self, broker: &Broker<'_>, intervals: Intervals) {
+        self.admission.end_handshake();
+        self.heartbeats.start(intervals, broker.mono_ms());
+    }
+
+    /// Closes a link. Messages that arrived complete are still published.
+    ///
+    /// Returns a producer that has a backlog to answer for. Close it again when it is finished, or as lost.
+    pub(crate) fn close_link(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: Link,
+        reason: CloseReason,
+    ) -> Option<Box<Producer>> {
+        match link {
+            Link::Opening(link) => broker.cancel_open(link),
+            Link::Consumer(pump) => pump.close(broker, &mut self.txns, reason),
+            Link::Producer(producer) => {
+                let link = producer.link();
+                let kept = broker.close_producer(producer, &mut self.txns, reason);
+                self.reading.remove_producer(link, self.uses_credit && kept.is_none());
+                return kept;
+            }
+        }
+        None
+    }
+
+    /// Tells the shell what to do with the socket.
+    pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>, turn: Turn) -> Status {
+        let (connection, now_ms, has_socket) = (self.peer.origin.connection, broker.mono_ms(), !self.peer.is_lost);
+        let mut retry_ms = None;
+        if !turn.is_finished && has_socket {
+            let previous = self.peer.pause;
+            (self.peer.pause, retry_ms) = self.reading.decide(broker, connection, &turn);
+            if previous == Some(Pause::Broker) {
+                self.heartbeats.on_received(now_ms);
+            }
+            if previous.is_some() != self.peer.pause.is_some() {
+                broker.effect(Effect::Reading { connection, paused: previous.is_none() });
+            }
+        }
+        if turn.has_output && has_socket {
+            self.heartbeats.on_sent(now_ms);
+            broker.effect(Effect::Output { connection });
+        }
+        if turn.is_finished {
+            self.reading.release_budget(broker, connection);
+            self.log_out(broker);
+            if has_socket {
+                broker.effect(Effect::Close { connection });
+            }
+            return Status::Closed;
+        }
+        let own_ms = earliest(self.admission.deadline_ms(), self.heartbeats.deadline_ms(&self.peer));
+        Status::Open { deadline_ms: earliest(earliest(own_ms, retry_ms), turn.deadline_ms) }
+    }
+}
+
+#[inline]
+pub(crate) fn earliest(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    a.zip(b).map(|(a, b)| a.min(b)).or(a).or(b)
+}

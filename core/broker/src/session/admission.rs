@@ -1,0 +1,154 @@
+//! From an accepted socket to an admitted client: the login, the user's connection limit and client ids.
+
+use super::{Notice, Session};
+use crate::error::Error;
+use crate::links::{Broker, LoginStep, XaMode};
+use crate::mail::{ClientIdEvent, Exclusivity};
+use packhorse_access::Verdict;
+use packhorse_sasl::Mechanism;
+use std::sync::Arc;
+
+/// How long a connection waits for a client id in use, whose holder may have just closed or lost its socket.
+const GRACE_MS: u64 = 500;
+
+/// What a client presents in one step of a login.
+pub(crate) enum Credentials<'a> {
+    /// For a protocol without SASL. A client that gives no password may be known by its certificate.
+    Password { user: Option<&'a str>, password: Option<&'a str> },
+    /// A SASL mechanism, with the client's first message if it has sent one.
+    Sasl(Mechanism, Option<&'a [u8]>),
+    /// The response to a challenge.
+    Response(&'a [u8]),
+    /// The result of another node's proof, which is throttled like a password.
+    Node(Result<LoginStep, Error>),
+}
+
+/// What the connection waits for before it may work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    Nothing,
+    Handshake,
+    /// The shell is checking a password, so the handshake's deadline is suspended.
+    Verdict,
+    ClientId,
+}
+
+pub(super) struct Admission {
+    wait: Wait,
+    /// The monotonic time at which the wait fails.
+    deadline_ms: Option<u64>,
+    /// The ids that the connection holds or waits for, oldest first.
+    claims: Vec<Arc<str>>,
+    is_logged_out: bool,
+}
+
+impl Admission {
+    pub(super) fn new(deadline_ms: Option<u64>) -> Admission {
+        Admission { wait: Wait::Handshake, deadline_ms, claims: Vec::new(), is_logged_out: false }
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        self.deadline_ms.filter(|_| self.wait != Wait::Verdict)
+    }
+
+    pub(super) fn end_handshake(&mut self) {
+        (self.wait, self.deadline_ms) = (Wait::Nothing, None);
+    }
+
+    pub(super) fn poll_timeout(&mut self, now_ms: u64) -> Option<Notice> {
+        self.deadline_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        self.deadline_ms = None;
+        Some(if self.wait == Wait::ClientId { Notice::ClientIdInUse } else { Notice::LoginTimeout })
+    }
+
+    pub(super) fn on_client_id(&mut self, event: ClientIdEvent, now_ms: u64) -> Option<Notice> {
+        match event {
+            _ if self.claims.is_empty() => None,
+            ClientIdEvent::Contested => Some(Notice::HeartbeatDue),
+            ClientIdEvent::Evicted => Some(Notice::Evicted),
+            _ if self.wait != Wait::ClientId => None,
+            ClientIdEvent::Granted => {
+                self.end_handshake();
+                Some(Notice::ClientIdGranted)
+            }
+            ClientIdEvent::InUse => {
+                self.deadline_ms.get_or_insert(now_ms + GRACE_MS);
+                None
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Returns the SASL mechanisms to offer, strongest first.
+    pub(crate) fn sasl_mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
+        broker.mechanisms(&self.login)
+    }
+
+    /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind `Limit` is temporary.
+    pub(crate) fn log_in(&mut self, broker: &mut Broker<'_>, credentials: Credentials<'_>) -> Result<LoginStep, Error> {
+        let login = &mut self.login;
+        let step = match credentials {
+            Credentials::Password { user, password } => broker.authenticate_password(login, user, password),
+            Credentials::Sasl(mechanism, response) => broker.authenticate(login, mechanism, response),
+            Credentials::Response(response) => broker.continue_login(login, response),
+            Credentials::Node(result) => Ok(broker.throttle_node_login(login, result)),
+        };
+        if std::mem::take(&mut self.admission.is_logged_out) {
+            self.txns.reset();
+        }
+        self.advance_login(step)
+    }
+
+    pub(super) fn on_verdict(&mut self, broker: &mut Broker<'_>, verdict: Verdict) -> Option<Notice> {
+        let step = (self.admission.wait == Wait::Verdict).then(|| broker.finish_login(&mut self.login, verdict))?;
+        Some(Notice::Login(self.advance_login(step)))
+    }
+
+    fn advance_login(&mut self, step: Result<LoginStep, Error>) -> Result<LoginStep, Error> {
+        self.admission.wait = if let Ok(LoginStep::Pending) = step { Wait::Verdict } else { Wait::Handshake };
+        if let Ok(LoginStep::Accepted(user, _)) = &step {
+            self.peer.user = user.clone();
+        }
+        step
+    }
+
+    /// Checks that the login is still valid, and counts the connection against its user's limit until it logs out.
+    ///
+    /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
+    pub(crate) fn admit(&mut self, broker: &Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
+        let user = &self.peer.user;
+        let result = broker.check_login(user).and_then(|()| broker.admit(&mut self.txns, user));
+        self.txns.set_xa_mode(xa_mode);
+        self.peer.is_authenticated |= result.is_ok();
+        self.admission.deadline_ms =
+            result.is_err().then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
+        result
+    }
+
+    /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`] follows.
+    pub(crate) fn claim_client_id(&mut self, broker: &mut Broker<'_>, id: Arc<str>, exclusivity: Option<Exclusivity>) {
+        broker.claim_client_id(self.peer.origin.connection, id.clone(), &self.peer.user, exclusivity);
+        (self.admission.wait, self.admission.deadline_ms) = (Wait::ClientId, None);
+        self.admission.claims.push(id);
+    }
+
+    /// Withdraws all claims, granted or not, and ends any wait. Call it after the connection's links were closed.
+    ///
+    /// The newest goes first, so that it is free when a successor gets the one before it.
+    pub(crate) fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
+        let connection = self.peer.origin.connection;
+        self.admission.claims.drain(..).rev().for_each(|id| broker.release_client_id(connection, id));
+        self.admission.end_handshake();
+    }
+
+    /// Rolls back unprepared work, and then releases the client ids, for which a successor may be waiting.
+    ///
+    /// The connection's links must be closed. The socket may log in again.
+    pub(crate) fn log_out(&mut self, broker: &mut Broker<'_>) {
+        if !std::mem::replace(&mut self.admission.is_logged_out, true) {
+            broker.close_connection(&mut self.txns, self.peer.origin.connection);
+        }
+        self.release_client_ids(broker);
+    }
+}

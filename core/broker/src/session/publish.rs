@@ -1,0 +1,128 @@
+//! Messages on their way in. A large one goes into a file of its own, as it arrives or after it was read whole.
+
+use super::Session;
+use crate::error::Error;
+use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published};
+use crate::mail::{Pacing, Payload, ProducerSignal, TxnHandle};
+use bytes::Bytes;
+use packhorse_model::{Head, Identity};
+
+/// The stored form of a message.
+#[derive(Debug)]
+pub(crate) enum Body<'a> {
+    Small(Payload<'a>),
+    /// A large message that was read whole, in two parts.
+    Large(&'a [u8], Bytes),
+    /// What was passed to [`Session::upload`].
+    Uploaded,
+}
+
+/// A complete message. The other fields are those of [`Publish`].
+#[derive(Debug)]
+pub(crate) struct Message<'a> {
+    pub(crate) head: Head,
+    pub(crate) body: Body<'a>,
+    pub(crate) confirm: Option<u64>,
+    pub(crate) identity: Option<Identity>,
+    pub(crate) txn: Option<TxnHandle>,
+    pub(crate) pacing: Pacing,
+}
+
+/// A change to the large message that a producer is receiving.
+pub(crate) enum Upload {
+    /// Begins the message if necessary.
+    Append(Bytes),
+    /// Discards the message, if there is one.
+    Abort,
+}
+
+/// The result of a message that had waited in its producer's backlog.
+pub(crate) struct Resumed {
+    pub(crate) confirm: Option<u64>,
+    pub(crate) txn: Option<TxnHandle>,
+    pub(crate) result: Published,
+}
+
+impl Session {
+    /// Checks a message before it is stored. Returns whether it is persistent if it does not say.
+    ///
+    /// A relay needs `to`: the address, and whether a bare name means a topic, or `None` if the directory decides that.
+    /// `user_id` is the sender that the message names. It is not called on a broker without users.
+    #[inline]
+    pub(crate) fn check_message<'m>(
+        &self,
+        broker: &Broker<'_>,
+        from: &mut Producer,
+        to: Option<(&str, Option<bool>)>,
+        user_id: impl FnOnce() -> Option<&'m [u8]>,
+    ) -> Result<bool, Error> {
+        if let Some((to, bare_is_topic)) = to {
+            broker.address_message(from, to, bare_is_topic.unwrap_or_else(|| broker.is_only_topic(to)))?;
+        }
+        broker.check_user_id(from, user_id)?;
+        Ok(from.default_durable())
+    }
+
+    /// An error discards the message.
+    pub(crate) fn upload(&mut self, broker: &mut Broker<'_>, from: &mut Producer, step: Upload) -> Result<(), Error> {
+        let written = match &step {
+            Upload::Append(bytes) if bytes.len() <= LARGE_FROM_BYTES => broker.write_large(from, bytes.clone()),
+            Upload::Append(bytes) => {
+                bytes.chunks(LARGE_FROM_BYTES).try_for_each(|chunk| broker.write_large(from, bytes.slice_ref(chunk)))
+            }
+            Upload::Abort => Ok(()),
+        };
+        if written.is_err() || matches!(step, Upload::Abort) {
+            broker.abort_large(from);
+        }
+        self.reading.observe(from, self.uses_credit);
+        written
+    }
+
+    /// Fails only if a [`Body::Large`] cannot be written, in which case the link layer has not seen the message.
+    #[inline]
+    pub(crate) fn publish(
+        &mut self,
+        broker: &mut Broker<'_>,
+        from: &mut Producer,
+        message: Message<'_>,
+    ) -> Result<Published, Error> {
+        let Message { head, body, confirm, identity, txn, pacing } = message;
+        let payload = match body {
+            Body::Small(payload) => payload,
+            Body::Large(front, rest) => {
+                self.upload(broker, from, Upload::Append(Bytes::copy_from_slice(front)))?;
+                self.upload(broker, from, Upload::Append(rest))?;
+                broker.finish_large(from)
+            }
+            Body::Uploaded => broker.finish_large(from),
+        };
+        let identity = identity.map(|identity| match identity {
+            Identity::Id(id) => Identity::Id(from.scope(id)),
+            numbered => numbered,
+        });
+        let result = broker.publish(from, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
+        self.reading.observe(from, self.uses_credit);
+        Ok(result)
+    }
+
+    /// Handles `Answer::Producer`, and publishes what is ready in the backlog.
+    ///
+    /// Also returns the credit that replaces the peer's unused `credit`, if that changes.
+    pub(crate) fn on_signal(
+        &mut self,
+        broker: &mut Broker<'_>,
+        of: &mut Producer,
+        signal: ProducerSignal,
+        credit: u32,
+    ) -> (Vec<Resumed>, Option<u32>) {
+        let (credit, mut resumed) = (broker.on_signal(of, &self.txns, signal, credit), Vec::new());
+        while let txn = of.backlog_txn()
+            && let Some((confirm, result)) = broker.publish_backlog(of, &mut self.txns)
+        {
+            resumed.push(Resumed { confirm, txn, result });
+        }
+        self.reading.observe(of, self.uses_credit);
+        (resumed, credit)
+    }
+}

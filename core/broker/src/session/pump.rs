@@ -1,0 +1,435 @@
+//! The delivery pump: takes one consumer's messages from its queue to the front end, and passes credit back.
+//!
+//! A message in memory is sent whole. A large one is read in chunks, converted if necessary, and sent as the output
+//! drains. A pump that cannot send is *blocked*: its queue dispatches nothing more to it, and other links are unaffected.
+
+use crate::command::LinkReport;
+use crate::content;
+use crate::content::stream::{Outline, Progress, Target};
+use crate::error::Error;
+use crate::io::Level;
+use crate::links::{Broker, Consumer, DeliveryId, Settlement, Settling, TxnWork, Window};
+use crate::mail::{Answer, CloseReason, Deliver, LinkRef, TxnHandle};
+use bytes::Bytes;
+use packhorse_model::{Content, QueueId, TxnId};
+
+/// A message that is being sent.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    /// `None` if it is pre-settled.
+    pub(crate) id: Option<DeliveryId>,
+    /// The transaction that it is acquired in.
+    pub(crate) txn: Option<(TxnId, TxnHandle)>,
+    pub(crate) queue: QueueId,
+    pub(crate) message: Deliver,
+}
+
+/// Why a sink has not taken a delivery.
+#[derive(Debug)]
+pub(crate) enum Unsent {
+    /// The protocol cannot carry the message, which is dead-lettered.
+    Unconvertible(Error),
+    /// The message is left to other consumers, and this text is logged. It must not be pre-settled.
+    TooLarge(String),
+    /// The pump stops, and the front end must close the link.
+    Failed,
+}
+
+/// The front end's side of a pump: the peer's flow state, and the encoder.
+///
+/// A delivery is either one [`Sink::send`], or [`Sink::announce`], [`Sink::begin`] and one [`Sink::append`] per chunk.
+/// `begin` is left out for content that needs no conversion, and [`Sink::abort`] may end the sequence early.
+pub(crate) trait Sink {
+    /// A body of this length or more comes with [`Deliver::body`] set, so that the sink can keep it without a copy.
+    const SHARE_FROM_BYTES: u64 = u64::MAX;
+
+    fn target(&self) -> Target;
+
+    fn window(&self) -> Window;
+
+    /// Returns whether credit and output allow a new delivery.
+    fn can_begin(&self) -> bool;
+
+    /// Returns whether the sink has passed on all that it was given, and can take the next part of a large message.
+    fn can_continue(&self) -> bool;
+
+    /// Returns whether the link is blocked even if no delivery waits.
+    fn is_suspended(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a delivery gets the default outcome as soon as it is written.
+    fn settles_when_written(&self) -> bool {
+        false
+    }
+
+    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent>;
+
+    /// Tells of a large message before any of it is read.
+    fn announce(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, is_converted: bool) -> Result<(), Unsent>;
+
+    /// Encodes what precedes the body. Returns whether that completes the delivery.
+    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent>;
+
+    fn append(&mut self, broker: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent>;
+
+    /// The large message is damaged or cannot be converted.
+    fn abort(&mut self);
+
+    /// The queue has nothing more for the drain that [`Sink::window`] asks for.
+    fn drained(&mut self) {}
+}
+
+/// A request to a consumer other than sending and settling.
+pub(crate) enum Control<'a> {
+    /// Withdraws all credit from the queue until the pump runs again.
+    RevokeCredit,
+    /// Returns the deliveries that have not been sent to their queue.
+    ReturnPending,
+    /// Stops dispatch, and sends `Answer::Halted` to this link.
+    Halt(LinkRef),
+    /// Returns all deliveries of a halted consumer. Those for which the function is true were seen, and use an attempt.
+    TakeBack(&'a dyn Fn(DeliveryId) -> bool),
+    EndHalt,
+    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
+    RetainOnRollback,
+    /// The transaction of a retained delivery has committed.
+    Committed(DeliveryId),
+    /// The client has given a delivery to its application again.
+    Redelivered(DeliveryId),
+    /// The client has discarded a delivery as expired.
+    Expired(DeliveryId),
+}
+
+/// What a front end may know about a pump.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PumpState {
+    pub(crate) link: LinkRef,
+    pub(crate) queue: QueueId,
+    /// Deliveries wait to be sent.
+    pub(crate) has_pending: bool,
+    pub(crate) is_halted: bool,
+    /// The `limit` of an `Answer::Drained` that is current and leaves credit unused.
+    pub(crate) unused_limit: Option<u64>,
+}
+
+/// A large message that is being sent.
+#[derive(Debug)]
+struct Streaming {
+    delivery: Delivery,
+    /// Set while the conversion is ready, but the sink is not.
+    outline: Option<Outline>,
+    /// The next read yields a chunk for the sink.
+    has_begun: bool,
+}
+
+/// The sink has failed, and its link is about to be closed.
+struct Stopped;
+
+#[derive(Debug)]
+pub(crate) struct Pump {
+    consumer: Box<Consumer>,
+    streaming: Option<Box<Streaming>>,
+}
+
+impl From<Box<Consumer>> for Pump {
+    fn from(consumer: Box<Consumer>) -> Pump {
+        Pump { consumer, streaming: None }
+    }
+}
+
+impl Pump {
+    #[inline]
+    pub(crate) fn pump_state(&self) -> PumpState {
+        let consumer = &self.consumer;
+        PumpState {
+            link: consumer.link(),
+            queue: consumer.queue(),
+            has_pending: consumer.has_pending(),
+            is_halted: consumer.is_halted(),
+            unused_limit: consumer.unused_limit(),
+        }
+    }
+
+    /// Handles an answer for the link. Without one, sends what waits and passes the peer's credit on.
+    ///
+    /// Returns whether the pump is blocked. It must then run again when the sink can take more.
+    #[inline]
+    pub(crate) fn pump(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        answer: Option<Answer>,
+        sink: &mut impl Sink,
+    ) -> bool {
+        let result = match answer {
+            Some(Answer::Deliver(message)) => self.on_deliver(broker, txns, message, sink),
+            answer => self.resume(broker, txns, answer, sink),
+        };
+        result.unwrap_or(false)
+    }
+
+    #[inline]
+    fn on_deliver(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        message: Deliver,
+        sink: &mut impl Sink,
+    ) -> Result<bool, Stopped> {
+        let can_send = self.streaming.is_none() && sink.can_begin();
+        if let Some(message) = broker.on_deliver(&mut self.consumer, message, can_send) {
+            self.send(broker, txns, message, sink)?;
+        }
+        let is_blocked = self.is_blocked(sink);
+        if self.consumer.set_blocked(is_blocked) {
+            broker.grant(&mut self.consumer, sink.window());
+        } else {
+            broker.regrant(&mut self.consumer, || sink.window());
+        }
+        Ok(is_blocked)
+    }
+
+    fn resume(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        answer: Option<Answer>,
+        sink: &mut impl Sink,
+    ) -> Result<bool, Stopped> {
+        match answer {
+            Some(Answer::Drained { limit }) => {
+                broker.on_drained(&mut self.consumer, limit, sink.window());
+                if self.finish_drain(sink) {
+                    broker.grant(&mut self.consumer, sink.window());
+                }
+                return Ok(self.is_blocked(sink));
+            }
+            Some(Answer::LargeLoaded(chunk)) if !self.consumer.take_stale_read() => {
+                self.on_large_loaded(broker, txns, chunk, sink)?
+            }
+            _ => {}
+        }
+        self.continue_streaming(broker, txns, sink)?;
+        while self.streaming.is_none()
+            && self.consumer.has_pending()
+            && sink.can_begin()
+            && let Some(message) = self.consumer.pop_pending()
+        {
+            self.send(broker, txns, message, sink)?;
+        }
+        self.finish_drain(sink);
+        let is_blocked = self.is_blocked(sink);
+        if self.consumer.set_blocked(is_blocked) || !is_blocked {
+            broker.grant(&mut self.consumer, sink.window());
+        }
+        Ok(is_blocked)
+    }
+
+    #[inline]
+    fn is_blocked(&self, sink: &impl Sink) -> bool {
+        self.streaming.is_some() || self.consumer.has_pending() || sink.is_suspended()
+    }
+
+    /// Answers the peer's drain if it is complete. Returns whether it was.
+    fn finish_drain(&mut self, sink: &mut impl Sink) -> bool {
+        let is_complete = !self.is_blocked(sink) && sink.window().drain && self.consumer.take_drained();
+        if is_complete {
+            sink.drained();
+        }
+        is_complete
+    }
+
+    /// Sends a delivery whole, or begins to read it.
+    #[inline]
+    fn send<S: Sink>(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        mut message: Deliver,
+        sink: &mut S,
+    ) -> Result<(), Stopped> {
+        let (target, mut is_converted) = (sink.target(), false);
+        // The OpenWire encoder converts a body in memory itself.
+        if !matches!(target, Target::OpenWire(_)) && content::needs_conversion(&message.head) {
+            let Some(is_whole) = broker.convert_to_amqp10(&mut self.consumer, &mut message) else { return Ok(()) };
+            is_converted = !is_whole;
+        }
+        let (id, txn) = self.consumer.begin_delivery(txns, &message);
+        let mut delivery = Delivery { id, txn, queue: self.consumer.queue(), message };
+        let (Content::Body(place), false) = (delivery.message.content, is_converted) else {
+            return self.announce(broker, txns, delivery, is_converted || target != Target::Amqp10, sink);
+        };
+        if u64::from(place.length) >= S::SHARE_FROM_BYTES && delivery.message.body.is_none() {
+            delivery.message.body = Some(broker.share_body(place));
+        }
+        let shared = delivery.message.body.clone();
+        let sent = sink.send(broker, &mut delivery, shared.as_deref().unwrap_or_else(|| broker.body(place)));
+        self.end(broker, txns, &delivery, sent, sink)
+    }
+
+    #[cold]
+    fn announce(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        mut delivery: Delivery,
+        is_converted: bool,
+        sink: &mut impl Sink,
+    ) -> Result<(), Stopped> {
+        if let Err(why) = sink.announce(broker, &mut delivery, is_converted) {
+            return self.refuse(broker, &delivery, why);
+        }
+        if is_converted {
+            broker.begin_conversion(&mut self.consumer, &delivery.message, delivery.id, sink.target());
+        }
+        self.streaming = Some(Box::new(Streaming { delivery, outline: None, has_begun: !is_converted }));
+        self.continue_streaming(broker, txns, sink)
+    }
+
+    fn on_large_loaded(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        chunk: Option<Bytes>,
+        sink: &mut impl Sink,
+    ) -> Result<(), Stopped> {
+        let Some(mut streaming) = self.streaming.take() else { return Ok(()) };
+        match broker.on_large_loaded(&mut self.consumer, chunk) {
+            Some(Progress::Preparing) => {}
+            Some(Progress::Ready(outline)) => streaming.outline = Some(outline),
+            Some(Progress::Chunk(chunk)) => {
+                let is_last = !self.consumer.has_unread();
+                let sent = sink.append(broker, chunk, is_last);
+                // A pre-settled message is acknowledged only when the sink has passed all of it on.
+                if sent.is_err() || is_last && streaming.delivery.id.is_some() {
+                    return self.end(broker, txns, &streaming.delivery, sent, sink);
+                }
+            }
+            None => {
+                sink.abort();
+                return Ok(());
+            }
+        }
+        self.streaming = Some(streaming);
+        Ok(())
+    }
+
+    /// Begins a large message that is ready, and reads on while the sink can take more.
+    fn continue_streaming(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        sink: &mut impl Sink,
+    ) -> Result<(), Stopped> {
+        let Some(mut streaming) = self.streaming.take() else { return Ok(()) };
+        if let Some(outline) = streaming.outline.take_if(|_| sink.can_continue()) {
+            match sink.begin(broker, &streaming.delivery, &outline) {
+                Ok(false) => streaming.has_begun = true,
+                sent => return self.end(broker, txns, &streaming.delivery, sent.map(drop), sink),
+            }
+        }
+        if streaming.outline.is_none() && (!streaming.has_begun || sink.can_continue()) {
+            if !self.consumer.has_unread() {
+                return self.end(broker, txns, &streaming.delivery, Ok(()), sink);
+            }
+            broker.read_large(&mut self.consumer);
+        }
+        self.streaming = Some(streaming);
+        Ok(())
+    }
+
+    #[inline]
+    fn end(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        delivery: &Delivery,
+        sent: Result<(), Unsent>,
+        sink: &impl Sink,
+    ) -> Result<(), Stopped> {
+        if let Err(why) = sent {
+            return self.refuse(broker, delivery, why);
+        }
+        broker.end_delivery(&mut self.consumer);
+        if let Some(delivery) = delivery.id.filter(|_| sink.settles_when_written()) {
+            self.settle(broker, txns, Settlement { delivery, outcome: None, confirm: None, txn: None });
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn refuse(&mut self, broker: &mut Broker<'_>, delivery: &Delivery, why: Unsent) -> Result<(), Stopped> {
+        match (why, delivery.id) {
+            (Unsent::Unconvertible(error), id) => {
+                broker.reject_unconvertible(&mut self.consumer, delivery.message.key, id, &error)
+            }
+            (Unsent::TooLarge(text), Some(id)) => {
+                broker.log(Level::Warn, self.consumer.link().connection, text);
+                broker.pass_over(&mut self.consumer, id);
+            }
+            (Unsent::TooLarge(_) | Unsent::Failed, _) => return Err(Stopped),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn settle(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, settlement: Settlement) -> Settling {
+        broker.settle(&mut self.consumer, txns, settlement)
+    }
+
+    /// Acknowledges the leading `deliveries` in a transaction with one request, and without confirms.
+    ///
+    /// Returns how many it took. The next one needs [`Pump::settle`].
+    pub(crate) fn accept_in(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        deliveries: impl Iterator<Item = DeliveryId>,
+    ) -> usize {
+        broker.accept_in(&mut self.consumer, txns, handle, deliveries)
+    }
+
+    /// Acknowledges deliveries in a transaction. They stay unsettled until [`Control::Committed`].
+    pub(crate) fn accept_retained(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        deliveries: impl Iterator<Item = DeliveryId>,
+    ) {
+        broker.accept_retained(&self.consumer, txns, handle, deliveries);
+    }
+
+    #[inline]
+    pub(crate) fn control_consumer(&mut self, broker: &mut Broker<'_>, control: Control<'_>) {
+        let consumer = &mut *self.consumer;
+        match control {
+            Control::RevokeCredit => broker.grant(consumer, Window::CLOSED),
+            Control::ReturnPending => broker.return_pending(consumer),
+            Control::Halt(answer_to) => broker.halt(consumer, answer_to),
+            Control::TakeBack(was_seen) => {
+                self.streaming = None;
+                broker.take_back(consumer, was_seen);
+            }
+            Control::EndHalt => consumer.end_halt(),
+            Control::RetainOnRollback => broker.retain_on_rollback(consumer),
+            Control::Committed(delivery) => consumer.on_committed(delivery),
+            Control::Redelivered(delivery) => broker.count_redelivery(consumer, delivery),
+            Control::Expired(delivery) => broker.expire(consumer, delivery),
+        }
+    }
+
+    pub(crate) fn free_spare(&mut self) {
+        self.consumer.shrink_to_fit();
+    }
+
+    pub(super) fn describe(&self, broker: &Broker<'_>) -> LinkReport {
+        broker.consumer_report(&self.consumer)
+    }
+
+    pub(super) fn close(self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+        broker.close_consumer(*self.consumer, txns, reason);
+    }
+}
