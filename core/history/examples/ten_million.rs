@@ -1,7 +1,8 @@
-//! Ten million events of 16 client processes, judged: prints seconds and the peak of resident memory.
+//! Checks ten million events from 16 client processes, and prints the time taken and the peak resident memory.
 //!
-//! `cargo run --release -p packhorse-history --example ten_million`. The files are made as they are read, so no disk is measured; what
-//! making them costs is printed beside it. Fails if the checker blames the history, or misses the one fault in it.
+//! Run it with `cargo run --release -p packhorse-history --example ten_million`. The files are generated as they are
+//! read, so no disk I/O is measured, and the cost of generating them is printed separately. The run fails unless the
+//! checker reports exactly the one planted violation.
 
 use packhorse_history::{BinaryWriter, Event, Header, Invariant, JsonlWriter, MessageId, Options, check_files};
 use std::io::{self, BufReader, Read};
@@ -17,7 +18,7 @@ fn queue(sequence: u64) -> &'static str {
     QUEUES[sequence as usize % QUEUES.len()]
 }
 
-/// Either form.
+/// A writer for either encoding.
 enum Writer {
     Json(JsonlWriter<Vec<u8>>),
     Binary(BinaryWriter<Vec<u8>>),
@@ -31,7 +32,7 @@ impl Writer {
         }
     }
 
-    /// What has been written since the last time.
+    /// Moves the bytes written since the last call into `into`.
     fn take(&mut self, into: &mut Vec<u8>) -> io::Result<()> {
         let bytes = match self {
             Writer::Json(writer) => writer.flush().map(|()| writer.get_mut())?,
@@ -42,7 +43,8 @@ impl Writer {
     }
 }
 
-/// One process's file, made as it is read. Even processes produce, odd ones consume what the one before them sent.
+/// One process's file, generated as it is read. Even-numbered processes produce, and each odd-numbered one consumes its
+/// predecessor's messages.
 struct Client {
     process: u32,
     next: u64,
@@ -69,7 +71,7 @@ impl Client {
         Ok(Client { process, next: 0, writer, ready: Vec::new(), taken: 0 })
     }
 
-    /// The events of one message: two for its producer, three for its consumer.
+    /// Writes the events of one message: two for a producer, or three for a consumer.
     fn step(&mut self) -> io::Result<()> {
         let message = MessageId::new(self.process / 2, self.next);
         let at = 1_000 + self.next * 20_000;
@@ -97,7 +99,7 @@ impl Client {
             w.put(at + 1_300_000, &Event::Ack { message, consumer, confirmed: false, tx: None })?;
             w.put(at + 2_300_000, &Event::Ack { message, consumer, confirmed: true, tx: None })?;
             if self.process == 15 && self.next == MESSAGES - 1 {
-                // The planted one: again, after its acknowledgement was confirmed.
+                // The planted violation: a redelivery after a confirmed acknowledgement.
                 let again = MessageId::new(7, 5);
                 let consumer = 1_505;
                 let recv = Event::Recv {
@@ -174,7 +176,7 @@ fn judge(binary: bool) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The kernel's figure for this process.
+/// Returns the peak resident memory of this process, as reported by the kernel.
 #[expect(clippy::disallowed_methods, reason = "the example measures its own memory")]
 fn peak_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

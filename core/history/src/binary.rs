@@ -1,6 +1,8 @@
-//! The history in a compact form: the same objects as in JSON lines, with numbers for words and for queue names.
+//! The binary encoding of a history: the same objects as in JSON lines, with numbers for field names, event kinds and
+//! queue names.
 //!
-//! Owns both directions. A file is `phHIST1\n` and records: a length, then fields. Must not allocate per event.
+//! This module has both the writer and the decoder. A file is `phHIST1\n` followed by records, each a length and then
+//! fields. Neither direction may allocate per event.
 
 use crate::encode::{self, Encoder};
 use crate::event::{Event, Header};
@@ -10,16 +12,17 @@ use crate::words::{Key, Kind};
 use packhorse_model::{Map, Seed};
 use std::io::{self, Write};
 
-/// How a binary file begins.
+/// The first bytes of a binary file.
 pub(crate) const MAGIC: &[u8; 8] = b"phHIST1\n";
 
-/// Room for the queue name used last; longer ones cost an allocation.
+/// Initial capacity for the most recently used queue name. A longer name causes an allocation.
 const NAME_BYTES: usize = 256;
 
-/// Added to a key's number if the field is a flag that is set.
+/// The bit in a key byte that holds the value of a boolean field.
 const SET: u8 = 0x80;
 
-/// Writes one process's file, with the rules of [`JsonlWriter`](crate::JsonlWriter), in a fifth of the bytes.
+/// Writes one process's history in about a fifth of the size of JSON. The flush rule of
+/// [`JsonlWriter`](crate::JsonlWriter) applies.
 #[derive(Debug)]
 pub struct BinaryWriter<W: Write> {
     out: W,
@@ -29,7 +32,7 @@ pub struct BinaryWriter<W: Write> {
 }
 
 impl<W: Write> BinaryWriter<W> {
-    /// A new file, beginning with its header.
+    /// Starts a file and writes its header.
     pub fn new(out: W, header: &Header) -> io::Result<BinaryWriter<W>> {
         let record = Record {
             bytes: Vec::with_capacity(4 << 10),
@@ -45,7 +48,7 @@ impl<W: Write> BinaryWriter<W> {
         Ok(writer)
     }
 
-    /// Adds an event that happened at `at_ns` of the monotonic clock. It is in the file after the next `flush`.
+    /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next `flush`.
     pub fn put(&mut self, at_ns: u64, event: &Event<'_>) -> io::Result<()> {
         let bytes = &mut self.record.bytes;
         bytes.push(encode::kind(event) as u8);
@@ -62,7 +65,7 @@ impl<W: Write> BinaryWriter<W> {
         self.record.bytes.clear();
     }
 
-    /// Everything so far goes to the file.
+    /// Writes all buffered events to the file.
     pub fn flush(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.out.write_all(&self.buffer)?;
@@ -71,19 +74,19 @@ impl<W: Write> BinaryWriter<W> {
         self.out.flush()
     }
 
-    /// The file. What is not flushed is not in it yet.
+    /// Returns the underlying writer, which does not yet have the buffered events.
     pub fn get_mut(&mut self) -> &mut W {
         &mut self.out
     }
 
-    /// Flushes and gives the file back.
+    /// Flushes and returns the underlying writer.
     pub fn into_inner(mut self) -> io::Result<W> {
         self.flush()?;
         Ok(self.out)
     }
 }
 
-/// A record being made, and the queue names that the file has had.
+/// The record being encoded, and the numbers of the queue names used in the file so far.
 #[derive(Debug)]
 struct Record {
     bytes: Vec<u8>,
@@ -120,7 +123,7 @@ impl Encoder for Record {
                 self.last.1 = *number;
                 return;
             }
-            // The next number, and the name that it stands for from here on.
+            // On first use, write the next free number followed by the name.
             let number = self.names.len() as u64;
             self.names.insert(text.to_owned(), number);
             put_number(&mut self.bytes, number);
@@ -130,7 +133,7 @@ impl Encoder for Record {
     }
 }
 
-/// Seven bits a byte, the lowest first.
+/// Appends a LEB128 varint.
 fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);
@@ -139,7 +142,7 @@ fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number as u8);
 }
 
-/// Small for numbers near 0 of either sign.
+/// Zigzag-encodes a signed number, so that values near 0 of either sign become small.
 fn zigzag(number: i64) -> u64 {
     (number.cast_unsigned() << 1) ^ (number >> 63).cast_unsigned()
 }
@@ -148,7 +151,7 @@ fn unzigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
 }
 
-/// What a reader of a binary file remembers.
+/// The state needed to decode a binary file: the queue names so far and the previous event's time.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     names: Vec<Vec<u8>>,
@@ -156,18 +159,18 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Takes the first record apart.
+    /// Decodes the header record into `fields`.
     pub(crate) fn header(&mut self, record: &mut Vec<u8>, fields: &mut Fields) -> Result<(), String> {
         fields.clear();
         self.fields(record, 0, fields)
     }
 
-    /// Times count from the header's.
+    /// Sets the header's time as the base for the first event's time delta.
     pub(crate) fn begin(&mut self, mono_ns: u64) {
         self.last_ns = mono_ns;
     }
 
-    /// Takes an event's record apart.
+    /// Decodes an event record into `fields`.
     pub(crate) fn event(&mut self, record: &mut Vec<u8>, fields: &mut Fields) -> Result<(), String> {
         fields.clear();
         let kind = *record.first().ok_or("an empty record")?;
@@ -181,7 +184,7 @@ impl Decoder {
     }
 
     fn fields(&mut self, record: &mut Vec<u8>, mut at: usize, fields: &mut Fields) -> Result<(), String> {
-        // Names are put behind the record, so that all texts are in one place.
+        // Known queue names are appended to the record, so that every string field can refer to this one buffer.
         let end = record.len();
         while at < end {
             let byte = record[at];
@@ -220,7 +223,7 @@ impl Decoder {
     }
 }
 
-/// What follows the number of a key.
+/// The type of the value that follows a key byte.
 enum Shape {
     Number,
     Signed,

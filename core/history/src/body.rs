@@ -1,23 +1,24 @@
-//! Bodies that say whose they are: run, producer, sequence, and a checksum of the filler. So a checker needs nothing of the broker.
+//! Self-identifying message bodies. Each carries its run, producer, sequence number and a checksum, so the checker
+//! needs no information from the broker.
 //!
-//! Two layouts, little-endian (`docs/formats/history.md`): 40 bytes in front of the filler, or 16 where a body is shorter than that.
-//! Must not allocate, except for a [`Template`], which is made once.
+//! There are two little-endian layouts (`docs/formats/history.md`): a 40-byte header before the filler, or a 16-byte
+//! header for bodies below 40 bytes. Only the creation of a [`Template`] may allocate.
 
 use crate::event::MessageId;
 
-/// The shortest body that can say whose it is.
+/// The minimum size of a self-identifying body.
 pub const LEAST_BYTES: usize = 16;
 const LONG: usize = 40;
 const LONG_MAGIC: [u8; 4] = *b"phb1";
 const SHORT_MAGIC: u8 = 0xb5;
 const SHORT_SEQUENCE_END: u64 = 1 << 40;
 
-/// Why a body cannot be made.
+/// Why a body cannot be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyError {
-    /// Below [`LEAST_BYTES`].
+    /// The size is below [`LEAST_BYTES`].
     TooShort(usize),
-    /// A body below 40 bytes holds sequences up to 2^40 only.
+    /// A body below 40 bytes can only hold sequence numbers below 2^40.
     SequenceTooLarge(u64),
 }
 
@@ -36,21 +37,21 @@ impl std::fmt::Display for BodyError {
 
 impl std::error::Error for BodyError {}
 
-/// What a body says.
+/// The result of checking a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checked {
-    /// As it was made, and of this run.
+    /// The body is intact and belongs to this run.
     Intact(MessageId),
-    /// Whose it is can be read, and the rest is not what its sender made.
+    /// The message id is readable, but the filler is corrupt.
     Corrupt(MessageId),
-    /// It does not say whose it is.
+    /// The body has no valid message id.
     Unreadable,
-    /// A whole message of another run.
+    /// The body has a valid header from another run.
     OtherRun(u64),
 }
 
 impl Checked {
-    /// The message and the `crc_ok` for an `Event::Recv`.
+    /// Returns the `message` and `crc_ok` fields for an `Event::Recv`.
     pub fn for_recv(self) -> (MessageId, bool) {
         match self {
             Checked::Intact(message) => (message, true),
@@ -61,7 +62,7 @@ impl Checked {
     }
 }
 
-/// Fills all of `body` for this message: its head, and a filler that differs from message to message. Answers the CRC of the filler.
+/// Fills `body` with the header of `message` and a filler that differs between messages. Returns the CRC of the filler.
 pub fn fill(run: u64, message: MessageId, body: &mut [u8]) -> Result<u32, BodyError> {
     let head = body.len().min(LONG);
     if head < LONG {
@@ -73,7 +74,8 @@ pub fn fill(run: u64, message: MessageId, body: &mut [u8]) -> Result<u32, BodyEr
     Ok(crc)
 }
 
-/// A body whose filler and checksum are made once and whose head is rewritten for each message: for load generators.
+/// A reusable body for load generators. Its filler and checksum are computed once, and only its header is rewritten for
+/// each message.
 #[derive(Clone, Debug)]
 pub struct Template {
     run: u64,
@@ -89,7 +91,7 @@ impl Template {
         Ok(Template { run, crc, body })
     }
 
-    /// The body of this message and the CRC of its filler.
+    /// Returns the body for `message` and the CRC of its filler.
     pub fn stamp(&mut self, message: MessageId) -> Result<(&[u8], u32), BodyError> {
         if self.body.len() < LONG {
             let crc = stamp_short(self.run, message, &mut self.body)?;
@@ -100,7 +102,7 @@ impl Template {
     }
 }
 
-/// Reads a body's head and checks all of it.
+/// Parses a body's header and verifies the whole body.
 pub fn check(run: u64, body: &[u8]) -> Checked {
     if body.len() < LONG {
         return check_short(run, body);
@@ -130,7 +132,7 @@ fn stamp_long(run: u64, message: MessageId, crc: u32, body: &mut [u8]) {
     body[4..8].copy_from_slice(&head.to_le_bytes());
 }
 
-/// `b5`, run (3 bytes), producer (4), sequence (5), checksum of everything else (3), filler.
+/// Writes the short layout: `b5`, run (3 bytes), producer (4), sequence (5), checksum of everything else (3), filler.
 fn stamp_short(run: u64, message: MessageId, body: &mut [u8]) -> Result<u32, BodyError> {
     if body.len() < LEAST_BYTES {
         return Err(BodyError::TooShort(body.len()));
@@ -164,7 +166,8 @@ fn short_sum(body: &[u8]) -> [u8; 3] {
     [sum[0], sum[1], sum[2]]
 }
 
-/// Eight bytes at a time from a counter multiplied by an odd number: quick, and different for each message.
+/// Generates the filler eight bytes at a time with a linear congruential generator, which is fast and seeded by the
+/// message id.
 fn fill_filler(message: MessageId, filler: &mut [u8]) {
     let mut word = (message.sequence << 20) ^ u64::from(message.producer) ^ 0x9e37_79b9_7f4a_7c15;
     let mut chunks = filler.chunks_exact_mut(8);

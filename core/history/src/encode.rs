@@ -1,6 +1,6 @@
-//! An event as a list of fields: which it has and in what order, the same for each format.
+//! Maps each event to an ordered list of fields, which both encodings share.
 //!
-//! Must not know: how a field looks in a file.
+//! This module must not know how a field is encoded.
 
 use crate::event::{BrokerChange, Event, Header, MessageId, XaVerb};
 use crate::words::{Key, Kind};
@@ -8,7 +8,7 @@ use crate::words::{Key, Kind};
 /// The version of the history format that this crate writes; it reads this one and those before it.
 pub const VERSION: u32 = 4;
 
-/// Takes fields.
+/// Writes fields in one of the encodings.
 pub(crate) trait Encoder {
     fn number(&mut self, key: Key, number: u64);
     fn signed(&mut self, key: Key, number: Option<i64>);
@@ -28,7 +28,7 @@ pub(crate) trait Encoder {
     }
 }
 
-/// Puts the fields of a header, after its version.
+/// Writes the format version and the fields of a header.
 pub(crate) fn header(out: &mut impl Encoder, header: &Header) {
     out.number(Key::PackhorseHistory, u64::from(VERSION));
     out.text(Key::Run, &format!("{:016x}", header.run));
@@ -40,7 +40,7 @@ pub(crate) fn header(out: &mut impl Encoder, header: &Header) {
     out.number(Key::WallNs, header.wall_ns);
 }
 
-/// Puts the fields of an event, in the order in which they are written.
+/// Writes the fields of an event in their fixed order.
 pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
     match *event {
         Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, delay_ms, priority, tx } => {
@@ -238,7 +238,7 @@ fn put_tx(out: &mut impl Encoder, tx: Option<u64>) {
     }
 }
 
-/// What kind of event it is.
+/// Returns the kind of an event.
 pub(crate) fn kind(event: &Event<'_>) -> Kind {
     match event {
         Event::Send { .. } => Kind::Send,

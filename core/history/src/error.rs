@@ -1,13 +1,13 @@
-//! What is wrong with a history itself. Nothing here says anything about a broker: a file that cannot be read is not judged.
+//! Errors in a history itself. They say nothing about the broker, because an unreadable history is not checked.
 
 use std::fmt;
 
-/// A file of a history cannot be used: file, line, and what to look at.
+/// A history file is malformed or inconsistent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryError {
-    /// The name that the source came with.
+    /// The name under which the file was passed to the checker.
     pub file: String,
-    /// Line, from 1; 0: the file as a whole. In a binary file, the number of the record.
+    /// The line number from 1, or 0 for the whole file. In a binary file, the record number.
     pub line: u64,
     /// What is wrong.
     pub what: String,

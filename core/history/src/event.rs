@@ -1,26 +1,27 @@
-//! Events: what one client process did and saw, one value each. `docs/formats/history.md` says when each is recorded.
+//! The events that a client process records. `docs/formats/history.md` specifies when to record each one.
 //!
-//! Owns the vocabulary only. Must not know: how events are written (`jsonl`) or judged (`checker`).
+//! This module only defines the events. It must not know how they are written (`jsonl`) or checked (`checker`).
 //!
-//! One rule gives time its meaning: the clock is read **before** an act (`Send`, `Ack` unconfirmed, `Release`, `Detach`, …) and
-//! **after** an observation (`SentOk`, `Recv`, `Ack` confirmed, …), and an act is in the file before its bytes go to the socket.
+//! Every event is an *action* of the client (`Send`, an unconfirmed `Ack`, `Release`, `Detach`, …) or an *observation*
+//! (`SentOk`, `Recv`, a confirmed `Ack`, …). The clock is read **before** an action and **after** an observation, so
+//! each timestamp is a bound. An action must be in the file before its bytes are written to the socket.
 
 use std::fmt;
 
-/// A message's name: who sent it and which one it was. Unique in a run.
+/// Identifies a message by its producer and sequence number. Unique within a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
-    /// The producing link; a new number after each attach, unique over all processes of the run.
+    /// The producer link. Each attach takes a new number, unique across all processes of the run.
     pub producer: u32,
-    /// Its number there; ascends in the order of sending. Gaps are legal.
+    /// The message's number on that link. Numbers ascend in send order and may have gaps.
     pub sequence: u64,
 }
 
 impl MessageId {
-    /// A body that does not say whose it is, or that belongs to another run.
+    /// The id recorded for a body that is unreadable or belongs to another run.
     pub const NONE: MessageId = MessageId { producer: u32::MAX, sequence: u64::MAX };
 
-    /// A name from its two parts.
+    /// Creates a message id.
     pub fn new(producer: u32, sequence: u64) -> MessageId {
         MessageId { producer, sequence }
     }
@@ -32,56 +33,59 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// What stands at the top of a file: one client process in one of its lives.
+/// The header of a history file, which covers one incarnation of one client process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The run: the same in all files that are checked together, and in the bodies.
+    /// The run id. It is the same in all files that are checked together, and in the message bodies.
     pub run: u64,
-    /// Name of the process, kept over its restarts.
+    /// The name of the process, which stays the same across restarts.
     pub process: String,
-    /// Its process id.
+    /// The operating system's process id.
     pub pid: u32,
-    /// Counts the lives of the process: 0, 1, 2 …
+    /// How often the process has been restarted.
     pub incarnation: u32,
-    /// Which monotonic clock: the machine's boot id. Files of one check share it.
+    /// Identifies the monotonic clock by the machine's boot id. It must be the same in all files that are checked
+    /// together.
     pub clock: String,
-    /// The monotonic clock now, in nanoseconds.
+    /// The monotonic time at which the file was started, in nanoseconds.
     pub mono_ns: u64,
     /// The wall clock at the same instant, in nanoseconds since 1970.
     pub wall_ns: u64,
 }
 
-/// What the broker's process did.
+/// A lifecycle change of a broker process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerChange {
-    /// It said that it is ready. An observation.
+    /// Observation: the broker reported that it is ready.
     Start,
-    /// It is about to be killed. An act.
+    /// Action: the broker is about to be killed.
     Kill,
-    /// It ended or is about to be told to end, with the exit code if there is one. An act if told, otherwise as early as is certain.
+    /// The broker exited or is about to be asked to, with the exit code if known. A requested exit is an action.
+    /// Otherwise it is recorded at the earliest time at which it is certain.
     Exit(Option<i32>),
 }
 
-/// A broker's counters of one queue; absent ones were not read. Signed, so that a negative one can be seen.
+/// A broker's counters for one queue. `None` means that a counter was not read. Values are signed so that an underflow
+/// can be detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Nobody did anything from before these were read until after, and nothing was under way.
+    /// Whether all clients were idle and nothing was in flight for the whole query.
     pub quiet: bool,
-    /// Messages in the queue, in whatever state.
+    /// Messages in the queue, in any state.
     pub depth: Option<i64>,
-    /// Those ready.
+    /// Messages ready for delivery.
     pub ready: Option<i64>,
-    /// Those with a consumer.
+    /// Messages held by consumers.
     pub acquired: Option<i64>,
-    /// Messages ever taken, since the broker's process began.
+    /// Messages enqueued since the broker process started.
     pub enqueued: Option<i64>,
-    /// Messages ever acknowledged, since the broker's process began.
+    /// Messages acknowledged since the broker process started.
     pub acknowledged: Option<i64>,
-    /// Messages that went to the dead-letter queue, since the broker's process began.
+    /// Messages dead-lettered since the broker process started.
     pub dead_lettered: Option<i64>,
 }
 
-/// A verb of XA.
+/// An XA verb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum XaVerb {
     /// `xa_start`
@@ -98,324 +102,329 @@ pub enum XaVerb {
     Forget,
 }
 
-/// One thing that a client did (an act) or saw (an observation).
+/// An action or observation of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// Act: a message goes out.
+    /// Action: a message is sent.
     Send {
-        /// Which.
+        /// The message.
         message: MessageId,
-        /// To where.
+        /// The destination queue.
         queue: &'a str,
-        /// Length of its body.
+        /// The length of the body.
         size_bytes: u32,
-        /// CRC-32C of its filler, as `body::fill` returned it.
+        /// CRC-32C of the body's filler, as returned by `body::fill`.
         crc: u32,
-        /// Whether it is to survive a crash.
+        /// Whether the message must survive a crash.
         persistent: bool,
-        /// Its time to live; 0: for ever.
+        /// The time to live, or 0 for none.
         ttl_ms: u64,
-        /// Delivery is asked for that much later; 0: at once.
+        /// The requested delivery delay, or 0 for none.
         delay_ms: u64,
-        /// 0 to 9.
+        /// The priority, 0 to 9.
         priority: u8,
-        /// The transaction it is sent in.
+        /// The transaction that the send belongs to.
         tx: Option<u64>,
     },
-    /// Observation: the broker confirmed it.
+    /// Observation: the broker confirmed a send.
     SentOk {
-        /// Which.
+        /// The message.
         message: MessageId,
     },
-    /// Observation: the broker refused it.
+    /// Observation: the broker refused a send.
     SentRejected {
-        /// Which.
+        /// The message.
         message: MessageId,
-        /// The error it gave.
+        /// The broker's error.
         reason: &'a str,
     },
-    /// Observation: the connection died before an answer came. A send without any answer means the same.
+    /// Observation: the connection was lost before the send was answered. This is equivalent to recording no reply.
     SentUnknown {
-        /// Which.
+        /// The message.
         message: MessageId,
     },
-    /// Act: a consuming link comes to be. Without this event a consumer's deliveries can be placed in time less well.
+    /// Action: a consumer link attaches. Without this event, the checker has weaker time bounds for the link's
+    /// deliveries.
     Attach {
         /// A new number for each link, unique over all processes of the run.
         consumer: u32,
-        /// From where.
+        /// The source queue.
         queue: &'a str,
-        /// The broker forgets a delivery as it sends it.
+        /// Whether deliveries are pre-settled, so that the broker removes each message as it sends it.
         presettled: bool,
-        /// It takes only some messages (a selector), so that nobody can say what it should get.
+        /// Whether the link has a selector, so that the checker cannot tell which messages it should receive.
         filtered: bool,
     },
-    /// Act: the link's credit becomes so much, counted from the deliveries recorded so far. After a drain: 0.
+    /// Action: the link's credit is set. After a drain, it is 0.
     Credit {
-        /// Whose.
+        /// The link.
         consumer: u32,
-        /// How many more deliveries may come.
+        /// The number of deliveries allowed beyond those recorded so far.
         credit: u32,
     },
     /// Observation: a delivery arrived.
     Recv {
-        /// Which message, by its body ([`MessageId::NONE`] if that says nothing usable).
+        /// The message that the body identifies, or [`MessageId::NONE`] if the body is unreadable.
         message: MessageId,
-        /// On which link.
+        /// The link.
         consumer: u32,
-        /// Of which queue.
+        /// The source queue.
         queue: &'a str,
-        /// The delivery count that came with it: earlier deliveries.
+        /// The number of earlier deliveries, as reported by the broker.
         delivery_count: u32,
-        /// The flag that came with it; a protocol that has only the count says `delivery_count > 0`.
+        /// The redelivered flag. For a protocol that has only the count, use `delivery_count > 0`.
         redelivered: bool,
-        /// The body is what its sender made.
+        /// Whether the body is intact.
         crc_ok: bool,
-        /// The transaction it is received in.
+        /// The transaction that the message is received in.
         tx: Option<u64>,
     },
-    /// Act (`confirmed` false): accepted. Observation (`confirmed` true): the broker's answer, so the acknowledgement is durable.
+    /// Action, if `confirmed` is false: a delivery is accepted. Observation, if it is true: the broker replied, so the
+    /// acknowledgement is durable.
     Ack {
-        /// Which message.
+        /// The message.
         message: MessageId,
-        /// On which link.
+        /// The link.
         consumer: u32,
-        /// Whether this is the answer.
+        /// Whether this event is the broker's reply.
         confirmed: bool,
-        /// The transaction it is acknowledged in.
+        /// The transaction that the acknowledgement belongs to.
         tx: Option<u64>,
     },
-    /// Act: given back as unseen; its count stays.
+    /// Action: a delivery is released, which leaves its delivery count unchanged.
     Release {
-        /// Which message.
+        /// The message.
         message: MessageId,
-        /// On which link.
+        /// The link.
         consumer: u32,
-        /// The transaction at whose commit that happens.
+        /// The transaction whose commit applies the outcome.
         tx: Option<u64>,
     },
-    /// Act: rejected; it goes to the dead-letter queue.
+    /// Action: a delivery is rejected, which dead-letters the message.
     Reject {
-        /// Which message.
+        /// The message.
         message: MessageId,
-        /// On which link.
+        /// The link.
         consumer: u32,
-        /// The transaction at whose commit that happens.
+        /// The transaction whose commit applies the outcome.
         tx: Option<u64>,
     },
-    /// Act: given back modified.
+    /// Action: a delivery is returned with the outcome `modified`.
     Modified {
-        /// Which message.
+        /// The message.
         message: MessageId,
-        /// On which link.
+        /// The link.
         consumer: u32,
-        /// Its count rises.
+        /// Whether the delivery count is incremented.
         delivery_failed: bool,
-        /// Never again to this link.
+        /// Whether the message must not be delivered to this link again.
         undeliverable_here: bool,
-        /// The transaction at whose commit that happens.
+        /// The transaction whose commit applies the outcome.
         tx: Option<u64>,
     },
-    /// The link ends. `orderly`, an act: the client closes it, and what is not settled goes back as unseen. Otherwise an observation:
-    /// the connection is gone.
+    /// A link ends. If `orderly`, this is an action: the client closes the link, and unsettled deliveries are released.
+    /// Otherwise it is the observation that the connection was lost.
     Detach {
-        /// Whose.
+        /// The link.
         consumer: u32,
-        /// Whether the client asked for it.
+        /// Whether the client requested the detach.
         orderly: bool,
-        /// Observation, after the act: the broker's answer came, and every delivery that came before it is recorded. Without this
-        /// nobody knows what was on its way, and I5 looks away from what may have gone back unread.
+        /// Marks the observation that follows the action: the broker replied, and all earlier deliveries are recorded.
+        /// Without it, deliveries in flight are unknown, and I5 excuses messages that may have been released unread.
         confirmed: bool,
     },
-    /// Observation, after an orderly `Detach`: the broker has answered it, or the end of the link's session or connection, and deliveries
-    /// that came before are not recorded. Nothing that was sent later can have been among them.
+    /// Observation, after an orderly `Detach`: the broker answered the detach or the end of the session or connection,
+    /// but earlier deliveries were not recorded. No message sent after this event can be among those deliveries.
     Detached {
-        /// Whose.
+        /// The link.
         consumer: u32,
     },
-    /// Observation: found in the expiry queue.
+    /// Observation: a message was found in the expiry queue.
     Expired {
-        /// Which message.
+        /// The message.
         message: MessageId,
     },
-    /// Observation: found in the dead-letter queue.
+    /// Observation: a message was found in the dead-letter queue.
     Dlq {
-        /// Which message.
+        /// The message.
         message: MessageId,
-        /// The reason that it carries.
+        /// The message's dead-letter reason.
         reason: &'a str,
     },
-    /// Observation with the time *before* the question: the queue holds nothing in any state.
+    /// Observation, timestamped *before* the query: the queue holds no message in any state.
     Drained {
-        /// Which queue.
+        /// The queue.
         queue: &'a str,
     },
-    /// Observation with the time *before* the question: the broker's counters.
+    /// Observation, timestamped *before* the query: the broker's counters for a queue.
     Counters {
-        /// Of which queue.
+        /// The queue.
         queue: &'a str,
-        /// What it said.
+        /// The reported values.
         counters: Counters,
     },
-    /// What became of the broker, where there is one.
+    /// A lifecycle change of the broker, in a run with a single broker.
     Broker {
-        /// What.
+        /// The change.
         change: BrokerChange,
     },
-    /// What became of one of several brokers.
+    /// A lifecycle change of one of several brokers.
     Node {
-        /// Its name.
+        /// The broker's name.
         broker: &'a str,
-        /// What.
+        /// The change.
         change: BrokerChange,
     },
-    /// A queue is a queue of this broker: what befalls another one does not concern it.
+    /// Assigns a queue to a broker, so that faults of other brokers do not excuse violations in it.
     Host {
-        /// Which queue.
+        /// The queue.
         queue: &'a str,
         /// The broker's name.
         broker: &'a str,
     },
-    /// Act of whoever injects faults: the stored body of this message is damaged, or cannot be read. It may be missing from here on; it
-    /// must not come with another body.
+    /// Action of the fault injector: a message's stored body is corrupted or made unreadable. From now on the message
+    /// may go missing, but it must never be delivered with a wrong body.
     Damaged {
-        /// Which.
+        /// The message.
         message: MessageId,
     },
-    /// A look into all queues of all brokers at a time when nothing is under way: begins (`start`, an act), or is complete.
+    /// Starts (an action) or completes a survey: an inspection of all queues of all brokers while nothing is in flight.
     Survey {
-        /// Begins, or ends.
+        /// True at the start of the survey, false at its end.
         start: bool,
     },
-    /// Observation within a survey: the message is there.
+    /// Observation: the current survey found a message.
     Present {
-        /// Which.
+        /// The message.
         message: MessageId,
-        /// Where it was found.
+        /// The queue in which it was found.
         queue: &'a str,
     },
-    /// Observation: how much of something there is, and the most that settings allow.
+    /// Observation: the measured use of a resource, and its configured limit.
     Gauge {
-        /// Of what: `memory`, `handles`, `disk` …
+        /// The resource, such as `memory`, `handles` or `disk`.
         kind: &'a str,
-        /// Whose: a broker's name …
+        /// What was measured, such as a broker's name.
         target: &'a str,
-        /// How much.
+        /// The measured value.
         value: u64,
-        /// The most.
+        /// The limit.
         most: u64,
     },
-    /// Act (without `messages`): an operator removes from a queue all messages that nobody holds; with `deletes` the queue itself with
-    /// everything in it. Observation (with them): that is done, and so many it was; 0 too if it was refused. Without an answer nobody
-    /// knows.
+    /// Action, without `messages`: an operator purges all messages that no consumer holds or, with `deletes`, deletes
+    /// the queue and all its messages. Observation, with `messages`: the broker's reply. Without a reply, the outcome
+    /// is unknown.
     Purge {
-        /// A number for it, unique over all processes of the run.
+        /// A number for the operation, unique across all processes of the run.
         operation: u64,
-        /// From which queue.
+        /// The queue.
         queue: &'a str,
-        /// The queue goes as well.
+        /// Whether the queue itself is deleted.
         deletes: bool,
-        /// How many messages went.
+        /// The number of messages removed, or 0 if the request was refused.
         messages: Option<u64>,
     },
-    /// The same of an operator who moves ready messages, oldest first, to the end of another queue.
+    /// An operator moves ready messages, oldest first, to the end of another queue. Recorded as an action and a reply,
+    /// like `Purge`.
     Move {
-        /// A number for it, unique over all processes of the run.
+        /// A number for the operation, unique across all processes of the run.
         operation: u64,
-        /// From which queue.
+        /// The source queue.
         queue: &'a str,
-        /// To which.
+        /// The target queue.
         target: &'a str,
         /// How many messages were moved.
         messages: Option<u64>,
     },
-    /// Act: a browsing link comes to be, which shows what is in the queue and takes nothing.
+    /// Action: a browser link attaches. It shows the queue's messages without consuming them.
     Browser {
         /// A new number for each link, unique over all consuming and browsing links of the run.
         consumer: u32,
-        /// Of which queue.
+        /// The queue.
         queue: &'a str,
     },
     /// Observation: a browsing link shows a message.
     Browsed {
-        /// Which message, by its body.
+        /// The message that the body identifies.
         message: MessageId,
-        /// On which link.
+        /// The link.
         consumer: u32,
-        /// The body is what its sender made.
+        /// Whether the body is intact.
         crc_ok: bool,
     },
-    /// A fault begins (`start`) or is over.
+    /// An injected fault begins or ends.
     Fault {
-        /// What kind: `pause`, `partition`, `disk-full` …
+        /// The kind of fault, such as `pause`, `partition` or `disk-full`.
         kind: &'a str,
-        /// What it hits: `broker`, the name of a process, a link …
+        /// What the fault affects, such as `broker`, the name of a process, or a link.
         target: &'a str,
-        /// Begins, or ends.
+        /// True when the fault begins, false when it ends.
         start: bool,
     },
-    /// Observation: the process runs and has recorded everything that had reached it. Ten a second from an idle client let I9 see.
+    /// Observation: the process is running and has recorded all input that has reached it. I9 needs about ten ticks per
+    /// second from an idle client.
     Tick,
-    /// Both clocks once more: after a step of the wall clock, or now and then.
+    /// A new pair of clock readings, recorded periodically or after the wall clock was stepped.
     Clock {
         /// Nanoseconds since 1970 at the event's time.
         wall_ns: u64,
     },
-    /// The last event of a process that ends in order.
+    /// The last event of a process that exits normally.
     End,
-    /// Act: a transaction begins, or a branch of a distributed one.
+    /// Action: a local transaction or an XA branch begins.
     TxBegin {
-        /// A number for it, unique over all processes of the run. Whoever works in it, from whatever process, names this number.
+        /// A number for the transaction, unique across the run. All processes use it for work in this transaction.
         tx: u64,
-        /// The branch, as in `Xa`; no two transactions of a run have the same. `None`: a local transaction.
+        /// The branch's xid in the format of `Xa`, unique within the run. `None` for a local transaction.
         xid: Option<&'a str>,
-        /// The broker that has it, where there are several.
+        /// The broker that holds the transaction, if the run has several.
         broker: Option<&'a str>,
     },
-    /// Act: commit of a local transaction is asked for.
+    /// Action: the commit of a local transaction is requested.
     CommitSent {
-        /// Of which.
+        /// The transaction.
         tx: u64,
     },
-    /// Observation: committed, by the answer to the commit, or, after `CommitUnknown`, to the question what became of it.
+    /// Observation: the transaction was committed, according to the commit's reply or, after `CommitUnknown`, a status
+    /// query.
     CommitOk {
-        /// Which.
+        /// The transaction.
         tx: u64,
     },
-    /// Observation: the connection died before the answer.
+    /// Observation: the connection was lost before the commit was answered.
     CommitUnknown {
-        /// Of which.
+        /// The transaction.
         tx: u64,
     },
-    /// Observation: rolled back, by the answer to whatever was asked.
+    /// Observation: the transaction was rolled back, according to the reply to any request.
     RollbackOk {
-        /// Which.
+        /// The transaction.
         tx: u64,
     },
-    /// An XA verb: an act without `code`, its answer with it, in the same file.
+    /// An XA verb: the action without `code`, and its reply with `code` in the same file.
     Xa {
-        /// Which.
+        /// The verb.
         verb: XaVerb,
-        /// The branch: format id, global id and qualifier, in hexadecimal, with colons between.
+        /// The branch's xid: format id, global id and qualifier, in hexadecimal and separated by colons.
         xid: &'a str,
-        /// The answer.
+        /// The XA return code of the reply.
         code: Option<i32>,
     },
-    /// Act (without `xids`): all branches in doubt are asked for. Observation (with them): the whole list.
+    /// Action, without `xids`: the list of in-doubt branches is requested. Observation, with `xids`: the complete list.
     RecoverList {
-        /// The branches as in `Xa`, with blanks between.
+        /// The xids in the format of `Xa`, separated by spaces.
         xids: Option<&'a str>,
-        /// Of which broker, where there are several.
+        /// The broker that was asked, if the run has several.
         broker: Option<&'a str>,
     },
-    /// An operator decides a branch in doubt, whatever its transaction manager will want: an act without `code`, its answer with it, in
+    /// An operator decides an in-doubt branch heuristically: the action without `code`, and its reply with `code` in
     /// the same file.
     Decide {
-        /// The branch, as in `Xa`.
+        /// The branch's xid, in the format of `Xa`.
         xid: &'a str,
-        /// To commit it, or else to roll it back.
+        /// True to commit, false to roll back.
         commit: bool,
-        /// 0 if it was done, else the code of XA that says why not.
+        /// The reply: 0 for success, otherwise an XA error code.
         code: Option<i32>,
     },
     /// What justifies a dead letter in this run, besides a rejection. Without this event, I13 is not checked.
@@ -436,13 +445,13 @@ pub enum Event<'a> {
         /// Its selector takes messages of at least this priority.
         priority: u8,
     },
-    /// Act: a persistent message is sent to a topic.
+    /// Action: a persistent message is sent to a topic.
     Publish {
         /// The message.
         message: MessageId,
         /// The topic.
         topic: &'a str,
-        /// 0 to 9.
+        /// The priority, 0 to 9.
         priority: u8,
     },
     /// Observation: the broker has confirmed a `Publish`, or the commit of its transaction.

@@ -1,19 +1,21 @@
-//! The history as JSON lines: writing. One flat object a line; numbers, strings and booleans only; no blank, no line break inside.
+//! Writes a history as JSON lines: one flat object per line, with only numbers, strings and booleans, and no whitespace
+//! between tokens.
 //!
-//! Reading is in `scan` and `source`. Must not allocate per event: an event is formatted into one buffer that is kept.
+//! `scan` and `source` read the format. Writing must not allocate per event, so all events are formatted into one
+//! reused buffer.
 
 use crate::encode::{self, Encoder};
 use crate::event::{Event, Header};
 use crate::words::Key;
 use std::io::{self, Write};
 
-/// The buffer goes to the file when it holds so much, or at `flush`.
+/// The buffer is written to the file when it reaches this size, or on `flush`.
 pub(crate) const BUFFER_BYTES: usize = 64 << 10;
 
-/// Writes one process's file.
+/// Writes one process's history as JSON lines.
 ///
-/// An act must be in the file before it is done: call [`flush`](JsonlWriter::flush) before bytes go to a socket, once for all
-/// events of a turn. Then a client that is killed has never done what its file does not say.
+/// An action must be in the file before it is performed. Call [`flush`](JsonlWriter::flush) before writing to a socket,
+/// once for all events of a turn. A killed client has then done nothing that its file does not record.
 #[derive(Debug)]
 pub struct JsonlWriter<W: Write> {
     out: W,
@@ -21,7 +23,7 @@ pub struct JsonlWriter<W: Write> {
 }
 
 impl<W: Write> JsonlWriter<W> {
-    /// A new file, beginning with its header.
+    /// Starts a file and writes its header.
     pub fn new(out: W, header: &Header) -> io::Result<JsonlWriter<W>> {
         let mut writer = JsonlWriter { out, line: Line { bytes: Vec::with_capacity(BUFFER_BYTES + (4 << 10)) } };
         writer.line.header(header);
@@ -29,13 +31,13 @@ impl<W: Write> JsonlWriter<W> {
         Ok(writer)
     }
 
-    /// Adds an event that happened at `at_ns` of the monotonic clock. It is in the file after the next `flush`.
+    /// Appends an event that happened at monotonic time `at_ns`. It reaches the file by the next `flush`.
     pub fn put(&mut self, at_ns: u64, event: &Event<'_>) -> io::Result<()> {
         self.line.event(at_ns, event);
         if self.line.bytes.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Everything so far goes to the file.
+    /// Writes all buffered events to the file.
     pub fn flush(&mut self) -> io::Result<()> {
         if !self.line.bytes.is_empty() {
             self.out.write_all(&self.line.bytes)?;
@@ -44,19 +46,19 @@ impl<W: Write> JsonlWriter<W> {
         self.out.flush()
     }
 
-    /// The file. What is not flushed is not in it yet.
+    /// Returns the underlying writer, which does not yet have the buffered events.
     pub fn get_mut(&mut self) -> &mut W {
         &mut self.out
     }
 
-    /// Flushes and gives the file back.
+    /// Flushes and returns the underlying writer.
     pub fn into_inner(mut self) -> io::Result<W> {
         self.flush()?;
         Ok(self.out)
     }
 }
 
-/// The buffer, and how values look in it.
+/// The output buffer, which encodes fields as JSON.
 #[derive(Debug)]
 struct Line {
     bytes: Vec<u8>,
@@ -79,7 +81,8 @@ impl Line {
         self.bytes.extend_from_slice(b"}\n");
     }
 
-    /// Ends an object whose first field was put at `begin`, like all others after a comma.
+    /// Closes the object that starts at `begin`. Every field is written with a leading comma, so the first comma
+    /// becomes the opening brace.
     fn end(&mut self, begin: usize) {
         self.bytes[begin] = b'{';
         self.bytes.extend_from_slice(b"}\n");

@@ -1,7 +1,9 @@
-//! The history of what clients did and saw, and the checker that judges it (`docs/guarantees.md`, `docs/formats/history.md`).
+//! Records what test clients did and observed, and checks that history for violations (`docs/guarantees.md`,
+//! `docs/formats/history.md`).
 //!
-//! A client process writes one file of [`Event`]s; the bodies it sends say whose they are ([`body`]). [`check_files`] reads the files of
-//! all processes and says which invariants are broken. Must not know: the broker, or how files are opened.
+//! Each client process writes one file of [`Event`]s, and sends bodies that identify their message ([`body`]).
+//! [`check_files`] reads the files of all processes and reports the violated invariants. This crate must not know about
+//! the broker or how files are opened.
 
 mod binary;
 pub mod body;

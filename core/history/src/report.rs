@@ -1,37 +1,38 @@
-//! What a check came to: violations, what was looked at, what could not be judged. For people (`Display`) and as JSON.
+//! The result of a check: the violations, how much was checked, and what could not be checked. It can be printed as
+//! text (`Display`) or JSON.
 //!
-//! Must not know: how violations are found.
+//! This module must not know how violations are found.
 
 use crate::event::MessageId;
 use crate::jsonl::put_json_string;
 use std::fmt;
 
-/// The invariants.
+/// An invariant that the checker verifies, described by its violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invariant {
-    /// I1: confirmed, and nowhere in the end.
+    /// I1: a confirmed message was lost.
     Lost,
-    /// I2: received though never sent, or not as it was sent.
+    /// I2: a message was received that was never sent, or differs from what was sent.
     Phantom,
-    /// I3: again after a confirmed acknowledgement.
+    /// I3: a message was delivered again after its acknowledgement was confirmed.
     Duplicate,
-    /// I4: twice, and the second time as if it were the first.
+    /// I4: a message was delivered twice without the redelivered flag.
     SilentDuplicate,
-    /// I5: first deliveries out of the order of sending.
+    /// I5: first deliveries were not in send order.
     Order,
-    /// I6: half of a transaction.
+    /// I6: a transaction was only partly applied.
     Atomicity,
-    /// I7: a prepared branch that is not kept as it is until it is decided.
+    /// I7: a prepared branch was not preserved until its decision.
     Prepared,
-    /// I8: not exactly once over all brokers.
+    /// I8: a message was not in exactly one queue across all brokers.
     Place,
-    /// I9: ready, wanted, and not delivered.
+    /// I9: a ready message was not delivered although a consumer had credit.
     Stuck,
-    /// I10: a delivery count or flag went down.
+    /// I10: a delivery count decreased, or the redelivered flag was lost.
     Counts,
-    /// I11: more of something than settings allow.
+    /// I11: a resource exceeded its configured limit.
     Bounds,
-    /// I12: the broker's counters are not what clients saw.
+    /// I12: the broker's counters contradict what the clients observed.
     Accounting,
     /// I13: a dead letter without a cause.
     DeadLetter,
@@ -42,7 +43,7 @@ pub enum Invariant {
 }
 
 impl Invariant {
-    /// All of them, in order.
+    /// Every invariant, in order.
     pub const ALL: [Invariant; 15] = [
         Invariant::Lost,
         Invariant::Phantom,
@@ -82,7 +83,7 @@ impl Invariant {
         }
     }
 
-    /// Its name in a few words.
+    /// Returns a short name for reports.
     pub fn title(self) -> &'static str {
         match self {
             Invariant::Lost => "lost",
@@ -108,27 +109,27 @@ impl Invariant {
     }
 }
 
-/// Where in the files something stands.
+/// A reference to an event that supports a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evidence {
-    /// What it is: `sent`, `confirmed`, `received` …
+    /// The event's role, such as `sent`, `confirmed` or `received`.
     pub what: &'static str,
     /// The file's name.
     pub file: String,
-    /// Its line, from 1.
+    /// The line number, from 1.
     pub line: u64,
 }
 
-/// One broken promise.
+/// One violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The violated invariant.
     pub invariant: Invariant,
-    /// Of which message, if it is about one.
+    /// The affected message, if the violation concerns one.
     pub message: Option<MessageId>,
-    /// In which queue, if that is known.
+    /// The affected queue, if known.
     pub queue: Option<String>,
-    /// The events that show it.
+    /// The events that prove the violation.
     pub events: Vec<Evidence>,
     /// What happened, in one sentence.
     pub sentence: String,
@@ -151,49 +152,49 @@ impl fmt::Display for Violation {
     }
 }
 
-/// How much was looked at.
+/// Totals of what the history contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Files read.
     pub files: u64,
-    /// Events in them.
+    /// Events read.
     pub events: u64,
     /// Messages sent.
     pub sent: u64,
-    /// Of those, confirmed.
+    /// Sent messages that were confirmed.
     pub confirmed: u64,
-    /// Of those, refused.
+    /// Sent messages that were refused.
     pub refused: u64,
-    /// Of those, sent in transactions that were not committed.
+    /// Sent messages whose transaction was not committed.
     pub rolled_back: u64,
-    /// Of those, without an answer.
+    /// Sent messages with an unknown outcome.
     pub unknown: u64,
     /// Deliveries seen.
     pub received: u64,
     /// Acknowledgements sent.
     pub acknowledged: u64,
-    /// Of those, with an answer.
+    /// Acknowledgements that the broker confirmed.
     pub acknowledged_confirmed: u64,
     /// Messages found in dead-letter queues.
     pub dead_lettered: u64,
     /// Messages found in expiry queues.
     pub expired: u64,
-    /// Transactions begun, and branches of distributed ones.
+    /// Local transactions and XA branches begun.
     pub transactions: u64,
-    /// Of those, committed as somebody was told.
+    /// Transactions that a client saw committed.
     pub transactions_committed: u64,
-    /// Of those, asked to commit, and nobody was told what became of that.
+    /// Transactions with an unknown outcome, such as a commit request without a reply.
     pub transactions_unknown: u64,
-    /// Times that the broker was killed or ended.
+    /// Times that a broker was killed or exited.
     pub broker_ends: u64,
-    /// Confirmed messages that I1 could not judge, because nobody saw where they could be come to an end.
+    /// Confirmed messages that I1 could not check, because a queue that could hold them was never seen empty.
     pub not_judged_for_loss: u64,
 }
 
-/// What a check came to.
+/// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// How much was looked at.
+    /// Totals of what the history contains.
     pub totals: Totals,
     counts: [u64; Invariant::ALL.len()],
     judged: [u64; Invariant::ALL.len()],
@@ -207,26 +208,36 @@ impl Report {
         Report { shown_most, ..Report::default() }
     }
 
-    /// How many violations there are of one invariant, or more exactly of messages, queues and times that break it.
+    /// Returns the number of violations of one invariant. Each affected message, queue or instant counts as one.
     pub fn count(&self, invariant: Invariant) -> u64 {
         self.counts[invariant.index()]
     }
 
-    /// All violations.
+    /// Returns the total number of violations.
     pub fn violation_count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// How much there was to judge: I1 confirmed persistent messages whose end is known or was looked for in vain, I2 deliveries, I3
-    /// answered acknowledgements, I4 and I10 messages that came more than once, I5 messages that came, I6
-    /// transactions in which something was done, I7 prepared branches and lists of them, I9 ticks of consuming
-    /// processes, I12 quiet readings, I13 dead letters, I14 delayed deliveries and expired messages, I15 copies that were
-    /// owed. A check with nothing to judge is blind.
+    /// Returns how many cases were checked for an invariant. Zero means that the history did not exercise it. The cases
+    /// are:
+    ///
+    /// - I1: confirmed persistent messages whose fate is known or that were found missing.
+    /// - I2: deliveries.
+    /// - I3: confirmed acknowledgements.
+    /// - I4 and I10: messages delivered more than once.
+    /// - I5: delivered messages.
+    /// - I6: transactions with work.
+    /// - I7: prepared branches and `recover` lists.
+    /// - I9: ticks of consuming processes.
+    /// - I12: quiet counter readings.
+    /// - I13: dead letters.
+    /// - I14: delayed deliveries and expired messages.
+    /// - I15: copies owed to subscriptions.
     pub fn judged(&self, invariant: Invariant) -> u64 {
         self.judged[invariant.index()]
     }
 
-    /// Whether nothing is broken.
+    /// Returns whether no invariant was violated.
     pub fn is_clean(&self) -> bool {
         self.violation_count() == 0
     }
@@ -236,12 +247,12 @@ impl Report {
         &self.violations
     }
 
-    /// What could not be judged, and why.
+    /// Returns notes on what could not be checked, and why.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
 
-    /// Counts a violation; `make` is called if it will be shown.
+    /// Counts a violation. Calls `make` only if the report will show its details.
     pub(crate) fn add(&mut self, invariant: Invariant, make: impl FnOnce() -> Violation) {
         let count = &mut self.counts[invariant.index()];
         *count += 1;
@@ -354,7 +365,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Just enough JSON: objects, lists, numbers, strings.
+/// A minimal JSON writer for objects, arrays, numbers and strings.
 struct Json {
     out: Vec<u8>,
     first: bool,

@@ -1,14 +1,15 @@
-//! One line of a history taken apart: a flat JSON object of numbers, strings and booleans; and events made of such fields, wherever they
-//! come from.
+//! Parses one line of a history, a flat JSON object of numbers, strings and booleans, into fields. Also builds events
+//! from the fields of either encoding.
 //!
-//! Strings are unescaped in place, so nothing is allocated per line. Must not know: files, order of events.
+//! Strings are unescaped in place, so nothing is allocated per line. This module must not know about files or the order
+//! of events.
 
 use crate::encode::VERSION;
 use crate::event::{BrokerChange, Counters, Event, Header, MessageId, XaVerb};
 use crate::words::Key;
 use std::ops::Range;
 
-/// Most fields that an object may have; the widest event has 11.
+/// Maximum number of fields in an object. The largest event has 11.
 const FIELDS: usize = 24;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub(crate) enum Value {
         negative: bool,
         magnitude: u64,
     },
-    /// From where to where in the line.
+    /// The start and end offset of a string in the line.
     Text(u32, u32),
     Word(&'static str),
     Flag(bool),
@@ -33,7 +34,7 @@ struct Field {
 
 #[derive(Clone, Copy, Debug)]
 enum Name {
-    /// From where to where in the line.
+    /// The start and end offset of the name in the line.
     At(u32, u32),
     Key(Key),
 }
@@ -53,7 +54,7 @@ impl Name {
     }
 }
 
-/// The fields of the line that was scanned last; places refer to that line.
+/// The fields of the most recently scanned line. Their offsets refer to that line.
 #[derive(Debug, Default)]
 pub(crate) struct Fields {
     fields: [Field; FIELDS],
@@ -61,7 +62,7 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Takes a line apart. Its strings are changed in place where they hold escapes.
+    /// Parses a line into fields, unescaping its strings in place.
     pub(crate) fn scan(&mut self, line: &mut [u8]) -> Result<(), String> {
         self.count = 0;
         let mut scanner = Scanner { line, at: 0 };
@@ -83,12 +84,12 @@ impl Fields {
         }
     }
 
-    /// Begins anew.
+    /// Removes all fields.
     pub(crate) fn clear(&mut self) {
         self.count = 0;
     }
 
-    /// Adds a field that has been taken apart already.
+    /// Adds a field that is already decoded.
     pub(crate) fn push(&mut self, key: Key, value: Value) -> Result<(), String> {
         self.add(Field { key: Name::Key(key), value })
     }
@@ -100,12 +101,12 @@ impl Fields {
         Ok(())
     }
 
-    /// The time of an event: its field `at`.
+    /// Returns the event's time, from the field `at`.
     pub(crate) fn at_ns(&self, line: &[u8]) -> Result<u64, String> {
         Taker::new(self, line).number("at")
     }
 
-    /// The header that the line holds.
+    /// Builds a header from the fields.
     pub(crate) fn header(&self, line: &[u8]) -> Result<Header, String> {
         let mut take = Taker::new(self, line);
         let version = take
@@ -132,7 +133,7 @@ impl Fields {
         Ok(header)
     }
 
-    /// The event that the line holds.
+    /// Builds an event from the fields.
     pub(crate) fn event<'l>(&self, line: &'l [u8]) -> Result<Event<'l>, String> {
         let mut take = Taker::new(self, line);
         take.number("at")?;
@@ -287,7 +288,7 @@ fn event<'l>(kind: &str, take: &mut Taker<'_, 'l>) -> Result<Event<'l>, String> 
     })
 }
 
-/// Takes fields by name. Writers keep an order, so the search begins after the field found last.
+/// Looks up fields by name. Writers use a fixed order, so each search starts after the previous match.
 struct Taker<'f, 'l> {
     fields: &'f [Field],
     line: &'l [u8],
@@ -401,7 +402,7 @@ impl<'f, 'l> Taker<'f, 'l> {
         Ok(Event::Xa { verb, xid: self.text("xid")?, code: self.code()? })
     }
 
-    /// A field nobody asked for is an error: it may change what the others mean.
+    /// Fails if any field was not read, because an unknown field may change the meaning of the others.
     fn nothing_left(&self) -> Result<(), String> {
         let left = (0..self.fields.len()).find(|index| self.taken & 1 << index == 0);
         match left {
@@ -491,7 +492,7 @@ impl Scanner<'_> {
         Ok(Value::Number { negative, magnitude })
     }
 
-    /// A string; escapes are resolved in place, which never makes it longer.
+    /// Parses a string. Escapes are resolved in place, which never makes the string longer.
     fn text(&mut self) -> Result<Range<u32>, String> {
         self.expect(b'"')?;
         let start = self.at;

@@ -1,6 +1,7 @@
-//! One file of a history as a stream: header, then events one by one, each with its line.
+//! Reads one history file as a stream: the header, then each event with its line number.
 //!
-//! Knows both formats by their first byte. Owns the tolerance for a killed writer: an incomplete last line or record is left out, anything else that cannot be read is an error.
+//! The first byte selects the encoding. An incomplete last line or record is skipped, because its writer may have been
+//! killed. Anything else that cannot be read is an error.
 
 use crate::binary::{Decoder, MAGIC};
 use crate::error::HistoryError;
@@ -8,12 +9,12 @@ use crate::event::{Event, Header};
 use crate::scan::Fields;
 use std::io::BufRead;
 
-/// Longest line; a longer one is no history.
+/// Maximum line length. A file with a longer line is rejected.
 const LINE_BYTES: usize = 1 << 20;
-/// How a header that we wrote begins.
+/// The prefix of every JSON header that this crate writes.
 const BEGINNING: &[u8] = b"{\"packhorse_history\":";
 
-/// A file being read.
+/// A reader for one history file.
 #[derive(Debug)]
 pub struct Source<R> {
     name: String,
@@ -24,13 +25,13 @@ pub struct Source<R> {
     fields: Fields,
     at_ns: u64,
     cut: bool,
-    /// Of a binary file.
+    /// Present if the file is binary.
     decoder: Option<Decoder>,
 }
 
 impl<R: BufRead> Source<R> {
-    /// Reads the header. `name` is what errors and violations call the file. None: the writer was killed before its header was whole,
-    /// so it has done nothing.
+    /// Reads the header. `name` identifies the file in errors and violations. Returns `None` if the header is
+    /// incomplete, which means that the writer was killed before it did anything.
     pub fn open(name: String, reader: R) -> Result<Option<Source<R>>, HistoryError> {
         let header = Header {
             run: 0,
@@ -64,7 +65,7 @@ impl<R: BufRead> Source<R> {
         Ok(Some(source))
     }
 
-    /// A binary file begins with `p`, a header in JSON with a brace or a blank.
+    /// A binary file begins with `p`, and a JSON file with a brace or a space.
     fn is_binary(&mut self) -> Result<bool, HistoryError> {
         let first = self.reader.fill_buf().map(|bytes| bytes.first().copied());
         Ok(first.map_err(|error| self.error(format!("cannot read: {error}")))? == Some(MAGIC[0]))
@@ -90,7 +91,7 @@ impl<R: BufRead> Source<R> {
         Ok(Some(self))
     }
 
-    /// The next record of a binary file into `line`. False: there is none, or not the whole of it.
+    /// Reads the next record of a binary file into `line`. Returns false if there is no complete record.
     fn read_record(&mut self) -> Result<bool, HistoryError> {
         let mut length = 0u64;
         for shift in [0, 7, 14] {
@@ -109,7 +110,7 @@ impl<R: BufRead> Source<R> {
         Err(self.error("a record of more than 2 MiB"))
     }
 
-    /// So many bytes into `line`, or what there is.
+    /// Reads `count` bytes into `line`, or fewer at the end of the file.
     fn read_bytes(&mut self, count: u64) -> Result<(), HistoryError> {
         self.line.clear();
         let mut missing = count as usize;
@@ -129,7 +130,7 @@ impl<R: BufRead> Source<R> {
         Ok(())
     }
 
-    /// Goes to the next event. False: there is none.
+    /// Advances to the next event. Returns false at the end of the file.
     pub fn advance(&mut self) -> Result<bool, HistoryError> {
         if let Some(mut decoder) = self.decoder.take() {
             self.number += 1;
@@ -150,17 +151,17 @@ impl<R: BufRead> Source<R> {
         Ok(true)
     }
 
-    /// The event that `advance` went to.
+    /// Returns the current event.
     pub fn event(&self) -> Result<Event<'_>, HistoryError> {
         self.fields.event(&self.line).map_err(|what| self.error(what))
     }
 
-    /// When it happened, on the monotonic clock.
+    /// Returns the monotonic time of the current event.
     pub fn at_ns(&self) -> u64 {
         self.at_ns
     }
 
-    /// Its line, from 1; in a binary file the number of its record.
+    /// Returns the line number of the current event, from 1. In a binary file, this is the record number.
     pub fn line(&self) -> u64 {
         self.number
     }
@@ -170,7 +171,7 @@ impl<R: BufRead> Source<R> {
         &self.name
     }
 
-    /// The file's first line.
+    /// Returns the file's header.
     pub fn header(&self) -> &Header {
         &self.header
     }
@@ -197,7 +198,7 @@ impl<R: BufRead> Source<R> {
             if read == LINE_BYTES {
                 return Err(self.error(format!("a line of more than {LINE_BYTES} bytes")));
             }
-            // The writer was killed in the middle of this write, so it has not acted on it either.
+            // The writer was killed during this write, so it never performed the action that the line records.
             self.cut = true;
             return Ok(false);
         }

@@ -1,5 +1,5 @@
-//! The words of a history: names of fields and kinds of events. In JSON they are written out, in a binary file they are their numbers here, so
-//! a word keeps its place for ever and new ones come last.
+//! The field names and event kinds of a history. JSON files spell them out, and binary files use their positions in
+//! these lists. Entries must therefore never move, and new ones are appended.
 
 /// The name of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,12 +124,12 @@ const KEYS: [(Key, &str); 57] = [
 ];
 
 impl Key {
-    /// The word in a file.
+    /// Returns the field name used in JSON files.
     pub(crate) fn name(self) -> &'static str {
         KEYS[self as usize].1
     }
 
-    /// The one with this number.
+    /// Returns the key with this number in binary files.
     pub(crate) fn from_number(number: u8) -> Option<Key> {
         KEYS.get(usize::from(number)).map(|(word, _)| *word)
     }
@@ -244,12 +244,12 @@ const KINDS: [(Kind, &str); 50] = [
 ];
 
 impl Kind {
-    /// The word in a file.
+    /// Returns the event name used in JSON files.
     pub(crate) fn name(self) -> &'static str {
         KINDS[self as usize].1
     }
 
-    /// The one with this number.
+    /// Returns the kind with this number in binary files.
     pub(crate) fn from_number(number: u8) -> Option<Kind> {
         KINDS.get(usize::from(number)).map(|(word, _)| *word)
     }

@@ -1,5 +1,7 @@
-//! I12: the broker's counters against what clients saw. Each counter has a range, for what nobody saw answered may have happened or not;
-//! a value outside of it, or a negative one, is a violation. Counters are judged one by one.
+//! Checks I12: the broker's counters must agree with what the clients observed.
+//!
+//! An unanswered request may or may not have taken effect, so each counter has a range of allowed values. A negative
+//! value, or one outside that range, is a violation. Each counter is checked separately.
 
 use super::judge::{Case, evidence};
 use super::messages::{Answer, End, NONE, Receipt};
@@ -9,7 +11,7 @@ use super::record::Record;
 use super::transactions::Transaction;
 use crate::report::{Invariant, Report, Violation};
 
-/// What can be the value of a counter.
+/// The inclusive range of values that a counter may have.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bounds {
     least: i64,
@@ -30,7 +32,7 @@ pub(super) enum Certainty {
     Yes,
 }
 
-/// What clients know of a queue at one reading of its counters.
+/// The ranges that the history allows for one reading of a queue's counters.
 #[derive(Clone, Copy, Debug)]
 struct Sheet {
     reading: Reading,
@@ -40,10 +42,10 @@ struct Sheet {
     dead_lettered: Bounds,
 }
 
-/// Quiet readings of a queue that are compared; of more, the last ones.
+/// Maximum number of quiet readings checked per queue. If there are more, the latest ones are checked.
 pub(super) const SHEETS_MOST: usize = 64;
 
-/// Sheets for each quiet reading, by queue.
+/// The allowed counter ranges for each quiet reading, by queue.
 #[derive(Debug)]
 pub(super) struct Ledger {
     sheets: Vec<Vec<Sheet>>,
@@ -58,12 +60,13 @@ impl Ledger {
         Ledger { sheets: sheets.collect() }
     }
 
-    /// Enters a message.
+    /// Adds one message to the ranges of every reading that it may affect.
     pub(super) fn add(&mut self, record: &Record, case: &Case<'_>) {
         for reached in case.reach {
             for sheet in &mut self.sheets[reached.queue as usize] {
                 let known = Known { record, case, at: sheet.reading.at };
-                // Where it went if somebody moved it nobody says; how many were moved says nothing of what they became.
+                // A move reports only how many messages it moved, so this message may be in any queue that it can have
+                // reached.
                 let moved = case.reach.iter().any(|other| other.queue != case.sent.queue && other.at <= known.at);
                 let here = |certainty| match (certainty, moved, reached.queue == case.sent.queue) {
                     (Certainty::No, ..) | (_, false, false) => Certainty::No,
@@ -86,7 +89,7 @@ impl Ledger {
         }
     }
 
-    /// Compares.
+    /// Compares every reading with its allowed ranges.
     pub(super) fn judge(&self, record: &Record, report: &mut Report) {
         for (number, (queue, sheets)) in record.queues.all.iter().zip(&self.sheets).enumerate() {
             for reading in &queue.readings {
@@ -106,14 +109,14 @@ impl Ledger {
                 }
             }
             for sheet in sheets {
-                // What purges took is counted: of what could be there so much is gone.
+                // Purges report how many messages they removed, so subtract that from the depth.
                 let at = sheet.reading.at;
                 let since = queue.drained_before(at).unwrap_or(0);
                 let mut sheet = *sheet;
                 let purged = i64::try_from(record.operations.purged(number as u32, since, at)).unwrap_or(i64::MAX);
                 sheet.depth.least = sheet.depth.least.saturating_sub(purged).max(0);
                 sheet.depth.most = sheet.depth.most.saturating_sub(purged);
-                // Another queue of the same name counts anew.
+                // A queue that was deleted and recreated restarts its totals.
                 sheet.reading.after_end |= record.operations.may_be_new(number as u32, at);
                 sheet.judge(record, &queue.name, report);
             }
@@ -134,7 +137,7 @@ impl Sheet {
         bounded.push(("ready", counters.ready, up_to_depth));
         let nobody = Bounds::default();
         bounded.push(("acquired", counters.acquired, if self.reading.unattended { nobody } else { up_to_depth }));
-        // Totals begin again with the broker's process.
+        // Totals restart with the broker process, so they are checked only until it first ends.
         if !self.reading.after_end {
             bounded.push(("enqueued", counters.enqueued, self.enqueued));
             bounded.push(("acknowledged", counters.acknowledged, self.acknowledged));
@@ -161,7 +164,7 @@ fn add(record: &Record, queue: &str, reading: &Reading, report: &mut Report, sen
     });
 }
 
-/// What is known of one message at one time, while nothing was under way.
+/// What the history shows about one message at a quiet time `at`, when nothing was in flight.
 pub(super) struct Known<'r> {
     pub(super) record: &'r Record,
     pub(super) case: &'r Case<'r>,
@@ -173,7 +176,7 @@ impl Known<'_> {
         self.case.receipts.iter().filter(|receipt| receipt.at <= self.at)
     }
 
-    /// Whether the broker took it.
+    /// Returns whether the broker had stored the message.
     fn stored(&self) -> Certainty {
         let sent = self.case.sent;
         if matches!(sent.answer, Answer::Refused | Answer::RolledBack) || sent.at > self.at {
@@ -183,19 +186,19 @@ impl Known<'_> {
             return self.stored_in(transaction);
         }
         let confirmed = sent.answer == Answer::Confirmed;
-        // Nothing was under way, so what was seen later had been stored before.
+        // Nothing was in flight, so a message that was observed later must already have been stored.
         let seen = !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.astray;
         if confirmed || seen { Certainty::Yes } else { Certainty::Maybe }
     }
 
-    /// The same of one that was sent in a transaction, which may be in doubt however quiet it is.
+    /// Like `stored`, for a message sent in a transaction, which may be in doubt even at a quiet time.
     fn stored_in(&self, transaction: &Transaction) -> Certainty {
         let sent = self.case.sent;
         if transaction.commit_from.is_none_or(|(from, _)| from > self.at) {
             return Certainty::No;
         }
         let told = sent.answer == Answer::Confirmed && sent.answer_at <= self.at;
-        // A local one that was asked for is decided when nothing is under way.
+        // A local transaction whose commit was requested is decided once nothing is in flight.
         let seen = match transaction.xid {
             None => !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.astray,
             Some(_) => self.seen_before().next().is_some(),
@@ -203,7 +206,7 @@ impl Known<'_> {
         if told || seen { Certainty::Yes } else { Certainty::Maybe }
     }
 
-    /// Whether an acknowledgement of it counts.
+    /// Returns whether an acknowledgement of the message had taken effect.
     fn acknowledged(&self) -> Certainty {
         let mut known = Certainty::No;
         for receipt in self.seen_before().filter(|receipt| receipt.end_at <= self.at) {
@@ -225,14 +228,15 @@ impl Known<'_> {
         known
     }
 
-    /// Whether it may have been on its way to a pre-settled link, of its queue or of one to which it was moved: then it is acknowledged,
-    /// and nobody saw it.
+    /// Returns whether the message may have been in flight to a pre-settled link when that ended, in any queue that it
+    /// can have reached. It then counts as acknowledged although no client saw it.
     fn lost_presettled(&self) -> bool {
         let lost = |queue| self.record.queues.get(queue).lost_presettled(self.case.sent.at, self.at);
         self.case.reach.iter().any(|reached| lost(reached.queue))
     }
 
-    /// Whether what the consumer said at the end of this delivery has certainly reached the broker and been kept: nobody died.
+    /// Returns whether the delivery's outcome certainly reached the broker and was kept: it was confirmed, or neither
+    /// the link nor the broker failed.
     fn arrived(&self, receipt: &Receipt) -> bool {
         if receipt.is_confirmed() && receipt.confirm_at <= self.at {
             return true;
@@ -240,12 +244,12 @@ impl Known<'_> {
         let consumer = self.record.consumers.get(receipt.consumer);
         let broken = consumer.detached.filter(|detached| !(detached.orderly && detached.answered));
         let broker = self.record.queues.get(receipt.queue).broker;
-        // A pre-settled one has its end when it is sent, which may be long before it is seen.
+        // A pre-settled delivery is settled when the broker sends it, which may be long before it is observed.
         let since = if consumer.presettled { receipt.from } else { receipt.end_at };
         broken.is_none_or(|detached| detached.at > self.at) && !self.record.ended_between(broker, since, self.at)
     }
 
-    /// Whether it went to the dead-letter queue.
+    /// Returns whether the message had been dead-lettered.
     fn dead_lettered(&self) -> Certainty {
         let found = self.case.fates.iter().find(|fate| fate.dead);
         if let Some(fate) = found {
@@ -255,18 +259,19 @@ impl Known<'_> {
             End::Rejected | End::Failed | End::RolledBack => true,
             End::Open => self.record.consumers.get(receipt.consumer).detached.is_some_and(|detached| !detached.orderly),
             End::Acknowledged | End::AcknowledgedInTx => !self.arrived(receipt),
-            // It may have been rolled back, which counts as an attempt.
+            // A release in a transaction may have been rolled back, which counts as an attempt.
             End::GivenBack | End::Declined => receipt.returned_in != NONE,
         });
         if tried { Certainty::Maybe } else { Certainty::No }
     }
 
-    /// Since when its sending is certainly over: answered, its connection or process gone, or at a time when nothing was under way.
+    /// Returns the time by which the send was certainly no longer in flight: it was answered, its connection or process
+    /// was gone, or a quiet reading followed.
     fn rested(&self) -> Option<u64> {
         let sent = self.case.sent;
         let transaction = self.record.transactions.get(sent.tx);
         let answered = sent.answer_place.is_some().then_some(sent.answer_at);
-        // Others can still decide a branch.
+        // A branch outlives its process, because others can still decide it.
         let followed = self.record.files[sent.place.file()].followed_at;
         let followed = followed.filter(|_| transaction.is_none_or(|one| one.xid.is_none()));
         let asked = transaction.map_or(sent.at, |one| one.last_asked().max(sent.at));
@@ -274,14 +279,14 @@ impl Known<'_> {
         [answered, followed, quiet].into_iter().flatten().min()
     }
 
-    /// Whether it is in its queue, in whatever state.
+    /// Returns whether the message was in its queue, in any state.
     fn present(&self) -> Certainty {
         let sent = self.case.sent;
         let stored = self.stored();
         if stored == Certainty::No {
             return Certainty::No;
         }
-        // Seen empty, when this message had come to rest.
+        // The message is absent if its queue was seen empty after the send had completed.
         let rested = self.rested();
         let queue = self.record.queues.get(sent.queue);
         let seen_empty = queue.drained_before(self.at).is_some_and(|drained| rested.is_some_and(|at| at <= drained));
@@ -307,8 +312,8 @@ impl Known<'_> {
         if doubtful { Certainty::Maybe } else { Certainty::Yes }
     }
 
-    /// Whether a removal of which nobody knows how many messages it was, or that took everything, may have taken it. Those of the other
-    /// kind are counted where all messages are.
+    /// Returns whether a delete, or a purge without a reply, may have removed the message. Purges with a known count
+    /// are subtracted from the depth as a whole instead.
     fn may_be_removed(&self) -> bool {
         self.removers().any(|operation| operation.messages.is_none() || operation.what == What::Delete)
     }
@@ -318,7 +323,7 @@ impl Known<'_> {
         all.filter(|operation| operation.at <= self.at)
     }
 
-    /// Whether a branch may hold it, that has acknowledged it and is not over.
+    /// Returns whether the message may be held by an undecided branch that acknowledged it.
     fn hidden(&self) -> bool {
         self.case.receipts.iter().filter(|receipt| receipt.tx != NONE && receipt.end_at <= self.at).any(|receipt| {
             let transaction = self.record.transactions.get(receipt.tx);
@@ -326,7 +331,7 @@ impl Known<'_> {
         })
     }
 
-    /// Whether it is somewhere for certain, be it in its own queue or in a dead-letter queue.
+    /// Returns whether the message must exist, either in its own queue or in a dead-letter queue.
     pub(super) fn somewhere(&self) -> bool {
         let Case { sent, fates, astray, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);

@@ -1,9 +1,15 @@
-//! I6: of a transaction everything is visible or nothing, sends and acknowledgements alike. And what else its work shows: messages of one
-//! that did not commit (I2), of one that is in doubt (I7), losses and duplicates of one whose outcome is known (I1, I3).
+//! Checks I6: either all of a transaction's sends and acknowledgements take effect, or none do. Also reports the other
+//! violations in a transaction's work: visible messages of an uncommitted (I2) or in-doubt (I7) transaction, and losses
+//! and duplicates where the outcome is known (I1, I3).
 //!
-//! Each send and each acknowledgement says yes, no or nothing. Yes: the message was seen; what was acknowledged is gone for good. No: the
-//! message is nowhere although its queue was empty after the transaction was decided; what was acknowledged came again. Yes and no
-//! together are I6, whatever anybody was told, and then nothing else is said of that transaction's work.
+//! Each send and acknowledgement can be evidence for a commit, for a rollback, or for neither:
+//!
+//! - Commit: a sent message was observed, or an acknowledged message is permanently gone.
+//! - Rollback: a sent message is missing although its queue was empty after the decision, or an acknowledged message
+//!   was redelivered.
+//!
+//! Evidence for both violates I6, whatever the clients were told, and replaces the other findings about that
+//! transaction's work.
 
 use super::judge::{Case, evidence};
 use super::messages::{Answer, Place};
@@ -13,16 +19,16 @@ use crate::event::MessageId;
 use crate::report::{Evidence, Invariant, Report, Violation};
 use std::collections::BTreeMap;
 
-/// What one message says of a transaction.
+/// The evidence that one message gives about a transaction's outcome.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sign {
     message: MessageId,
-    /// When it was certain.
+    /// When the evidence became certain.
     at: u64,
     events: [(&'static str, Place); 2],
 }
 
-/// A violation of which is said only if the transaction as a whole is not broken.
+/// A violation that is reported only if the transaction does not violate I6 as a whole.
 #[derive(Debug)]
 struct Pending {
     invariant: Invariant,
@@ -35,18 +41,18 @@ struct Pending {
 /// What is known of one transaction's work.
 #[derive(Debug, Default)]
 struct Work {
-    /// A message of it was seen, first.
+    /// The earliest observation of a message that the transaction sent.
     seen: Option<Sign>,
-    /// What it acknowledged is gone for good, first.
+    /// The earliest proof that a message that the transaction acknowledged is permanently gone.
     gone: Option<Sign>,
-    /// A message of it is nowhere; the one of whose queue it was seen last.
+    /// A missing message that the transaction sent: the one whose queue was seen empty last.
     missing: Option<Sign>,
-    /// What it acknowledged came again.
+    /// The earliest redelivery of a message that the transaction acknowledged.
     back: Option<Sign>,
     pending: Vec<Pending>,
 }
 
-/// The work of all transactions, as messages are judged one by one.
+/// Accumulates the evidence for every transaction while the messages are checked one by one.
 #[derive(Debug, Default)]
 pub(super) struct Atomic {
     works: BTreeMap<u32, Work>,
@@ -59,17 +65,18 @@ impl Sign {
 }
 
 impl Atomic {
-    /// There is work of this transaction.
+    /// Notes that a transaction has work.
     pub(super) fn worked(&mut self, tx: u32) {
         self.works.entry(tx).or_default();
     }
 
-    /// A message of it was seen.
+    /// Notes that a message sent by the transaction was observed.
     pub(super) fn seen(&mut self, tx: u32, sign: Sign) {
         first(&mut self.works.entry(tx).or_default().seen, sign);
     }
 
-    /// A message was shown to somebody: of one that was sent in a transaction, that says something.
+    /// Notes that a message was delivered or browsed. If a transaction sent it, checks that it was allowed to be
+    /// visible.
     pub(super) fn shown(&mut self, record: &Record, case: &Case<'_>, at: u64, place: Place, how: &'static str) {
         let (sent, slack) = (case.sent, record.options.slack_ns);
         let Some(transaction) = record.transactions.get(sent.tx) else { return };
@@ -88,12 +95,12 @@ impl Atomic {
         }
     }
 
-    /// What it acknowledged is gone for good.
+    /// Notes that a message acknowledged by the transaction is permanently gone.
     pub(super) fn gone(&mut self, tx: u32, sign: Sign) {
         first(&mut self.works.entry(tx).or_default().gone, sign);
     }
 
-    /// A message of it is nowhere.
+    /// Notes that a message sent by the transaction is missing.
     pub(super) fn missing(&mut self, tx: u32, sign: Sign) {
         let missing = &mut self.works.entry(tx).or_default().missing;
         if missing.is_none_or(|known| sign.at > known.at) {
@@ -101,12 +108,12 @@ impl Atomic {
         }
     }
 
-    /// What it acknowledged came again.
+    /// Notes that a message acknowledged by the transaction was redelivered.
     pub(super) fn back(&mut self, tx: u32, sign: Sign) {
         first(&mut self.works.entry(tx).or_default().back, sign);
     }
 
-    /// Something else is wrong with a message of it.
+    /// Defers a violation for one of the transaction's messages until I6 has been checked.
     pub(super) fn pending(
         &mut self,
         tx: u32,
@@ -124,7 +131,7 @@ impl Atomic {
         for (tx, work) in &self.works {
             let Some(transaction) = record.transactions.get(*tx) else { continue };
             report.looked_at(Invariant::Atomicity, 1);
-            // Of a mixed one nothing is said either.
+            // A mixed outcome also suppresses the deferred violations, except those of I7.
             let said = transaction.outcome() == Outcome::Mixed || work.half(record, transaction, report);
             for pending in &work.pending {
                 if !said || pending.invariant == Invariant::Prepared {
@@ -141,10 +148,10 @@ impl Atomic {
 }
 
 impl Work {
-    /// Whether half of it was done; then that is told.
+    /// Reports a violation of I6 if the transaction was partly applied, and returns whether it was.
     fn half(&self, record: &Record, transaction: &Transaction, report: &mut Report) -> bool {
         let Some(yes) = self.seen.or(self.gone) else { return false };
-        // Committed at the latest when somebody was told, or saw it, or when nothing was under way any more.
+        // The commit happened no later than its reply, its first visible effect, or the next quiet reading.
         let told = transaction.committed.map(|(at, _)| at);
         let signs = [self.seen, self.gone].into_iter().flatten().map(|sign| sign.at);
         let rest = record.quiet_after(transaction.last_asked());
@@ -184,7 +191,7 @@ fn first(slot: &mut Option<Sign>, sign: Sign) {
     }
 }
 
-/// Those of these moments that there are, as places.
+/// Returns the labeled locations of those `moments` that exist.
 pub(super) fn moments(moments: &[(&'static str, Option<Moment>)]) -> Vec<(&'static str, Place)> {
     moments.iter().filter_map(|(what, moment)| moment.map(|(_, place)| (*what, place))).collect()
 }
@@ -194,7 +201,7 @@ fn places(record: &Record, events: &[(&'static str, Place)]) -> Vec<Evidence> {
     events.map(|(what, place)| evidence(record, what, *place)).collect()
 }
 
-/// An I6 of a whole transaction.
+/// Reports a violation of I6 for a transaction.
 fn tell(
     record: &Record,
     transaction: &Transaction,

@@ -1,10 +1,10 @@
-//! I11: what was measured against what settings allow.
+//! Checks I11: measured resources must stay within their configured limits.
 
 use super::judge::evidence;
 use super::record::Record;
 use crate::report::{Invariant, Report, Violation};
 
-/// Judges all measurements.
+/// Reports every gauge reading above its limit.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     report.looked_at(Invariant::Bounds, record.gauges);
     for excess in &record.excesses {

@@ -1,24 +1,24 @@
-//! The brokers of a run: which are up, when each ended, what is wrong with which on purpose.
+//! Tracks the brokers of a run: which are up, when each ended, and which have injected faults.
 //!
-//! Where only one is spoken of it is number 0, which stands for all: what happens to it concerns every queue, and a queue of which
-//! nobody says whose it is is concerned by everything.
+//! Index 0 stands for all brokers, and is used when a run has only one. Its events affect every queue, and a queue
+//! without a known broker is affected by the events of every broker.
 
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
 struct Broker {
     up: bool,
-    /// When it ended, ascending.
+    /// The times at which the broker ended, in ascending order.
     ends: Vec<u64>,
     faults: u32,
 }
 
-/// See the file's head.
+/// The state of every broker in the run, by index and by name.
 #[derive(Debug)]
 pub(crate) struct Brokers {
     all: Vec<Broker>,
     by_name: BTreeMap<String, u32>,
-    /// Kind and target, and whom it concerns.
+    /// The active faults by kind and target, each with the broker that it affects.
     faults: BTreeMap<(String, String), u32>,
 }
 
@@ -33,12 +33,12 @@ impl Brokers {
     /// Stands for every broker.
     pub(crate) const ALL: u32 = 0;
 
-    /// Whether what happens to `broker` concerns a queue of `other`.
+    /// Returns whether an event of `broker` affects a queue of broker `other`.
     pub(crate) fn concerns(broker: u32, other: u32) -> bool {
         broker == other || broker == Brokers::ALL || other == Brokers::ALL
     }
 
-    /// The number of the broker with this name.
+    /// Returns the index of the named broker, and adds the broker if it is new.
     pub(crate) fn index(&mut self, name: &str) -> u32 {
         if let Some(index) = self.by_name.get(name) {
             return *index;
@@ -49,12 +49,12 @@ impl Brokers {
         index
     }
 
-    /// The broker of this name; all of them, if it is none's.
+    /// Returns the index of the named broker, or `ALL` if no broker has that name.
     pub(crate) fn find(&self, name: &str) -> u32 {
         self.by_name.get(name).copied().unwrap_or(Brokers::ALL)
     }
 
-    /// It has started or ended.
+    /// Records that a broker started or ended.
     pub(crate) fn changed(&mut self, broker: u32, up: bool, at: u64) {
         let broker = &mut self.all[broker as usize];
         broker.up = up;
@@ -63,7 +63,7 @@ impl Brokers {
         }
     }
 
-    /// A fault begins or is over.
+    /// Records that a fault began or ended.
     pub(crate) fn fault(&mut self, kind: &str, target: &str, start: bool) {
         let fault = (kind.to_owned(), target.to_owned());
         if start {
@@ -81,32 +81,32 @@ impl Brokers {
         all.filter(move |(index, _)| Brokers::concerns(*index as u32, broker)).map(|(_, broker)| broker)
     }
 
-    /// Whether a broker is up and nothing is wrong with it on purpose.
+    /// Returns whether a broker is up and has no active fault.
     pub(crate) fn is_well(&self, broker: u32) -> bool {
         self.concerned(broker).all(|broker| broker.up && broker.faults == 0)
     }
 
-    /// When it ended last; links from before that are dead.
+    /// Returns when the broker last ended, or 0. Links attached before that time are dead.
     pub(crate) fn born(&self, broker: u32) -> u64 {
         self.concerned(broker).filter_map(|broker| broker.ends.last().copied()).max().unwrap_or(0)
     }
 
-    /// Whether it has ended at all.
+    /// Returns whether the broker has ever ended.
     pub(crate) fn has_ended(&self, broker: u32) -> bool {
         self.concerned(broker).any(|broker| !broker.ends.is_empty())
     }
 
-    /// When it ended first, not before `from`.
+    /// Returns the first time at or after `from` at which the broker ended.
     pub(crate) fn first_end(&self, broker: u32, from: u64) -> Option<u64> {
         self.concerned(broker).flat_map(|broker| &broker.ends).copied().filter(|at| *at >= from).min()
     }
 
-    /// Returns how often any broker ended in this time.
+    /// Returns how often any broker ended in `from..=to`.
     pub(crate) fn count_ends(&self, from: u64, to: u64) -> usize {
         self.all.iter().flat_map(|broker| &broker.ends).filter(|at| (from..=to).contains(at)).count()
     }
 
-    /// Whether it ended in this time, both ends included.
+    /// Returns whether the broker ended in `from..=to`.
     pub(crate) fn ended_between(&self, broker: u32, from: u64, to: u64) -> bool {
         self.concerned(broker).any(|broker| broker.ends.iter().any(|at| (from..=to).contains(at)))
     }

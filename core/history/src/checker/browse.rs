@@ -1,6 +1,6 @@
-//! What browsers saw: a browsing link shows what is in a queue, each message at most once and in the order of the queue, and takes
-//! nothing. What it shows has to be there: sent, not refused, not surely gone before the link came to be, with its own body (I2); twice is
-//! I4, out of order I5.
+//! Checks what browsers saw. A browser shows a queue's messages without consuming them, each at most once (I4) and in
+//! queue order (I5). Each message that it shows must have been sent and not refused, must have its original body, and
+//! must not be known to be gone before the browser attached (I2).
 
 use super::atomic::Atomic;
 use super::judge::{Case, evidence};
@@ -21,7 +21,7 @@ pub(crate) struct Browser {
     pub(crate) file: u32,
 }
 
-/// A message that one showed.
+/// A message shown to a browser.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Browsed {
     pub(crate) message: MessageId,
@@ -31,7 +31,7 @@ pub(crate) struct Browsed {
     pub(crate) crc_ok: bool,
 }
 
-/// Judges all of them.
+/// Checks every message that was shown to a browser.
 pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
     report.looked_at(Invariant::Phantom, record.browsed.len() as u64);
     let mut highest: BTreeMap<(u32, u32, u32, u8), Browsed> = BTreeMap::new();
@@ -61,7 +61,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             fates: &[],
         };
         atomic.shown(record, &case, browsed.at, browsed.place, "shown");
-        // In a branch that is in doubt it is hidden.
+        // A message that an in-doubt branch acknowledged must be hidden.
         let hidden = || {
             let mut in_tx = receipts.iter().filter(|receipt| receipt.end_at + slack < browser.at);
             in_tx.find(|receipt| {
@@ -108,7 +108,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
         if sent.in_tx() || sent.delayed || !record.operations.keeps_order(browser.queue, sent.queue) {
             continue;
         }
-        // What a consumer had when others were moved, and gave back, was moved behind them.
+        // A message that a consumer held during one move, and then released, can have been moved after later messages.
         let was_away = |receipt: &Receipt| receipt.from <= browsed.at.saturating_add(slack);
         if browser.queue != sent.queue && receipts.iter().any(was_away) {
             continue;

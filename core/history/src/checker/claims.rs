@@ -1,5 +1,6 @@
-//! Messages that only operators can explain: missing ones, which somebody has to have removed, and those in a queue to which they were not
-//! sent, which somebody has to have moved. An operation that said how many messages it was explains no more than that.
+//! Checks messages that only an operator can explain: missing ones, which must have been purged or deleted, and those
+//! in a queue that they were not sent to, which must have been moved. An operation that reported a message count
+//! explains at most that many.
 
 use super::explain::Explanation;
 use super::judge::{Case, evidence};
@@ -18,12 +19,13 @@ struct Claim {
     operations: Vec<u32>,
 }
 
-/// See the file's head.
+/// Collects the messages that need an operator's action to explain them, so that they can be matched to operations at
+/// the end.
 #[derive(Debug)]
 pub(super) struct Claims {
     missing: Vec<Claim>,
     moved: Vec<Claim>,
-    /// Where surveys and browsers found messages, but for deliveries: message, queue, time, place.
+    /// Sightings of each message by browsers: the queue, time and event.
     shown: BTreeMap<MessageId, Vec<(u32, u64, Place)>>,
 }
 
@@ -39,13 +41,13 @@ impl Claims {
         Claims { missing: Vec::new(), moved: Vec::new(), shown }
     }
 
-    /// A message is missing, and removals can explain it.
+    /// Adds a missing message that a purge or delete could explain.
     pub(super) fn miss(&mut self, case: &Case<'_>, events: &[(&'static str, Place)]) {
         let (message, queue, operations) = (case.id, case.sent.queue, case.removers.to_vec());
         self.missing.push(Claim { message, queue, events: events.to_vec(), operations });
     }
 
-    /// Where a message was seen to which it was not sent, somebody moved it.
+    /// Adds a claim for each queue in which the message was seen without having been sent there.
     pub(super) fn arrive(&mut self, record: &Record, case: &Case<'_>) {
         if case.reach.len() < 2 {
             return;

@@ -1,7 +1,7 @@
-//! Consuming links: since when they exist, what credit they gave and when, how they ended.
+//! Tracks consumer links: when each attached, what credit it granted and when, and how it ended.
 //!
-//! From credit follows the earliest time at which the broker can have sent a delivery: the n-th one not before the credit that
-//! covers n deliveries was given.
+//! Credit gives a lower bound for the time at which a delivery was sent: the broker cannot send the n-th delivery
+//! before credit for n deliveries was granted.
 
 use super::messages::Place;
 use packhorse_model::{Map, Seed};
@@ -12,29 +12,29 @@ use std::collections::VecDeque;
 pub(crate) struct Detached {
     pub(crate) at: u64,
     pub(crate) orderly: bool,
-    /// The broker's answer was seen: all that the client said before has reached it.
+    /// Whether the broker answered the detach, which proves that it received everything that the client sent before.
     pub(crate) answered: bool,
-    /// When it was seen; 0: it was not.
+    /// When the reply was observed, or 0 if it was not.
     pub(crate) answered_at: u64,
 }
 
-/// One link's life.
+/// The state of one consumer link.
 #[derive(Debug)]
 pub(crate) struct Consumer {
     pub(crate) file: u32,
     pub(crate) queue: u32,
-    /// 0: not recorded.
+    /// The time of the attach, or 0 if it was not recorded.
     pub(crate) attached_at: u64,
     pub(crate) presettled: bool,
     pub(crate) filtered: bool,
     pub(crate) received: u64,
-    /// How many deliveries may have come in all, if credit is recorded.
+    /// The total number of deliveries allowed so far, if credit is recorded.
     pub(crate) limit: Option<u64>,
     pub(crate) credit_place: Place,
     pub(crate) detached: Option<Detached>,
-    /// Of each priority, the last delivery: when it can have been sent at the earliest, and its index.
+    /// For each priority, the latest delivery: the priority, its earliest possible send time and its index.
     last: Vec<(u8, u64, u32)>,
-    /// Limits above what was received, and since when.
+    /// The delivery limits that are not yet used up, each with the time at which it was granted.
     grants: VecDeque<(u64, u64)>,
 }
 
@@ -44,23 +44,23 @@ impl Consumer {
         self.limit.map(|limit| limit.saturating_sub(self.received))
     }
 
-    /// Deliveries may be on their way to it, as far as anybody knows.
+    /// Returns whether deliveries may still be in flight to the link.
     pub(crate) fn may_get_more(&self) -> bool {
         self.received < self.grants.back().map_or_else(|| self.limit.unwrap_or(u64::MAX), |(limit, _)| *limit)
     }
 
-    /// Credit is given.
+    /// Records a grant of credit.
     pub(crate) fn grant(&mut self, credit: u32, at: u64, place: Place) {
         let limit = self.received + u64::from(credit);
         self.limit = Some(limit);
         self.credit_place = place;
-        // Credit that is taken back may have been used already, so a lower limit changes nothing here.
+        // The broker may already have used credit that is withdrawn, so a lower limit does not change the grants.
         if self.grants.back().is_none_or(|(highest, _)| *highest < limit) {
             self.grants.push_back((limit, at));
         }
     }
 
-    /// A delivery of this priority arrived.
+    /// Records the link's latest delivery of a priority.
     pub(crate) fn came(&mut self, priority: u8, from: u64, index: u32) {
         match self.last.iter_mut().find(|last| last.0 == priority) {
             Some(last) => *last = (priority, from, index),
@@ -68,12 +68,12 @@ impl Consumer {
         }
     }
 
-    /// The delivery of a lower priority that came last, if it was certainly sent after this time.
+    /// Returns the latest delivery of some lower priority that was certainly sent after `time`.
     pub(crate) fn lower_after(&self, priority: u8, time: u64) -> Option<u32> {
         self.last.iter().find(|last| last.0 < priority && last.1 > time).map(|last| last.2)
     }
 
-    /// A delivery arrives; answers the earliest time at which it can have been sent.
+    /// Counts a delivery, and returns the earliest time at which it can have been sent.
     pub(crate) fn receive(&mut self) -> u64 {
         self.received += 1;
         while let Some((limit, _)) = self.grants.front()
@@ -101,12 +101,12 @@ impl Consumers {
         Consumers { all: Vec::new(), by_id: Seed::fixed(3).map() }
     }
 
-    /// Its index, if the link is known.
+    /// Returns the index of a link, if it is known.
     pub(crate) fn find(&self, id: u32) -> Option<u32> {
         self.by_id.get(&id).copied()
     }
 
-    /// A new link.
+    /// Adds a link and returns its index.
     pub(crate) fn add(&mut self, id: u32, file: u32, queue: u32, attached_at: u64) -> u32 {
         let index = self.all.len() as u32;
         self.by_id.insert(id, index);

@@ -57,7 +57,7 @@ impl<'r> DeadLetters<'r> {
         let mut links = self.links_that_may_have_held(case, letter);
         let is_explained = match (policy.delivery_limit, reason) {
             (1.., "delivery-limit") => self.charge(&links, failures..policy.delivery_limit),
-            // A library gives up at one delivery beyond its limit, and crashes add one to the count.
+            // A client library dead-letters at one delivery beyond its limit, and crashes add one to the count.
             _ if [policy.delivery_limit, policy.client_limit].iter().any(|limit| (1..=failures).contains(limit)) => {
                 true
             }
@@ -76,7 +76,8 @@ impl<'r> DeadLetters<'r> {
         }
     }
 
-    /// Returns whether each of the `attempts` finds one of the `links` that explains no other.
+    /// Assigns each of the `attempts` to one of the `links` that explains no other attempt. Returns whether that is
+    /// possible.
     fn charge(&mut self, links: &[u32], mut attempts: Range<u32>) -> bool {
         attempts.all(|_| self.charged.find(links.to_vec()))
     }

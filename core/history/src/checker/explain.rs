@@ -1,14 +1,15 @@
-//! How many messages operations can explain: each message needs one of some operations, each operation has room for so many messages.
+//! Matches messages to the operations that can explain them. Each message needs one of its candidate operations, and
+//! each operation has a capacity.
 
-/// Messages and the operations that explain them. Whether a message finds room does not depend on the order in which others came: those
-/// move on if they can (augmenting paths).
+/// A bipartite matching of messages to operations. It uses augmenting paths to reassign earlier messages, so the number
+/// of matches does not depend on the order in which they are added.
 #[derive(Debug)]
 pub(super) struct Explanation {
-    /// For how many messages each has room; `None`: for any number.
+    /// The capacity of each operation, or `None` if unlimited.
     room: Vec<Option<u64>>,
-    /// By operation: its messages.
+    /// The messages assigned to each operation.
     taken: Vec<Vec<u32>>,
-    /// By message: the operations that can explain it.
+    /// The candidate operations of each message.
     can: Vec<Vec<u32>>,
 }
 
@@ -18,7 +19,7 @@ impl Explanation {
         Explanation { taken: vec![Vec::new(); room.len()], room, can: Vec::new() }
     }
 
-    /// A message that one of these has to explain. False: there is no room.
+    /// Adds a message that one of `operations` must explain. Returns false if none can take it.
     pub(super) fn find(&mut self, operations: Vec<u32>) -> bool {
         let message = self.can.len() as u32;
         self.can.push(operations);

@@ -1,8 +1,11 @@
-//! Judges message by message, when everything is read: I1 to I4, I9, I10, and what I6, I7 and I12 need of each message.
+//! Checks each message once all files are read: I1 to I4, I9 and I10, and the per-message evidence for I6, I7 and I12.
 //!
-//! The question is always: is there an order of what the broker did, and an outcome of what nobody saw answered, that explains what was
-//! seen? Only if there is none it is a violation. What is known of the order: a delivery was sent after its link or the credit for
-//! it existed (`from`) and before it was seen (`at`); on one link deliveries come in the order in which they were sent; counts rise.
+//! A violation is reported only if no order of the broker's actions, and no outcome of the unanswered requests,
+//! explains the observations. The checks assume only that:
+//!
+//! - A delivery was sent after its link and credit existed (`from`) and before it was observed (`at`).
+//! - A link delivers in the order in which the broker sent.
+//! - Delivery counts never decrease.
 
 use super::Spread;
 use super::accounting::Ledger;
@@ -15,20 +18,20 @@ use super::record::Record;
 use crate::event::MessageId;
 use crate::report::{Evidence, Invariant, Report, Totals, Violation};
 
-/// Deliveries of one message that are compared with each other: neighbors in time up to so far apart.
+/// How many preceding deliveries of the same message each delivery is compared with.
 const NEIGHBORS: usize = 32;
 
-/// One message under judgment.
+/// One message being checked, with everything recorded about it.
 pub(super) struct Case<'r> {
     pub(super) id: MessageId,
     pub(super) sent: &'r Sent,
-    /// Deliveries from queues in which it can have been, by the time they were seen.
+    /// The deliveries from queues that the message can have reached, in the order in which they were observed.
     pub(super) receipts: &'r [Receipt],
-    /// Delivered from another queue.
+    /// Whether the message was also delivered from a queue that it cannot have reached.
     pub(super) astray: bool,
-    /// Where it can have been: its own queue, and those to which operators moved.
+    /// The queues that the message can have reached: its destination, then the targets of operator moves.
     pub(super) reach: &'r [Reached],
-    /// Removals by operators that can explain why it is missing, by number.
+    /// Indexes of the purges and deletes that could explain the message's absence.
     pub(super) removers: &'r [u32],
     pub(super) fates: &'r [Fate],
 }
@@ -56,7 +59,7 @@ impl Case<'_> {
     }
 }
 
-/// Judges everything and writes the report.
+/// Runs all checks and fills in the report.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let mut ledger = Ledger::new(&record.queues);
     let mut all = Vec::new();
@@ -141,15 +144,15 @@ impl Totals {
     }
 }
 
-/// Whether a message can have been in the queue from which this delivery came.
+/// Returns whether the message can have been in the queue that this delivery came from.
 fn can_be_from(record: &Record, reach: &[Reached], receipt: &Receipt) -> bool {
-    // Its own queue always: that something seems to have come before it was sent is no matter of moves.
+    // The destination queue is always allowed. A delivery that seems to precede its send has nothing to do with moves.
     let home = reach[0].queue == receipt.queue;
     let latest = receipt.at.saturating_add(record.options.slack_ns);
     home || reach.iter().any(|reached| reached.queue == receipt.queue && reached.at <= latest)
 }
 
-/// A piece of evidence.
+/// Converts an event's location into evidence for the report.
 pub(super) fn evidence(record: &Record, what: &'static str, place: Place) -> Evidence {
     Evidence { what, file: record.files[place.file()].name.clone(), line: place.line() }
 }
@@ -187,15 +190,16 @@ fn never_sent(record: &Record, report: &mut Report) {
     }
 }
 
-/// Whether a message is anywhere.
+/// Whether a message that nobody acknowledged is provably gone.
 enum Nowhere {
-    /// It is not: all queues where it can be were seen empty, first and last at these times.
+    /// Every queue that could hold it was seen empty. `empty_at` is the earliest such observation, and `drained` the
+    /// latest.
     Gone { empty_at: u64, drained: Place },
-    /// Rightly, for all anybody knows.
+    /// The message may have been dropped legitimately.
     Excused,
-    /// Nobody looked into its queue.
+    /// A queue that it can have reached was never seen empty afterwards.
     NotLooked,
-    /// Nobody looked into the others where it may be.
+    /// It may be in a dead-letter or expiry queue that was never seen empty.
     MayBeElsewhere,
 }
 
@@ -219,7 +223,8 @@ impl Judge<'_, '_> {
         self.record.options.slack_ns
     }
 
-    /// I2: refused and yet delivered, from another queue, with another body, or of a transaction that was not committed by then.
+    /// Checks I2: a message must not be delivered after being refused, from the wrong queue, with a different body, or
+    /// before its transaction committed.
     fn phantom(&self, all: &[Receipt], atomic: &mut Atomic, report: &mut Report) {
         let sent = self.case.sent;
         let fate = self.case.fates.last().map(|fate| (fate.at, fate.place));
@@ -243,7 +248,8 @@ impl Judge<'_, '_> {
         self.not_here(report);
     }
 
-    /// I2: it came again on a link that had said "not here". Of what was moved nobody says that any more.
+    /// Checks I2: a message must not be redelivered to a link that returned it as undeliverable-here. This does not
+    /// apply to messages that may have been moved.
     fn not_here(&self, report: &mut Report) {
         if self.case.reach.len() > 1 || self.record.queues.get(self.case.sent.queue).spread == Some(Spread::AnyRoute) {
             return;
@@ -261,8 +267,11 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// I1: confirmed, or persistent and received, which is visible only once it is safe; its queue seen empty afterwards, and it came to
-    /// no end that anybody knows. True: lost, or nobody can say.
+    /// Checks I1. A message is lost if it was stored, its queue was later seen empty, and it was not acknowledged,
+    /// dead-lettered or expired. It counts as stored if it was confirmed, or if it is persistent and was delivered,
+    /// because such a message becomes visible only once it is durable.
+    ///
+    /// Returns true if the message is or may be lost.
     fn lost(&self, claims: &mut Claims, atomic: &mut Atomic, report: &mut Report) -> bool {
         let Case { sent, receipts, astray, fates, .. } = self.case;
         let safe_at = match (sent.answer, receipts.first()) {
@@ -300,7 +309,8 @@ impl Judge<'_, '_> {
             ("given back", ended),
             ("seen empty", drained),
         ];
-        // If it is gone because a transaction acknowledged it, that one was committed.
+        // A transaction with an unknown outcome acknowledged the message. Since the message is gone, that transaction
+        // committed.
         let mut in_doubt = receipts.iter().filter(|receipt| receipt.end == End::AcknowledgedInTx);
         if let Some(first) = in_doubt.next() {
             if in_doubt.next().is_none() && self.case.removers.is_empty() {
@@ -310,7 +320,8 @@ impl Judge<'_, '_> {
             return false;
         }
         if !self.case.removers.is_empty() {
-            // Whether there is room for it among what was removed is judged when all are known.
+            // Whether the operators removed enough messages to include this one is checked once all missing messages
+            // are known.
             claims.miss(self.case, &events);
             return true;
         }
@@ -340,11 +351,11 @@ impl Judge<'_, '_> {
         true
     }
 
-    /// Whether it is nowhere for certain, if it was there at `safe_at` and nobody acknowledged it.
+    /// Determines whether the message is provably gone, given that it was stored at `safe_at` and never acknowledged.
     fn nowhere(&self, safe_at: u64) -> Nowhere {
         let Case { sent, receipts, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
-        // Every queue where it can be was seen empty.
+        // Every queue that could hold the message must have been seen empty.
         let seen_empty = |reached: &Reached| {
             let since = if reached.queue == sent.queue { safe_at } else { reached.at };
             self.record.queues.get(reached.queue).drained.last().copied().filter(|(at, _)| *at >= since)
@@ -364,14 +375,15 @@ impl Judge<'_, '_> {
         if self.case.reach.iter().any(presettled) {
             return Nowhere::Excused;
         }
-        // It may have gone to a place that nobody looked into.
+        // The message may be in an expiry or dead-letter queue that was not seen empty.
         let options = &self.record.options;
         let elsewhere = (sent.ttl && !self.record.was_drained(&options.expiry_queues, drained_at))
             || (!receipts.is_empty() && !self.record.was_drained(&options.dead_letter_queues, drained_at));
         if elsewhere { Nowhere::MayBeElsewhere } else { Nowhere::Gone { empty_at, drained } }
     }
 
-    /// For I6: sent in a transaction of which nobody knows whether it was committed, and it is nowhere, so it was not.
+    /// Collects evidence for I6: if a message from a transaction with an unknown outcome is provably gone, the
+    /// transaction did not commit.
     fn unseen(&self, atomic: &mut Atomic) {
         let Case { sent, receipts, astray, fates, .. } = self.case;
         let Some(transaction) = self.record.transactions.get(sent.tx) else { return };
@@ -386,8 +398,10 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// For I6 and I7: a transaction acknowledged it, and it came again afterwards, or is a dead letter; so that was not committed. True: it
-    /// must not have come again, so how it came says nothing.
+    /// Collects evidence for I6 and I7: if a message that a transaction acknowledged was later redelivered or
+    /// dead-lettered, that transaction did not commit.
+    ///
+    /// Returns true if the redelivery is itself a violation, so that its flag and count need no further checks.
     fn back(&self, atomic: &mut Atomic) -> bool {
         let receipts = self.case.receipts;
         let mut wrong = false;
@@ -415,7 +429,7 @@ impl Judge<'_, '_> {
         wrong
     }
 
-    /// For I7: a branch that is in doubt has it, and its queue was said to be empty.
+    /// Checks I7: a queue must not be reported empty while an in-doubt branch holds the message there.
     fn drained_in_doubt(&self, atomic: &mut Atomic) {
         let Case { sent, receipts, .. } = self.case;
         let acknowledged = receipts.iter().map(|one| (one.tx, (one.queue, one.end_at), one.end_place));
@@ -442,7 +456,7 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// I3, I4 and I10: what its deliveries say about each other.
+    /// Checks I3, I4 and I10 by comparing the message's deliveries with each other.
     fn twice(&self, report: &mut Report) {
         let receipts = self.case.receipts;
         let confirmed =
@@ -481,14 +495,14 @@ impl Judge<'_, '_> {
         self.add(report, Invariant::Duplicate, &events, || format!("its acknowledgement was confirmed, and {what}"));
     }
 
-    /// Whether the broker certainly sent `later` after `first`, or else broke another invariant.
+    /// Returns whether the broker must have sent `later` after `first`, unless it violated another invariant.
     fn sent_after(&self, first: &Receipt, later: &Receipt) -> bool {
         if self.certainly_after(first, later) || later.count > first.count {
             return true;
         }
-        // With equal counts `later` could be the earlier one only if its consumer gave it back unseen in between; it does so after having
-        // recorded it, except for what was on its way when it closed the link. Or if the broker died in between: then both may count from
-        // what was on disk.
+        // With equal counts, `later` can have been sent first only in two cases. Its consumer released it in between,
+        // which it does only after recording it, unless it was in flight when the link closed. Or the broker died in
+        // between, so that both counts may derive from the state on disk.
         let closed = self.record.consumers.get(later.consumer).detached;
         let unread = closed.is_some_and(|closed| closed.orderly && closed.at <= first.at + self.slack());
         let broker = self.record.queues.get(first.queue).broker;
@@ -499,7 +513,7 @@ impl Judge<'_, '_> {
         later.count == first.count && first.at + self.slack() < later.at && !unread && !died && !was_lost
     }
 
-    /// The same, from links and times alone.
+    /// Returns whether `later` was sent after `first`, judging only by links and times.
     fn certainly_after(&self, first: &Receipt, later: &Receipt) -> bool {
         if first.consumer == later.consumer {
             return first.place < later.place;
@@ -507,7 +521,8 @@ impl Judge<'_, '_> {
         first.at + self.slack() <= later.from
     }
 
-    /// I4: two deliveries, both as if they were the first, and neither was given back unseen before the other.
+    /// Checks I4: two unflagged deliveries are a violation unless one was released before the other. Returns whether it
+    /// reported one.
     fn silent(&self, report: &mut Report) -> bool {
         let mut before: Option<&Receipt> = None;
         for receipt in self.case.receipts.iter().filter(|receipt| receipt.is_unflagged()) {
@@ -526,7 +541,7 @@ impl Judge<'_, '_> {
         false
     }
 
-    /// Whether this delivery went back with its count as it was, before `at`.
+    /// Returns whether the delivery was released, with its count unchanged, before `at`.
     fn returned_unseen(&self, receipt: &Receipt, at: u64) -> bool {
         let latest = at + self.slack();
         match receipt.end {
@@ -539,7 +554,7 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// I10: a count or flag that is lower in a delivery that was certainly sent later.
+    /// Checks I10: a delivery that was certainly sent later must not have a lower count or lose the redelivered flag.
     fn went_down(&self, report: &mut Report) {
         let receipts = self.case.receipts;
         for (index, later) in receipts.iter().enumerate() {
@@ -563,11 +578,11 @@ impl Judge<'_, '_> {
         }
     }
 
-    /// I9: ready all through a gap of its queue.
+    /// Checks I9: the message must not have been ready throughout one of its queue's delivery gaps.
     fn stuck(&self, used: &mut [bool], report: &mut Report) {
         let Case { sent, receipts, astray, fates, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
-        // Of what was moved only as far as it stayed where it was.
+        // Consider a moved message only while it was in its original queue.
         let receipts = &receipts[..receipts.iter().position(|one| one.queue != sent.queue).unwrap_or(receipts.len())];
         if queue.gaps.is_empty() || sent.answer != Answer::Confirmed || sent.ttl || sent.delayed {
             return;
@@ -575,12 +590,13 @@ impl Judge<'_, '_> {
         if *astray || !fates.is_empty() || !queue.presettled_lost.is_empty() {
             return;
         }
-        // Since when it is ready, and from when on it can have been taken out. A link may be over without its consumer knowing: what it
-        // gives back can have been ready, and taken out, since it was sent there. Nor does its producer know when it came to the queue; that
-        // it was committed it may learn long after.
+        // The time since which the message is certainly ready, and the earliest time at which an operator can have
+        // removed it. These differ for two reasons. A link can end before its consumer notices, so a released message
+        // may have been removable ever since it was sent to that link. And a producer does not know when its message
+        // entered the queue, and may learn of a commit much later.
         let mut ready = Some((sent.answer_at, sent.at));
-        // Once acknowledged it may be gone, and a later receipt need not show that it was not: its link may be one of a broker
-        // that had died by then, read late.
+        // An acknowledged message may be gone even if a later receipt exists, because that receipt may have been read
+        // late from a link whose broker had already died.
         let mut gone = false;
         for receipt in receipts.iter() {
             if let Some(ready) = ready {
@@ -607,7 +623,7 @@ impl Judge<'_, '_> {
         if !sent.persistent && self.record.ended_between(queue.broker, sent.at, until) {
             return;
         }
-        // An operator may have taken it out.
+        // An operator may have removed the message.
         let taken = self.record.operations.first_on(sent.queue, takeable.saturating_sub(self.slack()));
         let until = until.min(taken.unwrap_or(u64::MAX));
         let first = queue.gaps.partition_point(|gap| gap.to <= ready);
@@ -616,7 +632,7 @@ impl Judge<'_, '_> {
             if *used || to.saturating_sub(from) < self.record.options.stuck_ns {
                 continue;
             }
-            // One a gap: the others that waited with it would say the same.
+            // Report each gap once, because all other waiting messages would report the same.
             *used = true;
             let consumer = self.record.consumers.get(gap.consumer);
             let events = [
@@ -635,13 +651,14 @@ impl Judge<'_, '_> {
 }
 
 impl Record {
-    /// Whether a queue's broker ended in this time.
+    /// Returns whether `broker` ended between `from` and `to`, allowing for clock slack.
     pub(super) fn ended_between(&self, broker: u32, from: u64, to: u64) -> bool {
         let slack = self.options.slack_ns;
         self.brokers.ended_between(broker, from.saturating_sub(slack), to.saturating_add(slack))
     }
 
-    /// Whether all of these queues that exist were seen empty, not before `after`. A queue that nobody named was not looked into.
+    /// Returns whether all named queues were seen empty at or after `after`. A queue that the history never mentions
+    /// counts as not seen empty.
     fn was_drained(&self, names: &[String], after: u64) -> bool {
         let slack = self.options.slack_ns;
         names.iter().all(|name| {

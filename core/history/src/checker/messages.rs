@@ -1,14 +1,16 @@
-//! What is known of each message: how it was sent and answered, each delivery of it and how that ended. About 64 bytes a message and
-//! 80 a delivery, in plain vectors; everything is kept until the end, so that nothing depends on the order in which files are read.
+//! The state of each message: its send and the reply, and each delivery with its outcome.
+//!
+//! Plain vectors hold about 64 bytes per message and 80 per delivery. Everything is kept until the end, so that the
+//! result does not depend on the order in which files are read.
 
 use crate::event::MessageId;
 use packhorse_model::{Map, Seed};
 use std::collections::BTreeMap;
 
-/// No index.
+/// Marks an absent index.
 pub(crate) const NONE: u32 = u32::MAX;
 
-/// File and line in one number.
+/// The location of an event: its file index and line number, packed into one integer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(u64);
 
@@ -40,13 +42,13 @@ pub(crate) enum Answer {
     RolledBack,
 }
 
-/// A message as its sender knows it.
+/// A message as its sender recorded it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
     pub(crate) sequence: u64,
     pub(crate) at: u64,
     pub(crate) place: Place,
-    /// Of the answer, or of `sent_unknown`.
+    /// The time of the reply, or of `sent_unknown`.
     pub(crate) answer_at: u64,
     pub(crate) answer_place: Place,
     pub(crate) queue: u32,
@@ -56,11 +58,12 @@ pub(crate) struct Sent {
     pub(crate) persistent: bool,
     pub(crate) ttl: bool,
     pub(crate) delayed: bool,
-    /// The transaction it was sent in. Its answer is that of the transaction, once all is read.
+    /// The transaction that sent the message, or `NONE`. Once all files are read, `answer` reflects that transaction's
+    /// outcome.
     pub(crate) tx: u32,
-    /// When its stored body was damaged on purpose, or could not be read.
+    /// When the harness corrupted the stored body or made it unreadable.
     pub(crate) damaged_at: Option<u64>,
-    /// Its connection died without an answer, and it was sent again.
+    /// Whether the message was resent because its connection was lost before the reply.
     pub(crate) again: bool,
 }
 
@@ -70,7 +73,7 @@ impl Sent {
     }
 }
 
-/// What was seen of a message on the other side: heads of two chains, newest first.
+/// The heads of a message's linked lists of receipts and fates, newest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) receipts: u32,
@@ -81,21 +84,21 @@ impl Seen {
     const NOTHING: Seen = Seen { receipts: NONE, fates: NONE };
 }
 
-/// How a delivery ended, as its consumer knows.
+/// The outcome of a delivery, as its consumer recorded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Not by itself; perhaps by its link's end.
+    /// Not settled, although the end of its link may have returned it.
     Open,
     Acknowledged,
-    /// Acknowledged in a transaction of which nobody knows whether it was committed.
+    /// Acknowledged in a transaction with an unknown outcome.
     AcknowledgedInTx,
-    /// Acknowledged in a transaction that was not committed: given back as failed, at a time that nobody knows.
+    /// Acknowledged in a transaction that did not commit, and so returned as failed at an unknown time.
     RolledBack,
-    /// Given back with its count as it was.
+    /// Released, which leaves the delivery count unchanged.
     GivenBack,
-    /// The same, and not again to this link.
+    /// Released, but undeliverable to this link or released in a transaction.
     Declined,
-    /// Given back as failed.
+    /// Returned as failed, which increments the delivery count.
     Failed,
     Rejected,
 }
@@ -103,9 +106,10 @@ pub(crate) enum End {
 /// One delivery.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Receipt {
-    /// The broker sent it at this time or earlier.
+    /// The latest time at which the broker can have sent the delivery.
     pub(crate) at: u64,
-    /// The broker sent it at this time or later: the link, or the credit that it used, did not exist before.
+    /// The earliest time at which the broker can have sent the delivery, because the link or its credit did not exist
+    /// before.
     pub(crate) from: u64,
     pub(crate) place: Place,
     pub(crate) end_at: u64,
@@ -116,14 +120,15 @@ pub(crate) struct Receipt {
     pub(crate) consumer: u32,
     pub(crate) queue: u32,
     pub(crate) count: u32,
-    /// The transaction it was acknowledged in; once all is read its end is what became of that.
+    /// The transaction that acknowledged the delivery, or `NONE`. Once all files are read, `end` reflects its outcome.
     pub(crate) tx: u32,
-    /// The transaction in which it was given back or rejected; once all is read its end is what became of that.
+    /// The transaction that returned or rejected the delivery, or `NONE`. Once all files are read, `end` reflects its
+    /// outcome.
     pub(crate) returned_in: u32,
     pub(crate) end: End,
     pub(crate) redelivered: bool,
     pub(crate) crc_ok: bool,
-    /// Given back, and not again to this link.
+    /// Whether the delivery was returned as undeliverable-here.
     pub(crate) not_here: bool,
 }
 
@@ -150,18 +155,18 @@ impl Receipt {
         }
     }
 
-    /// Whether the broker's answer to its acknowledgement was seen.
+    /// Returns whether the broker confirmed the delivery's acknowledgement.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.confirm_place.is_some()
     }
 
-    /// Whether it came as if for the first time.
+    /// Returns whether the delivery is marked as a first delivery.
     pub(crate) fn is_unflagged(&self) -> bool {
         self.count == 0 && !self.redelivered
     }
 }
 
-/// Where else a message was found.
+/// A sighting of a message in a dead-letter queue (`dead`) or an expiry queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fate {
     pub(crate) at: u64,
@@ -202,7 +207,8 @@ pub(crate) struct Messages {
     pub(crate) reasons: BTreeMap<String, u32>,
     /// The time to live and the delay in milliseconds, of the messages that have either.
     pub(crate) times: Map<MessageId, (u64, u64)>,
-    /// Seen and not sent, or sent a little later by the other process's clock.
+    /// Messages that were observed without a recorded send. The send may still follow, if its timestamp is slightly
+    /// later.
     pub(crate) orphans: Map<MessageId, Seen>,
 }
 
@@ -229,7 +235,7 @@ impl Messages {
         Some(index)
     }
 
-    /// A message was sent. Err: not after the one before it.
+    /// Records a send. If its sequence number is not above the producer's previous one, returns that one as the error.
     pub(crate) fn send(&mut self, id: u32, mut sent: Sent) -> Result<(), u64> {
         let index = match self.producer(id) {
             Some(index) => index,
@@ -251,7 +257,7 @@ impl Messages {
         Ok(())
     }
 
-    /// The message, if it was sent.
+    /// Returns the message's send record, if there is one.
     pub(crate) fn sent_mut(&mut self, message: MessageId) -> Option<&mut Sent> {
         let index = self.producer(message.producer)?;
         let producer = &mut self.producers[index as usize];
@@ -259,14 +265,14 @@ impl Messages {
         producer.sent.get_mut(position)
     }
 
-    /// The same, to look at.
+    /// Like `sent_mut`, but read-only.
     pub(crate) fn sent(&self, message: MessageId) -> Option<&Sent> {
         let producer = &self.producers[*self.by_id.get(&message.producer)? as usize];
         producer.sent.get(producer.position(message.sequence)?)
     }
 
     fn seen_mut(&mut self, message: MessageId) -> &mut Seen {
-        // Asked twice, for the borrow of the first answer would reach over the second.
+        // Look the message up twice, because the borrow from returning the first result would cover the fallback below.
         if self.sent_mut(message).is_some()
             && let Some(index) = self.producer(message.producer)
         {
@@ -277,7 +283,7 @@ impl Messages {
         self.orphans.entry(message).or_insert(Seen::NOTHING)
     }
 
-    /// A delivery was seen.
+    /// Records a delivery and returns its index.
     pub(crate) fn receive(&mut self, message: MessageId, mut receipt: Receipt) -> u32 {
         let index = self.receipts.len() as u32;
         let seen = self.seen_mut(message);
@@ -287,7 +293,7 @@ impl Messages {
         index
     }
 
-    /// It was found in a dead-letter queue with this reason, or else in an expiry queue.
+    /// Records that a message was found in a dead-letter queue with `reason` or, without one, in an expiry queue.
     pub(crate) fn found(&mut self, message: MessageId, at: u64, place: Place, reason: Option<&str>) {
         let dead = reason.is_some();
         let reason = reason.map_or(NONE, |reason| {
@@ -300,7 +306,7 @@ impl Messages {
         self.fates.push(Fate { at, place, dead, reason, next });
     }
 
-    /// The newest delivery of the message on this consumer's link that `wanted` likes.
+    /// Returns the latest delivery of `message` to `consumer` that satisfies `wanted`.
     pub(crate) fn newest(
         &mut self,
         message: MessageId,
@@ -321,7 +327,7 @@ impl Messages {
         None
     }
 
-    /// Its deliveries into `into`, by the time they were seen.
+    /// Replaces the contents of `into` with a message's deliveries, in the order in which they were observed.
     pub(crate) fn collect(&self, seen: Seen, into: &mut Vec<Receipt>) {
         into.clear();
         let mut next = seen.receipts;
@@ -333,7 +339,7 @@ impl Messages {
         into.sort_by_key(|receipt| (receipt.at, receipt.place));
     }
 
-    /// Its deliveries with their indexes, newest first.
+    /// Returns a message's deliveries with their indexes, newest first.
     pub(crate) fn chain(&self, seen: Seen) -> impl Iterator<Item = (u32, Receipt)> + '_ {
         let mut next = seen.receipts;
         std::iter::from_fn(move || {
@@ -343,7 +349,7 @@ impl Messages {
         })
     }
 
-    /// Where it was found, newest first.
+    /// Returns a message's sightings in dead-letter and expiry queues, newest first.
     pub(crate) fn fates(&self, seen: Seen) -> impl Iterator<Item = Fate> + '_ {
         let mut next = seen.fates;
         std::iter::from_fn(move || {
@@ -354,7 +360,7 @@ impl Messages {
     }
 }
 
-/// A message that nobody has seen yet.
+/// Returns the state of a message that has not been observed.
 pub(crate) fn unseen() -> Seen {
     Seen::NOTHING
 }

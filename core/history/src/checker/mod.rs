@@ -1,6 +1,6 @@
-//! The checker: reads the files of all processes together, by time, and judges (`docs/guarantees.md`).
+//! The checker: merges the files of all processes by time, and checks the invariants of `docs/guarantees.md`.
 //!
-//! Owns the merge and the settings. Must not know: how files are opened, or the broker.
+//! This module has the merge and the options. It must not know about the broker or how files are opened.
 
 mod accounting;
 mod atomic;
@@ -31,22 +31,24 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io::BufRead;
 
-/// How to judge.
+/// The checker's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Silence of so many nanoseconds is I9. One second.
+    /// How long a queue may deliver nothing before that violates I9, in nanoseconds. Default: one second.
     pub stuck_ns: u64,
-    /// Times of two processes that are nearer than this, in nanoseconds, say nothing about order: a client may read its clock
-    /// once for several events. Two milliseconds.
+    /// Events of different processes that are closer than this many nanoseconds are unordered, because a client may
+    /// reuse one timestamp for several events. Default: two milliseconds.
     pub slack_ns: u64,
-    /// A broker may not know for so long that a link is over: one that closed without seeing an answer, or that broke. Until then it may
-    /// send what nobody reads. One second.
+    /// How long a broker may take to notice that a link was lost, or closed without waiting for the reply, in
+    /// nanoseconds. Until then it may send deliveries that nobody reads. Default: one second.
     pub unaware_ns: u64,
-    /// Where dead letters go. A message that was delivered once can be called lost only if all of these were seen empty. `DLQ`.
+    /// The dead-letter queues. A message that was ever delivered counts as lost only if all of them were seen empty.
+    /// Default: `DLQ`.
     pub dead_letter_queues: Vec<String>,
-    /// Where expired messages go. A message with a time to live can be called lost only if all of these were seen empty. `Expiry`.
+    /// The expiry queues. A message with a time to live counts as lost only if all of them were seen empty. Default:
+    /// `Expiry`.
     pub expiry_queues: Vec<String>,
-    /// How many violations of each invariant the report describes; the others are counted. 100.
+    /// How many violations of each invariant the report describes. Further ones are only counted. Default: 100.
     pub shown_most: u64,
 }
 
@@ -67,14 +69,18 @@ impl Default for Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Spread {
-    /// Each producer's messages take one route to the one broker with consumers. Their order is judged within each priority.
+    /// Each producer's messages take one route to the one broker with consumers. Their order is checked within each
+    /// priority.
     OneRoute,
-    /// Messages take several routes or return. Order is not judged, and a message may come again to a link that declined it.
+    /// Messages take several routes or return. Order is not checked, and a message may be redelivered to a link that
+    /// declined it.
     AnyRoute,
 }
 
-/// Reads a history, one source for each client process with the name that the report calls it by, and judges it. All sources are read
-/// side by side. Err: a file is no history, or contradicts itself; then nothing is judged.
+/// Reads and checks a history. `files` has one reader per client process, with the name to use in the report. All files
+/// are read in parallel, merged by time.
+///
+/// Returns an error, and checks nothing, if a file is malformed or contradicts itself.
 pub fn check_files<R: BufRead>(
     files: impl IntoIterator<Item = (String, R)>,
     options: &Options,
@@ -113,7 +119,7 @@ pub fn check_network<R: BufRead>(
         } else {
             take(&mut record, index, source)?;
         }
-        // Events of one file keep their order, whatever their times say.
+        // Events of one file keep their order, even if their timestamps go backwards.
         let mut now = at;
         loop {
             if !source.advance()? {
@@ -141,7 +147,7 @@ fn take<R: BufRead>(record: &mut Record, index: usize, source: &Source<R>) -> Re
         .map_err(|what| HistoryError::new(source.name(), source.line(), what))
 }
 
-/// Whether a file belongs to those before it.
+/// Checks that a file has the same run and clock as the files before it.
 fn fits<R: BufRead>(sources: &[Source<R>], source: &Source<R>) -> Result<(), HistoryError> {
     let Some(first) = sources.first() else { return Ok(()) };
     let (one, other) = (first.header(), source.header());
@@ -152,7 +158,7 @@ fn fits<R: BufRead>(sources: &[Source<R>], source: &Source<R>) -> Result<(), His
         return Err(differs("run"));
     }
     if one.clock != other.clock {
-        // Times of two machines cannot be compared; judging them as if they could would blame the innocent.
+        // Times from different machines are not comparable, and comparing them would report false violations.
         return Err(differs("clock"));
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! What operators did to queues: removals (a purge, or the end of a queue) and moves to another queue, each with the time in which it can
-//! have happened and, if it was answered, how many messages it was.
+//! Tracks operator actions on queues: removals (purges and deletes) and moves. Each has a time window in which it took
+//! effect and, if it was answered, a message count.
 //!
-//! From them follows where a message can have come to be and since when, and which removals can explain that it is missing. How many
-//! messages each can explain is judged by `explain`.
+//! They determine which queues a message can have reached and when, and which removals can explain its absence.
+//! `explain` enforces the message counts.
 
 use super::brokers::Brokers;
 use super::messages::{Place, Receipt, Sent};
@@ -10,14 +10,14 @@ use super::queues::Queues;
 use super::record::Record;
 use super::transactions::Transaction;
 
-/// What an operator did.
+/// The kind of an operator's action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
-    /// All that nobody holds was removed.
+    /// All messages that no consumer held were removed.
     Purge,
-    /// The queue was deleted with everything in it.
+    /// The queue was deleted with all its messages.
     Delete,
-    /// Ready ones were moved to this queue.
+    /// Ready messages were moved to the queue with this index.
     Move(u32),
 }
 
@@ -27,20 +27,20 @@ pub(crate) struct Operation {
     pub(crate) id: u64,
     pub(crate) what: What,
     pub(crate) queue: u32,
-    /// It has not happened before.
+    /// The earliest time at which the operation can have taken effect.
     pub(crate) at: u64,
     pub(crate) place: Place,
-    /// It has not happened after.
+    /// The latest time at which the operation can have taken effect.
     pub(crate) until: u64,
-    /// How many messages; `None`: nobody knows.
+    /// The number of affected messages, or `None` if there was no reply.
     pub(crate) messages: Option<u64>,
 }
 
-/// A queue in which a message can have been.
+/// A queue that a message can have reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reached {
     pub(crate) queue: u32,
-    /// Not before.
+    /// The earliest time at which the message can have arrived there.
     pub(crate) at: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// An operation begins. Err: another one has its number.
+    /// Records the request for an operation. Fails if its number is already in use.
     pub(crate) fn begin(&mut self, id: u64, what: What, queue: u32, at: u64, place: Place) -> Result<(), String> {
         if self.all.iter().any(|operation| operation.id == id) {
             return Err(format!("operation {id} begins again; operation numbers must be unique"));
@@ -60,7 +60,7 @@ impl Operations {
         Ok(())
     }
 
-    /// Its answer. Err: it has not begun, is another one, or has been answered.
+    /// Records the reply to an operation. Fails if there is no matching request, or if it was already answered.
     pub(crate) fn answer(&mut self, id: u64, what: What, queue: u32, at: u64, messages: u64) -> Result<(), String> {
         let same = |operation: &&mut Operation| (operation.id, operation.what, operation.queue) == (id, what, queue);
         match self.all.iter_mut().find(same) {
@@ -73,7 +73,7 @@ impl Operations {
         }
     }
 
-    /// Everything is read: one without an answer is over when its broker ends.
+    /// Runs after all files are read. An unanswered operation can take effect until its broker ends.
     pub(crate) fn finish(&mut self, brokers: &Brokers, queues: &Queues) {
         for operation in self.all.iter_mut().filter(|operation| operation.messages.is_none()) {
             let queue = queues.get(operation.queue);
@@ -83,7 +83,7 @@ impl Operations {
         }
     }
 
-    /// Where a message can have been, its own queue first.
+    /// Replaces the contents of `into` with the queues that a message can have reached, starting with its destination.
     pub(crate) fn reach(&self, sent: &Sent, slack: u64, into: &mut Vec<Reached>) {
         into.clear();
         into.push(Reached { queue: sent.queue, at: sent.at });
@@ -109,7 +109,8 @@ impl Operations {
         }
     }
 
-    /// The moves that can have brought a message, which can have been where `reach` says, to a queue in which it was seen at `at`.
+    /// Returns the moves that can have brought a message to `queue`, where it was seen at `at`. `reach` lists the
+    /// queues that it can have reached.
     pub(crate) fn movers(&self, reach: &[Reached], queue: u32, at: u64, slack: u64) -> Vec<u32> {
         let can = |operation: &Operation| {
             operation.what == What::Move(queue)
@@ -119,8 +120,10 @@ impl Operations {
         self.indexes(can)
     }
 
-    /// The removals that can explain why a message is missing. `receipts`: all of its deliveries. `dead`: the queues in which it can be as
-    /// a dead letter. `heard`: the broker has certainly heard how this one ended, and had not taken it back before.
+    /// Returns the removals that can explain a message's absence.
+    ///
+    /// `receipts` are all its deliveries, and `dead` the queues that may hold it as a dead letter. `heard` returns
+    /// whether the broker certainly received a delivery's outcome, without having taken the message back first.
     pub(crate) fn removers(
         &self,
         reach: &[Reached],
@@ -131,7 +134,7 @@ impl Operations {
     ) -> Vec<u32> {
         let seen_from = receipts.iter().map(|receipt| receipt.from).max().unwrap_or(0);
         let can = |operation: &Operation| {
-            // It was certainly sent out later.
+            // The message was certainly delivered after this operation.
             if operation.until.saturating_add(slack) < seen_from {
                 return false;
             }
@@ -159,48 +162,50 @@ impl Operations {
         (0..self.all.len() as u32).filter(|index| can(&self.all[*index as usize])).collect()
     }
 
-    /// The first time, not before `from`, at which somebody may have taken messages out of a queue.
+    /// Returns the earliest start of any operation that may have taken messages from `queue` at or after `from`.
     pub(crate) fn first_on(&self, queue: u32, from: u64) -> Option<u64> {
         let here = self.all.iter().filter(|operation| operation.queue == queue && operation.until >= from);
         here.map(|operation| operation.at).min()
     }
 
-    /// Whether the order in which messages come out of a queue is that of their sending, for those that were sent to `home`: nothing
-    /// comes back by moves, and nothing comes by two ways.
+    /// Returns whether messages sent to `home` must leave `queue` in send order. That holds if no move brings them back
+    /// and they cannot arrive by two routes.
     pub(crate) fn keeps_order(&self, queue: u32, home: u32) -> bool {
         self.all.iter().all(|operation| match operation.what {
             What::Move(target) if target == queue => home != queue && operation.queue == home,
-            // Moved to the home, it may have been here before.
+            // After a move into `home`, a message may pass through `queue` a second time.
             What::Move(target) => target != home,
             _ => true,
         })
     }
 
-    /// Whether an operator did anything to this queue, or moved something into it.
+    /// Returns whether an operator acted on `queue` or moved messages into it.
     pub(crate) fn touched(&self, queue: u32) -> bool {
         self.all.iter().any(|one| one.queue == queue || one.what == What::Move(queue))
     }
 
-    /// Purges and deletes of this queue that can have been carried out between two times: by force, with what is in doubt there.
+    /// Returns the purges and deletes of `queue` that can have taken effect between two times. If forced, they also
+    /// removed in-doubt work.
     pub(crate) fn emptied(&self, queue: u32, from: u64, until: u64) -> impl Iterator<Item = &Operation> {
         let here = self.all.iter().filter(move |one| one.queue == queue && !matches!(one.what, What::Move(_)));
         here.filter(move |one| one.at <= until && one.until >= from)
     }
 
-    /// Messages that purges certainly took out of a queue between two times; there may be more.
+    /// Returns a lower bound for the number of messages purged from `queue` between two times.
     pub(crate) fn purged(&self, queue: u32, after: u64, until: u64) -> u64 {
         let here = self.all.iter().filter(|one| one.queue == queue && one.what == What::Purge);
         here.filter(|one| one.at >= after && one.until <= until).filter_map(|one| one.messages).sum()
     }
 
-    /// Whether a queue was deleted, or may have been, before `at`.
+    /// Returns whether `queue` may have been deleted before `at`.
     pub(crate) fn may_be_new(&self, queue: u32, at: u64) -> bool {
         self.all.iter().any(|one| one.queue == queue && one.what == What::Delete && one.at <= at)
     }
 }
 
 impl Record {
-    /// Whether an operator may have rolled back by force what a branch did in a queue at some time, by `at` and before it was over.
+    /// Returns whether a forced purge or delete may have rolled back the branch's work in `queue`, done at `since`, by
+    /// time `at` and before the branch completed.
     pub(crate) fn forced(&self, transaction: &Transaction, (queue, since): (u32, u64), at: u64) -> bool {
         let slack = self.options.slack_ns;
         let mut emptied = self.operations.emptied(queue, since.saturating_sub(slack), at.saturating_add(slack));

@@ -1,14 +1,15 @@
-//! I5: per producer, queue and priority, messages are handed out for the first time in the order of sending.
+//! Checks I5: for each producer, queue and priority, first deliveries are in send order.
 //!
-//! On one link the order of arrival shows it. Between links only what is certain counts: a message whose first delivery was sent after
-//! one that was sent later had already been seen.
+//! On one link, the arrival order decides. Across links, only provable cases count: a message was first dispatched
+//! after a later message had already been received.
 //!
-//! What is sent in transactions comes in the order of their commits, and in one transaction in the order of sending. Of two commits, and of a
-//! commit and a message that is sent by itself, only what is certain counts: one was over before the other was asked for.
+//! Transactional sends are ordered by commit, and within a transaction by send order. Two commits, or a commit and a
+//! plain send, are ordered only if one completed before the other was requested.
 //!
-//! Where messages are refused, one that was sent again may come later than what was sent after it.
+//! In a queue that refuses messages, a resent message may arrive after messages that were sent later.
 //!
-//! A return does not change the order: what was certainly back before a link began comes to it before what was sent later.
+//! A returned message keeps its position: if it was certainly back before a link attached, that link must get it before
+//! later messages.
 
 use super::Spread;
 use super::judge::evidence;
@@ -20,7 +21,7 @@ use crate::report::{Invariant, Report, Violation};
 use packhorse_model::{Map, Seed};
 use std::cmp::Reverse;
 
-/// Judges all messages.
+/// Checks the order of all messages.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let mut scratch = Vec::new();
     for disorder in &record.disorders {
@@ -33,8 +34,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         if producer.sent.iter().any(Sent::in_tx) {
             of_transactions(record, producer, &mut scratch, report);
         }
-        // By queue to which they were sent, queue in which they were seen first, priority: of the messages sent later, the delivery that
-        // was seen first.
+        // The earliest observed delivery among the messages sent later, by destination queue, queue of the first
+        // delivery, and priority.
         let mut later: Map<(u32, u32, u8), Receipt> = Seed::fixed(6).map();
         for sent in producer.sent.iter().rev() {
             if sent.in_tx() || sent.delayed || sent.answer == Answer::Refused || record.queues.get(sent.queue).filtered
@@ -68,22 +69,22 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     }
 }
 
-/// A message with its place in the order of its queue: it came there between these moments.
+/// A delivery of a message that entered its queue between the moments `from` and `by`.
 #[derive(Clone, Copy)]
 struct Entered {
     message: MessageId,
     tx: u32,
     from: Moment,
     by: Moment,
-    /// Its index among all deliveries, and the delivery.
+    /// The delivery and its index among all deliveries.
     receipt: (u32, Receipt),
 }
 
 impl Entered {
-    /// Whether it came to the queue before the other one for certain.
+    /// Returns whether this message certainly entered the queue before `other`.
     fn before(&self, other: &Entered, slack: u64) -> bool {
         if self.tx == other.tx {
-            // Without a transaction that is judged where there is none.
+            // Two non-transactional sends are compared by `judge` instead.
             return self.tx != NONE && self.message.sequence < other.message.sequence;
         }
         let ((by, here), (from, there)) = (self.by, other.from);
@@ -91,7 +92,7 @@ impl Entered {
     }
 }
 
-/// The same for a producer that sends in transactions.
+/// Checks the order for a producer that sends in transactions.
 fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Receipt>, report: &mut Report) {
     let slack = record.options.slack_ns;
     let mut all: Vec<((u32, u32, u8), Entered, bool)> = Vec::new();
@@ -117,10 +118,11 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
             all.push(((sent.queue, receipt.queue, sent.priority), entered, receipt.place == first.place));
         }
     }
-    // On one link, in the order of arrival.
+    // Check each link's deliveries in arrival order.
     all.sort_by_key(|(key, entered, _)| (*key, entered.receipt.1.consumer, entered.receipt.0));
     for link in all.chunk_by(|one, other| (one.0, one.1.receipt.1.consumer) == (other.0, other.1.receipt.1.consumer)) {
-        // Of those that came, the one that was asked for last, by itself or in a transaction; and of each transaction the last one.
+        // `latest` is the delivered message whose plain send or commit was requested last. `last` is the highest
+        // delivered message of each transaction.
         let mut latest: [Option<Entered>; 2] = [None; 2];
         let mut last: Map<u32, Entered> = Seed::fixed(11).map();
         for (_, entered, _) in link {
@@ -140,13 +142,14 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
             }
         }
     }
-    // Between links, first deliveries alone: by the end of the time in which each came, the last first.
+    // Across links, check only first deliveries, in descending order of the time by which each entered the queue.
     all.retain(|(key, _, first)| *first && record.operations.keeps_order(key.1, key.0));
     all.sort_by_key(|(key, entered, _)| (*key, Reverse((entered.by, entered.message.sequence))));
     for queue in all.chunk_by(|one, other| one.0 == other.0) {
         let mut later: Vec<&Entered> = queue.iter().map(|(_, entered, _)| entered).collect();
         later.sort_by_key(|entered| entered.from);
-        // Of those that came later for certain, by themselves or in a transaction, the one that was seen first; and of each transaction.
+        // `seen` is the earliest observed plain or transactional message that certainly entered later. `of_same` is the
+        // earliest observed later message of each transaction.
         let mut seen: [Option<&Entered>; 2] = [None; 2];
         let mut of_same: Map<u32, &Entered> = Seed::fixed(12).map();
         for (_, entered, _) in queue {
@@ -170,7 +173,7 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
     }
 }
 
-/// The one of both that was seen first.
+/// Keeps in `slot` whichever message was observed first.
 fn earliest<'e>(slot: &mut Option<&'e Entered>, entered: &'e Entered) {
     if slot.is_none_or(|known| entered.receipt.1.at < known.receipt.1.at) {
         *slot = Some(entered);
@@ -196,7 +199,7 @@ fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>,
         return;
     }
     record.messages.collect(sent.seen, scratch);
-    // Seen elsewhere before: it has come back to its place, perhaps behind the other one's back.
+    // A message that was delivered earlier may have been returned only after the later one was dispatched.
     let came_back = scratch.iter().any(|other| {
         other.place != receipt.place
             && !certainly_back(record, other, &receipt)
@@ -213,8 +216,9 @@ fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>,
     }
 }
 
-/// One of a lower priority came before it, on the same link, although it was ready: confirmed before the credit for that one existed.
-/// Only if this was its first delivery, nobody else can have held it meanwhile, and no operator touched the queue.
+/// Checks a priority inversion: a message followed one of lower priority on the same link, although it was confirmed
+/// before the credit for that one existed. This is a violation only if it was the message's first delivery, no other
+/// consumer can have held it meanwhile, and no operator acted on the queue.
 fn upside_down(record: &Record, inversion: &Disorder, scratch: &mut Vec<Receipt>, report: &mut Report) {
     let message = inversion.message;
     let of = |index: u32| record.messages.receipts[index as usize];
@@ -242,8 +246,9 @@ fn upside_down(record: &Record, inversion: &Disorder, scratch: &mut Vec<Receipt>
     add(record, message, sent, &events, what, report);
 }
 
-/// Whether a delivery was back in its place before the link of a later one began: its own link had ended in order, with an answer. What
-/// was given back in a transaction waits for the end of that instead.
+/// Returns whether `earlier` was certainly back in its queue before the link of `later` attached, because its own link
+/// was closed and the broker replied. A delivery that was returned in a transaction waits for that transaction instead,
+/// and does not count.
 fn certainly_back(record: &Record, earlier: &Receipt, later: &Receipt) -> bool {
     let (link, next) = (record.consumers.get(earlier.consumer), record.consumers.get(later.consumer));
     let back_at = link.detached.filter(|detached| detached.orderly && detached.answered).map(|over| over.answered_at);
@@ -253,15 +258,17 @@ fn certainly_back(record: &Record, earlier: &Receipt, later: &Receipt) -> bool {
         && back_at.is_some_and(|at| at + record.options.slack_ns < next.attached_at)
 }
 
-/// Whether it may have come behind what was sent after it: its connection died, and it was sent again. The first may have been refused, as
-/// others were, with an answer that nobody got.
+/// Returns whether the message may have entered its queue after later ones. That is possible if it was resent after a
+/// lost connection, and the first attempt may have been refused like others in that queue, with a reply that was lost.
 pub(super) fn maybe_late(record: &Record, sent: &Sent) -> bool {
     sent.again && record.queues.get(sent.queue).refuses
 }
 
-/// Whether it may have been out of its place when `overtaker` was sent out: its body could not be read, and what is behind such a one goes on. Or
-/// `first` may not have been the first time: another consumer, that was there when `overtaker` was sent out, closed its link in order, and what
-/// was on its way to it went back unseen and unrecorded.
+/// Returns whether the message may have been legitimately unavailable when `overtaker` was dispatched.
+///
+/// Either its body was unreadable, in which case later messages proceed. Or `first` was not really its first delivery:
+/// another consumer was attached when `overtaker` was dispatched and then closed its link, which released its in-flight
+/// deliveries unrecorded.
 fn maybe_away(record: &Record, sent: &Sent, first: &Receipt, overtaker: &Receipt) -> bool {
     let slack = record.options.slack_ns;
     if maybe_late(record, sent) || sent.damaged_at.is_some_and(|at| at <= overtaker.at + slack) {

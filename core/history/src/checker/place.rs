@@ -1,12 +1,12 @@
-//! I8: in a survey, a look into all queues of all brokers while nothing is under way, each message that is not consumed is found exactly
-//! once. What nobody knows for certain may be there or not, but never twice.
+//! Checks I8: a survey, which inspects all queues of all brokers while nothing is in flight, must find each unconsumed
+//! message exactly once. A message whose state is uncertain may be absent, but must never appear twice.
 
 use super::accounting::Known;
 use super::judge::{Case, evidence};
 use super::record::{Found, Record};
 use crate::report::{Invariant, Report, Violation};
 
-/// Judges a message in each survey that is complete.
+/// Checks one message against every completed survey.
 pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     if record.surveys.is_empty() {
         return;
@@ -43,7 +43,8 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     }
 }
 
-/// Whether it can have come there: its own queue, one to which it was moved, one of dead letters or expired messages.
+/// Returns whether the message can legitimately be where it was found: in its destination, the target of a move, or a
+/// dead-letter or expiry queue.
 fn may_be_in(record: &Record, case: &Case<'_>, found: &Found) -> bool {
     let name = &record.queues.get(found.queue).name;
     let options = &record.options;

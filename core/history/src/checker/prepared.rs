@@ -1,7 +1,7 @@
-//! I7, as far as `recover` and the verbs tell it: a branch that was prepared, as its manager knows by the answer, and that nobody has
-//! decided, is listed and can be decided. What is not prepared, or is over, is not listed.
+//! Checks I7 against `recover` lists and the replies to XA verbs. A branch whose prepare was confirmed must be listed,
+//! and must accept a decision, until it is decided. An unprepared or completed branch must not be listed.
 //!
-//! What messages show of branches in doubt is found where messages are judged.
+//! The messages of in-doubt branches are checked with all other messages.
 
 use super::atomic::moments;
 use super::brokers::Brokers;
@@ -13,7 +13,7 @@ use super::transactions::{Asked, List, Transaction, Wish, code};
 use crate::report::{Invariant, Report, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Judges all lists, and all answers to verbs.
+/// Checks every `recover` list and every reply to an XA verb.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let branches = || record.transactions.all.iter().filter(|one| one.xid.is_some());
     report.looked_at(Invariant::Prepared, branches().filter(|branch| branch.prepared.is_some()).count() as u64);
@@ -58,10 +58,11 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     }
 }
 
-/// What each branch did in each queue, since when.
+/// The time of a branch's first work in each queue.
 type Parts = BTreeMap<u32, u64>;
 
-/// The parts of each branch, by its index; none if nothing was emptied, for then nobody asks.
+/// Returns the parts of each branch, by branch index. The result is empty if no queue was purged or deleted, because it
+/// is not needed then.
 fn parts(record: &Record) -> BTreeMap<u32, Parts> {
     let mut all: BTreeMap<u32, Parts> = BTreeMap::new();
     if record.operations.all.iter().all(|operation| matches!(operation.what, What::Move(_))) {
@@ -79,7 +80,7 @@ fn parts(record: &Record) -> BTreeMap<u32, Parts> {
     all
 }
 
-/// Why a branch cannot be in this list, if that is so.
+/// Returns why `list` must not contain the branch, if it must not.
 fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<&'static str> {
     let slack = record.options.slack_ns;
     let latest = list.at.saturating_add(slack);
@@ -102,7 +103,8 @@ fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<
     (branch.asked.iter().any(over) && !operated).then_some("listed by recover after it had completed")
 }
 
-/// In doubt, or decided by an operator and not forgotten, all the while.
+/// Returns whether the branch was in doubt, or heuristically decided and not forgotten, for the whole duration of the
+/// `recover` request.
 fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
     let slack = record.options.slack_ns;
     if !Brokers::concerns(branch.broker, list.broker) || (list.broker == Brokers::ALL && branch.broker != Brokers::ALL)
@@ -118,7 +120,7 @@ fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
     in_doubt || branch.decided.is_some_and(known)
 }
 
-/// Why a branch that is in doubt cannot be answered like this, if that is so.
+/// Returns why the reply to `asked` is impossible for the branch, if it is.
 fn wrongly_answered(
     record: &Record,
     branch: &Transaction,
@@ -132,7 +134,7 @@ fn wrongly_answered(
     }
     let latest = at.saturating_add(slack);
     let others = || branch.asked.iter().filter(|other| other.place != asked.place && other.at <= latest);
-    // By force a queue is deleted or emptied with its part of a branch, which then ends in its own way.
+    // A forced purge or delete rolls back the branch's part in that queue, which changes the branch's outcome.
     let forced = || {
         let mut parts = parts.into_iter().flatten();
         parts.any(|(queue, since)| {

@@ -1,5 +1,5 @@
-//! Queues by name, and what happened to each as a whole: who consumed, when it was seen empty, what the broker counted, and the gaps in
-//! which consumers with credit got nothing (for I9).
+//! Tracks each queue as a whole: its consumers, when it was seen empty, its counter readings, and the gaps in which
+//! consumers with credit received nothing (for I9).
 
 use super::Spread;
 use super::consumers::Consumers;
@@ -7,22 +7,23 @@ use super::messages::Place;
 use crate::event::Counters;
 use packhorse_model::{Map, Seed};
 
-/// A time in which nothing was delivered from a queue although a consumer had credit and everybody was alive.
+/// A period in which a queue delivered nothing, although a consumer had credit and all processes were running.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gap {
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// One with credit all the while.
+    /// A consumer that had credit throughout the gap.
     pub(crate) consumer: u32,
 }
 
-/// A consumer that closed its link in order while deliveries may have been on their way: they went back unseen, and unrecorded.
+/// A link that was closed while deliveries may have been in flight. The broker released those deliveries without the
+/// client recording them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unread {
     pub(crate) consumer: u32,
     pub(crate) attached_at: u64,
     pub(crate) detached_at: u64,
-    /// When the broker had done so for certain.
+    /// The time by which the broker had certainly released them.
     pub(crate) over_at: u64,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct Reading {
     pub(crate) at: u64,
     pub(crate) place: Place,
     pub(crate) counters: Counters,
-    /// No link of the queue was attached then.
+    /// Whether the queue had no attached link at the time.
     pub(crate) unattended: bool,
     /// The broker had ended at least once before.
     pub(crate) after_end: bool,
@@ -42,48 +43,52 @@ pub(crate) struct Reading {
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub(crate) name: String,
-    /// Whose it is; see `Brokers`.
+    /// The index of the queue's broker in `Brokers`.
     pub(crate) broker: u32,
     /// Set if it spans several brokers.
     pub(crate) spread: Option<Spread>,
-    /// When it was seen empty.
+    /// The times at which the queue was seen empty.
     pub(crate) drained: Vec<(u64, Place)>,
-    /// A consumer with a filter was there: nobody can say what the others should have got.
+    /// Whether a consumer with a selector ever attached, which makes it unknown what the others should have received.
     pub(crate) filtered: bool,
-    /// A message was refused here.
+    /// Whether the queue ever refused a message.
     pub(crate) refuses: bool,
     pub(crate) unread: Vec<Unread>,
-    /// When pre-settled links ended with something on its way, and until when more may have been sent: it is gone, rightly.
+    /// For each pre-settled link that ended with deliveries possibly in flight: when it ended, and until when the
+    /// broker may have kept sending. Those messages are legitimately lost.
     pub(crate) presettled_lost: Vec<(u64, u64)>,
     pub(crate) readings: Vec<Reading>,
-    /// When all was quiet, ascending.
+    /// The times of the quiet counter readings, in ascending order.
     pub(crate) quiet: Vec<u64>,
     pub(crate) gaps: Vec<Gap>,
-    /// Links that are there now.
+    /// The currently attached links.
     pub(crate) attached: Vec<u32>,
-    /// Since when nothing has happened that could explain silence.
+    /// The time of the last event that ended or could explain a delivery gap.
     since: u64,
 }
 
 impl Queue {
-    /// The last time not after `at` when it was seen empty.
+    /// Returns the last time at or before `at` at which the queue was seen empty.
     pub(crate) fn drained_before(&self, at: u64) -> Option<u64> {
         let after = self.drained.partition_point(|(drained, _)| *drained <= at);
         after.checked_sub(1).map(|last| self.drained[last].0)
     }
 
-    /// The first time from `at` on when all was quiet.
+    /// Returns the time of the first quiet reading at or after `at`.
     pub(crate) fn quiet_after(&self, at: u64) -> Option<u64> {
         self.quiet.get(self.quiet.partition_point(|quiet| *quiet < at)).copied()
     }
 
-    /// Whether a message sent at `sent` may have gone, before `until`, with a pre-settled link.
+    /// Returns whether a message sent at `sent` may have been lost with a pre-settled link before `until`.
     pub(crate) fn lost_presettled(&self, sent: u64, until: u64) -> bool {
         self.presettled_lost.iter().any(|(from, over)| *from <= until && *over >= sent)
     }
 
-    /// Something happened now that ends the silence or explains it. `alive`: by file, the last time at which the process said that it
-    /// had taken everything; `born`: since when the broker runs, for links from before it died with another one.
+    /// Ends the current period without deliveries, because an event at `now` ends or explains it. Records the period as
+    /// a gap if it was long enough.
+    ///
+    /// `alive` has the time of each file's last tick. `born` is when the broker last ended: links attached before that
+    /// died with its previous process.
     pub(crate) fn interrupt(
         &mut self,
         now: u64,
@@ -131,7 +136,7 @@ impl Queues {
         Queues { all: Vec::new(), by_name: Seed::fixed(4).map(), last: 0 }
     }
 
-    /// The index of a queue that was named at `now`.
+    /// Returns the index of the named queue, and adds the queue at time `now` if it is new.
     pub(crate) fn index(&mut self, name: &str, now: u64) -> u32 {
         if self.all.get(self.last as usize).is_some_and(|queue| queue.name == name) {
             return self.last;
@@ -162,17 +167,17 @@ impl Queues {
         self.last
     }
 
-    /// The queue of that name, if anybody named it.
+    /// Returns the named queue, if the history mentions it.
     pub(crate) fn find(&self, name: &str) -> Option<&Queue> {
         self.by_name.get(name).map(|index| &self.all[*index as usize])
     }
 
-    /// Its number.
+    /// Returns the index of the named queue, if the history mentions it.
     pub(crate) fn number(&self, name: &str) -> Option<u32> {
         self.by_name.get(name).copied()
     }
 
-    /// Everything is read: what is searched by time is put in its order, which the merge keeps only nearly.
+    /// Sorts the lists that are searched by time, after all files are read. The merge leaves them only nearly sorted.
     pub(crate) fn finish(&mut self) {
         for queue in &mut self.all {
             queue.drained.sort_unstable();

@@ -1,5 +1,7 @@
-//! Takes events in, one file after the other by time, and keeps what judging needs. What depends on more than one process is judged at
-//! the end; here only what one file's own order shows (I5 on one link), and what is wrong with the history itself.
+//! Ingests the events of all files in time order, and keeps what the checks need.
+//!
+//! Anything that involves several processes is checked at the end. This module detects only what the order within one
+//! file shows (I5 on one link), and inconsistencies in the history itself.
 
 use super::Options;
 use super::brokers::Brokers;
@@ -26,13 +28,13 @@ pub(crate) struct File {
     pub(crate) ended: bool,
     pub(crate) ticks: u64,
     pub(crate) consumes: bool,
-    /// When the next life of the process began: nothing of this one is under way any more.
+    /// When the process's next incarnation started. From then on, no request of this incarnation is in flight.
     pub(crate) followed_at: Option<u64>,
     begun: bool,
     consumers: Vec<u32>,
 }
 
-/// A delivery that came after one of a message sent later, on the same link, and as if for the first time.
+/// An unflagged delivery that arrived on a link after a delivery that it should have preceded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Disorder {
     pub(crate) message: MessageId,
@@ -40,7 +42,7 @@ pub(crate) struct Disorder {
     pub(crate) earlier: u32,
 }
 
-/// A look into all queues of all brokers.
+/// An inspection of all queues of all brokers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Survey {
     pub(crate) at: u64,
@@ -57,7 +59,7 @@ pub(crate) struct Found {
     pub(crate) queue: u32,
 }
 
-/// More of something than settings allow.
+/// A gauge reading above its limit.
 #[derive(Debug)]
 pub(crate) struct Excess {
     pub(crate) place: Place,
@@ -67,7 +69,7 @@ pub(crate) struct Excess {
     pub(crate) most: u64,
 }
 
-/// Everything that was recorded.
+/// The contents of a history, indexed for the checks.
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) options: Options,
@@ -82,23 +84,24 @@ pub(crate) struct Record {
     pub(crate) clock_faults: ClockFaults,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) browsers: BTreeMap<u32, Browser>,
-    /// In the order of each link.
+    /// The messages shown to browsers, in arrival order for each link.
     pub(crate) browsed: Vec<Browsed>,
     pub(crate) surveys: Vec<Survey>,
-    /// By message once all is read.
+    /// The messages found by surveys. Sorted by message once all files are read.
     pub(crate) found: Vec<Found>,
     pub(crate) gauges: u64,
     pub(crate) excesses: Vec<Excess>,
     pub(crate) disorders: Vec<Disorder>,
-    /// The same of priorities: one of a lower one came earlier on the same link, although this one was ready.
+    /// Priority inversions: deliveries that followed one of lower priority on the same link, although their message was
+    /// ready.
     pub(crate) inversions: Vec<Disorder>,
-    /// Deliveries whose bodies said nothing usable.
+    /// Deliveries without a usable message id: the event, whether the body was intact, and the queue.
     pub(crate) unreadable: Vec<(Place, bool, u32)>,
     pub(crate) totals: Totals,
-    /// The highest sequence that a link got, by (link, producer, queue to which it was sent, priority).
+    /// The highest sequence number delivered, and its receipt, by link, producer, destination queue and priority.
     highest: Map<(u32, u32, u32, u8), (u64, u32)>,
     alive: Vec<u64>,
-    /// The newest life of each process.
+    /// The latest incarnation of each process.
     newest: BTreeMap<String, u32>,
 }
 
@@ -132,7 +135,7 @@ impl Record {
         }
     }
 
-    /// A file that will be read; answers its index.
+    /// Registers a file and returns its index.
     pub(crate) fn add_file(&mut self, name: &str, header: &Header) -> usize {
         self.files.push(File {
             name: name.to_owned(),
@@ -149,7 +152,7 @@ impl Record {
         self.files.len() - 1
     }
 
-    /// The process of this file begins: what its earlier lives held is free.
+    /// Notes that the file's process has started, which closes the links of its earlier incarnations.
     pub(crate) fn begin(&mut self, file: usize, at: u64) -> Result<(), String> {
         let (process, incarnation) = (self.files[file].process.clone(), self.files[file].incarnation);
         self.files[file].begun = true;
@@ -180,7 +183,7 @@ impl Record {
         }
     }
 
-    /// Takes an event. Err: it contradicts what its own recorder said before.
+    /// Ingests one event. Fails if it contradicts earlier events.
     pub(crate) fn event(&mut self, file: usize, line: u64, at: u64, event: &Event<'_>) -> Result<(), String> {
         self.totals.events += 1;
         let place = Place::new(file, line);
@@ -289,7 +292,7 @@ impl Record {
                 let Some(Detached { at: asked_at, orderly: true, answered, answered_at }) = &mut link.detached else {
                     return Err(format!("an answer to consumer {consumer}, which has not requested a detach"));
                 };
-                // Everything that was sent to it is recorded.
+                // Every delivery to the link is recorded, so none was released unread.
                 (*answered, *answered_at) = (true, at);
                 let at = *asked_at;
                 let queue = self.queues.get_mut(link.queue);
@@ -473,7 +476,7 @@ impl Record {
         }
     }
 
-    /// All files are read: silence that goes on counts as well.
+    /// Completes the record after all files are read. A delivery gap that lasts to the end of the history counts too.
     pub(crate) fn finish(&mut self) {
         let last = self.alive.iter().copied().max().unwrap_or(0);
         self.interrupt_all(Brokers::ALL, last);
@@ -500,8 +503,8 @@ impl Record {
         }
     }
 
-    /// An orderly stop returns, unflagged, what it had assigned to a link and not yet sent. A client may have lost its link earlier
-    /// than the broker. A requested stop is recorded before it begins.
+    /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not yet sent. A client
+    /// may have lost its link before the broker noticed. A requested shutdown is recorded before it begins.
     fn note_orderly_stop(&mut self, broker: u32, at: u64, is_requested: bool) {
         let (born, unaware_ns) = (self.brokers.born(broker), self.options.unaware_ns);
         for (index, link) in self.consumers.all.iter().enumerate() {
@@ -544,7 +547,7 @@ impl Record {
         }
         (sent.answer, sent.answer_at, sent.answer_place) = (answer, at, place);
         match answer {
-            // What the answer to a send in a transaction says is not that it is there.
+            // The reply to a transactional send does not mean that the message is stored.
             Answer::Confirmed if sent.in_tx() => {}
             Answer::Confirmed => self.totals.confirmed += 1,
             Answer::Refused => self.totals.refused += 1,
@@ -583,7 +586,7 @@ impl Record {
         link.detached = Some(Detached { at, orderly, answered: false, answered_at: 0 });
         let queue = self.queues.get_mut(queue);
         queue.attached.retain(|other| *other != index);
-        // It died with its broker; or nobody knows when that noticed.
+        // If the broker died, the link ended with it. Otherwise the broker may notice the end only later.
         let died = queue.spread.is_none()
             && self.brokers.ended_between(queue.broker, link.attached_at, at + self.options.slack_ns);
         let over_at = if died { at } else { at + self.options.unaware_ns };
@@ -631,7 +634,7 @@ impl Record {
         }
     }
 
-    /// How a delivery ended; answers it, if its message is known.
+    /// Records how a delivery was settled, and returns its receipt unless the body was unreadable.
     fn settled(
         &mut self,
         message: MessageId,
@@ -652,7 +655,7 @@ impl Record {
         Ok(Some(receipt))
     }
 
-    /// It was not acknowledged; perhaps in a transaction.
+    /// Records that a delivery was released, modified or rejected, possibly in a transaction.
     fn returned(
         &mut self,
         message: MessageId,
@@ -668,7 +671,7 @@ impl Record {
         Ok(())
     }
 
-    /// What was given back last on this link is not to come there again.
+    /// Marks the link's latest settled delivery of `message` as undeliverable-here.
     fn not_here(&mut self, message: MessageId, consumer: u32) {
         let index = self.consumers.find(consumer);
         let receipt = index.and_then(|index| self.messages.newest(message, index, |receipt| receipt.end != End::Open));
@@ -700,7 +703,7 @@ impl Record {
         Ok(())
     }
 
-    /// The first time from `at` on at which all was quiet, whatever queue was looked at.
+    /// Returns the time of the first quiet counter reading of any queue at or after `at`.
     pub(crate) fn quiet_after(&self, at: u64) -> Option<u64> {
         self.queues.all.iter().filter_map(|queue| queue.quiet_after(at)).min()
     }
@@ -712,7 +715,7 @@ impl Record {
         queue.interrupt(now, self.options.stuck_ns, &self.consumers, &self.alive, up, born);
     }
 
-    /// The same for all queues of a broker.
+    /// Ends the current delivery gap of every queue of a broker.
     fn interrupt_all(&mut self, broker: u32, now: u64) {
         for queue in 0..self.queues.all.len() as u32 {
             if Brokers::concerns(broker, self.queues.get(queue).broker) {

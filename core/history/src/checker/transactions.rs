@@ -1,17 +1,18 @@
-//! Transactions, local ones and branches of distributed ones: what was asked of each, by whom and when, and what was answered. From that
-//! follows when it can have been committed, whether it was, and since when it is in doubt.
+//! Tracks local transactions and XA branches: each request with its sender, time and reply. From these it derives when
+//! a transaction can have committed, whether it did, and since when it is in doubt.
 //!
-//! Owns no judgment: what the work of a transaction shows is `atomic`, what `recover` and the verbs say is `prepared`.
+//! This module reports no violations. `atomic` checks a transaction's work, and `prepared` checks `recover` and the XA
+//! replies.
 
 use super::messages::{Answer, End, Messages, NONE, Place};
 use crate::event::XaVerb;
 use crate::report::Totals;
 use packhorse_model::{Map, Seed};
 
-/// A time, and where it stands.
+/// The time and location of an event.
 pub(crate) type Moment = (u64, Place);
 
-/// Codes of XA that matter here.
+/// The XA return codes that the checker distinguishes.
 pub(crate) mod code {
     pub(crate) const OK: i32 = 0;
     pub(crate) const READ_ONLY: i32 = 3;
@@ -24,24 +25,24 @@ pub(crate) mod code {
     pub(crate) const INVALID: i32 = -5;
     pub(crate) const PROTOCOL: i32 = -6;
 
-    /// Rolled back, for whatever reason.
+    /// Returns whether `code` is one of the `XA_RB*` rollback codes.
     pub(crate) fn rolled_back(code: i32) -> bool {
         (100..=107).contains(&code)
     }
 }
 
-/// What was asked of a branch.
+/// The kind of a request for a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wish {
     Prepare,
     Commit,
     Rollback,
     Forget,
-    /// The same by an operator.
+    /// An operator's heuristic commit or rollback.
     Decide {
         commit: bool,
     },
-    /// Start and end: they decide nothing.
+    /// A start or end, which does not affect the outcome.
     Other(XaVerb),
 }
 
@@ -57,18 +58,18 @@ impl From<XaVerb> for Wish {
     }
 }
 
-/// One thing that was asked.
+/// A request for a branch, with its reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     pub(crate) wish: Wish,
     pub(crate) at: u64,
     pub(crate) place: Place,
-    /// When and where the answer stands, and its code.
+    /// The time, location and code of the reply.
     pub(crate) answer: Option<(u64, Place, i32)>,
 }
 
 impl Asked {
-    /// Whether it may be why the branch was committed.
+    /// Returns whether this request may have committed the branch.
     pub(crate) fn may_commit(&self) -> bool {
         match (self.wish, self.answer) {
             (Wish::Commit | Wish::Decide { commit: true }, None) => true,
@@ -79,7 +80,7 @@ impl Asked {
         }
     }
 
-    /// Whether it may be why the branch was rolled back after it was prepared.
+    /// Returns whether this request may have rolled back the prepared branch.
     pub(crate) fn may_roll_back(&self) -> bool {
         match (self.wish, self.answer) {
             (Wish::Rollback | Wish::Decide { commit: false }, None) => true,
@@ -89,18 +90,19 @@ impl Asked {
         }
     }
 
-    /// Whether it may be an operator's decision, whatever the branch's manager wants.
+    /// Returns whether this request may be an operator's decision that took effect.
     pub(crate) fn may_decide_for_others(&self) -> bool {
         matches!(self.wish, Wish::Decide { .. }) && (self.may_commit() || self.may_roll_back())
     }
 
-    /// Whether it may be why nobody knows the branch any more.
+    /// Returns whether this request may have made the broker forget the branch.
     pub(crate) fn may_forget(&self) -> bool {
         self.wish == Wish::Forget && self.answer.is_none_or(|(_, _, code)| code == code::OK)
     }
 }
 
-/// An answer to commit or rollback after which it may have been this request that did it; of a mixed one the rest.
+/// Returns whether a commit or rollback with this reply may have taken effect. For a mixed outcome, that refers to the
+/// remaining parts.
 fn may_have_acted(code: i32) -> bool {
     let in_vain = matches!(
         code,
@@ -114,40 +116,40 @@ fn may_have_acted(code: i32) -> bool {
     !in_vain
 }
 
-/// Whether it was committed, as far as anybody knows.
+/// A transaction's outcome, as far as the clients know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Somebody was told so.
+    /// A client was told that it committed.
     Committed,
-    /// Somebody was told so, or nobody ever asked for a commit.
+    /// A client was told that it rolled back, or no commit was ever requested.
     NotCommitted,
-    /// Either.
+    /// Either outcome is possible.
     Unknown,
-    /// Partly, by an operator's hand, or told as both: nothing follows from it.
+    /// An operator caused a mixed outcome, or clients were told both outcomes. Nothing can be concluded from it.
     Mixed,
 }
 
 /// One transaction.
 #[derive(Debug)]
 pub(crate) struct Transaction {
-    /// Its number, unless only the branch is known.
+    /// The transaction's number, or `None` if only its xid is known.
     pub(crate) id: Option<u64>,
-    /// The branch; `None`: local.
+    /// The xid, or `None` for a local transaction.
     pub(crate) xid: Option<Box<str>>,
     pub(crate) broker: u32,
     pub(crate) begun: Option<Moment>,
     pub(crate) asked: Vec<Asked>,
-    /// When its commit was first asked for, in a way that may have had an effect: before, it was not committed.
+    /// The first request that may have committed the transaction. It was not committed before that.
     pub(crate) commit_from: Option<Moment>,
-    /// The same of a rollback.
+    /// The time of the first request that may have rolled the branch back.
     pub(crate) rollback_from: Option<u64>,
-    /// When somebody first knew that it was committed.
+    /// When a client first learned that the transaction committed.
     pub(crate) committed: Option<Moment>,
-    /// The same of rolled back.
+    /// When a client first learned that the transaction rolled back.
     pub(crate) rolled_back: Option<Moment>,
-    /// When its manager first knew that it was prepared.
+    /// When the transaction manager first learned that the branch was prepared.
     pub(crate) prepared: Option<Moment>,
-    /// When an operator first knew that his decision was carried out.
+    /// When an operator's decision was first confirmed.
     pub(crate) decided: Option<u64>,
     mixed: bool,
 }
@@ -170,7 +172,7 @@ impl Transaction {
         }
     }
 
-    /// How a report calls it.
+    /// Returns the transaction's name for reports.
     pub(crate) fn name(&self) -> String {
         match (&self.xid, self.id) {
             (Some(xid), _) => format!("branch {xid}"),
@@ -194,34 +196,34 @@ impl Transaction {
         }
     }
 
-    /// The first time at which it can have been decided after it was prepared.
+    /// Returns the earliest time at which the prepared branch can have been decided.
     pub(crate) fn decided_from(&self) -> u64 {
         self.commit_from.map_or(u64::MAX, |(at, _)| at).min(self.rollback_from.unwrap_or(u64::MAX))
     }
 
-    /// Whether it was certainly prepared and not decided at `at`.
+    /// Returns whether the branch was certainly prepared and undecided at `at`.
     pub(crate) fn in_doubt(&self, at: u64, slack: u64) -> bool {
         self.prepared.is_some_and(|(since, _)| since.saturating_add(slack) <= at) && self.undecided(at, slack)
     }
 
-    /// Whether it was prepared at some time, and not decided before `at`.
+    /// Returns whether the branch was prepared at some time and was certainly not decided before `at`.
     pub(crate) fn undecided(&self, at: u64, slack: u64) -> bool {
         self.prepared.is_some() && at.saturating_add(slack) < self.decided_from()
     }
 
-    /// Whether it was certainly over, one way or the other, at `at`.
+    /// Returns whether the transaction was known to be committed or rolled back at `at`.
     pub(crate) fn over(&self, at: u64) -> bool {
         let known = |moment: Option<Moment>| moment.is_some_and(|(known, _)| known <= at);
         known(self.committed) || known(self.rolled_back)
     }
 
-    /// From when on nothing is asked of it any more.
+    /// Returns the time of the last request for the transaction.
     pub(crate) fn last_asked(&self) -> u64 {
         let last = self.asked.iter().map(|asked| asked.at).max();
         last.or(self.commit_from.map(|(at, _)| at)).unwrap_or(0)
     }
 
-    /// What follows from everything that was asked and answered. Of a local transaction that is known already.
+    /// Derives a branch's state from its requests and replies. A local transaction's state is already set.
     fn conclude(&mut self) {
         for index in 0..self.asked.len() {
             let asked = self.asked[index];
@@ -257,14 +259,14 @@ impl Transaction {
                 _ => {}
             }
         }
-        // Told as committed though nobody is known to have asked for it: nobody can say since when.
+        // The commit was reported without a recorded request, so it can have happened at any time.
         if self.commit_from.is_none() && self.committed.is_some() {
             self.commit_from = Some((0, Place::default()));
         }
     }
 }
 
-/// A list of branches in doubt.
+/// The result of a `recover` request.
 #[derive(Debug)]
 pub(crate) struct List {
     pub(crate) asked_at: u64,
@@ -281,7 +283,7 @@ pub(crate) struct Transactions {
     pub(crate) lists: Vec<List>,
     by_id: Map<u64, u32>,
     by_xid: Map<Box<str>, u32>,
-    /// By file: a list that was asked for, when and of which broker.
+    /// Each file's pending `recover` request: its time and broker.
     asking: Map<usize, (u64, u32)>,
 }
 
@@ -300,7 +302,8 @@ impl Transactions {
         self.all.get(index as usize)
     }
 
-    /// The index of the transaction with this number. Work of another process may be read before the transaction's beginning.
+    /// Returns the index of the transaction with this number, and adds the transaction if it is new. Another process's
+    /// work in it may be read before its `tx_begin`.
     pub(crate) fn index(&mut self, id: u64) -> u32 {
         if let Some(index) = self.by_id.get(&id) {
             return *index;
@@ -324,12 +327,12 @@ impl Transactions {
         &mut self.all[index as usize]
     }
 
-    /// The branch of that name, if anybody spoke of it.
+    /// Returns the branch with this xid, if the history mentions it.
     pub(crate) fn find(&self, xid: &str) -> Option<&Transaction> {
         self.by_xid.get(xid).map(|index| &self.all[*index as usize])
     }
 
-    /// A transaction begins. Err: it has begun before, or the branch is another's.
+    /// Records the start of a transaction. Fails if its number or xid was already begun.
     pub(crate) fn begin(&mut self, id: u64, xid: Option<&str>, broker: u32, moment: Moment) -> Result<(), String> {
         let index = self.index(id);
         if let Some(xid) = xid {
@@ -337,7 +340,7 @@ impl Transactions {
                 Some(other) if self.all[*other as usize].id.is_some() => {
                     return Err(format!("branch {xid} begins again; xids must be unique"));
                 }
-                // Verbs of other processes were read before.
+                // Take over the verbs of other processes that were read before this event.
                 Some(other) => self.all[index as usize].asked = std::mem::take(&mut self.all[*other as usize].asked),
                 None => {}
             }
@@ -352,7 +355,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Commit of a local one is asked for.
+    /// Records the commit request of a local transaction.
     pub(crate) fn commit_sent(&mut self, id: u64, moment: Moment) -> Result<(), String> {
         let index = self.index(id);
         let transaction = &mut self.all[index as usize];
@@ -366,7 +369,8 @@ impl Transactions {
         }
     }
 
-    /// It was told as committed, as rolled back (`Some(false)`), or nobody knows (`None`).
+    /// Records a local transaction's reported outcome: committed (`Some(true)`), rolled back (`Some(false)`) or unknown
+    /// (`None`).
     pub(crate) fn answered(&mut self, id: u64, committed: Option<bool>, moment: Moment) -> Result<(), String> {
         let index = self.index(id);
         let transaction = &mut self.all[index as usize];
@@ -386,7 +390,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Something is asked of a branch, or answered in the same file. Err: an answer to nothing.
+    /// Records a request for a branch or, with `code`, its reply in the same file. Fails on a reply without a request.
     pub(crate) fn xa(&mut self, xid: &str, wish: Wish, code: Option<i32>, moment: Moment) -> Result<(), String> {
         let (at, place) = moment;
         let branch = self.branch(xid);
@@ -403,7 +407,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// The branches in doubt are asked for, or told in the same file. Err: told and not asked for.
+    /// Records a `recover` request or, with `xids`, its reply in the same file. Fails on a reply without a request.
     pub(crate) fn list(&mut self, xids: Option<&str>, broker: u32, moment: Moment) -> Result<(), String> {
         let (at, place) = moment;
         let Some(xids) = xids else {
@@ -418,7 +422,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Everything is read: what follows for transactions, and from them for their messages and acknowledgements.
+    /// After all files are read, derives each transaction's outcome and applies it to its sends and deliveries.
     pub(crate) fn finish(&mut self, messages: &mut Messages, totals: &mut Totals, slack: u64) {
         if self.all.is_empty() {
             return;
@@ -439,11 +443,11 @@ impl Transactions {
             let Some(transaction) = self.get(sent.tx).filter(|_| sent.answer != Answer::Refused) else { continue };
             let outcome = match transaction.outcome() {
                 Outcome::Mixed => Outcome::Unknown,
-                // Work that comes after the commit is not in it.
+                // Work that follows the commit request is not part of the transaction.
                 _ if late(transaction, sent.at, sent.place) => Outcome::NotCommitted,
                 outcome => outcome,
             };
-            // An answer to the send itself said no more than that the transaction has it.
+            // The reply to the send itself only meant that the transaction accepted the message.
             let (answer, (at, place)) = match outcome {
                 Outcome::Committed => (Answer::Confirmed, transaction.committed.unwrap_or_default()),
                 Outcome::NotCommitted => (Answer::RolledBack, transaction.rolled_back.unwrap_or_default()),
@@ -459,9 +463,9 @@ impl Transactions {
             let outcome = if late { Outcome::NotCommitted } else { transaction.outcome() };
             receipt.not_here &= outcome == Outcome::Committed;
             receipt.end = match (outcome, receipt.end) {
-                // As after any rollback: it came back as seen.
+                // A rollback returns the delivery as failed, whatever its intended outcome.
                 (Outcome::NotCommitted, _) => End::Failed,
-                // At a time that nobody knows: so nobody can say since when it is ready.
+                // The release took effect at an unknown time, so I9 cannot tell since when the message is ready.
                 (_, End::GivenBack) => End::Declined,
                 (_, end) => end,
             };

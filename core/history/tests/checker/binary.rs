@@ -1,10 +1,11 @@
-//! The compact form: the same events in fewer bytes, forgiven and refused like the other.
+//! Tests the binary encoding: it round-trips the same events in fewer bytes, and handles truncation and errors like
+//! JSON.
 
 use super::format::{check, events_of_1, events_up_to_2, events_up_to_3, every_event, first_line, read_back};
 use super::story::*;
 use packhorse_history::{BinaryWriter, Event, Header, JsonlWriter, Source};
 
-/// What the versions look like. Each must stay readable for as long as this crate reads it.
+/// A fixture of each format version. Each must stay readable for as long as this crate supports that version.
 const VERSION_1: &[u8] = include_bytes!("../fixtures/version-1.bin");
 const VERSION_2: &[u8] = include_bytes!("../fixtures/version-2.bin");
 const VERSION_3: &[u8] = include_bytes!("../fixtures/version-3.bin");
@@ -60,7 +61,7 @@ fn times_that_go_back_and_names_that_come_again() {
     assert!(!source.advance().expect("the end"));
 }
 
-/// A short life of message 0: sent, confirmed, received, acknowledged.
+/// Returns the events of message 0 being sent, confirmed, received and acknowledged.
 fn short_life() -> [Event<'static>; 5] {
     [send(0), sent_ok(0), recv(0, 1, 0), ack(0, 1), ack_ok(0, 1)]
 }
@@ -107,7 +108,7 @@ fn a_killed_writer_is_forgiven_at_every_byte() {
     }
 }
 
-/// A record of these bytes behind a good header and one good record.
+/// Returns a file with a valid header and one valid record, followed by `record`.
 fn with(record: &[u8]) -> Vec<u8> {
     let mut file = written(&header(0, 0, 0), &[Event::Tick]);
     file.push(record.len() as u8);

@@ -1,5 +1,5 @@
-//! Files as they are written and as they are found: every event comes back, version 1 stays readable, a killed writer is forgiven,
-//! anything else is named with file and line.
+//! Tests the JSON encoding: every event round-trips, old versions stay readable, a truncated last line is tolerated,
+//! and other errors name the file and line.
 
 use super::story::*;
 use packhorse_history::{
@@ -7,7 +7,7 @@ use packhorse_history::{
     check_files,
 };
 
-/// What the versions look like. Each must stay readable for as long as this crate reads it.
+/// A fixture of each format version. Each must stay readable for as long as this crate supports that version.
 const VERSION_1: &str = include_str!("../fixtures/version-1.jsonl");
 const VERSION_2: &str = include_str!("../fixtures/version-2.jsonl");
 const VERSION_3: &str = include_str!("../fixtures/version-3.jsonl");
@@ -25,7 +25,7 @@ pub(crate) fn first_line() -> Header {
     }
 }
 
-/// Events that came with version 2.
+/// Returns the events that version 2 added.
 fn events_of_2() -> [Event<'static>; 10] {
     let message = MessageId::new(3, 17);
     [
@@ -42,7 +42,7 @@ fn events_of_2() -> [Event<'static>; 10] {
     ]
 }
 
-/// Events that came with version 3.
+/// Returns the events that version 3 added.
 fn events_of_3() -> [Event<'static>; 8] {
     [
         Event::Purge { operation: 1, queue: "q", deletes: false, messages: None },
@@ -56,7 +56,7 @@ fn events_of_3() -> [Event<'static>; 8] {
     ]
 }
 
-/// Events that came with version 4.
+/// Returns the events that version 4 added.
 fn events_of_4() -> [Event<'static>; 7] {
     [
         Event::TxBegin { tx: 2, xid: Some("1:aa:bb"), broker: None },
