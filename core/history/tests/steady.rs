@@ -1,6 +1,6 @@
-//! Recording costs a load generator no allocation: shown with an allocator that counts.
+//! Checks with a counting allocator that recording a history does not allocate per message.
 //!
-//! Counted is the test's own thread: the one that runs tests allocates when it likes.
+//! Only the test's own thread is counted, because the test runner's thread allocates at arbitrary times.
 #![expect(unsafe_code, reason = "only an implementation of GlobalAlloc can count allocations")]
 
 use packhorse_history::body::{self, Checked, Template};
@@ -15,7 +15,7 @@ thread_local! {
 }
 
 fn count() {
-    // A thread that ends may allocate after its own variables are gone; nobody asks for its count.
+    // An exiting thread may allocate after its thread-locals are destroyed. Its count is not needed then.
     let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
 }
 

@@ -1,4 +1,5 @@
-//! The checker from outside: planted histories, a reference broker, files as they are found after a kill.
+//! Black-box tests of the checker: histories with planted violations, a reference broker, and files truncated by a
+//! kill.
 
 mod binary;
 mod format;

@@ -1,4 +1,4 @@
-//! Planted histories of operators and browsers: what they excuse, and what is still caught beside them.
+//! Histories with operator actions and browsers: what those actions excuse, and which violations are still found.
 
 use super::story::*;
 use packhorse_history::{Counters, Event, HistoryError, MessageId, Options, check_files};
@@ -32,7 +32,7 @@ fn recv_of(queue: &'static str, sequence: u64, consumer: u32, delivery_count: u3
     Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok: true, tx: None }
 }
 
-/// Both queues are seen empty, and the dead-letter queue.
+/// Records that both queues and the dead-letter queue are seen empty.
 fn empty(story: Story, at: u64) -> Story {
     story.at(at, 1, drained()).at(at, 1, drained_of(OTHER)).at(at + 5, 1, drained_of("DLQ"))
 }
@@ -40,7 +40,7 @@ fn empty(story: Story, at: u64) -> Story {
 mod removed {
     use super::*;
 
-    /// Four confirmed by 15, a purge from 20 to 30.
+    /// Four messages are confirmed by 15 ms, and a purge runs from 20 to 30 ms.
     fn story(messages: Option<u64>) -> Story {
         let story = Story::of(3).confirmed(10, 0..4).at(20, 2, purge(1));
         match messages {
@@ -178,7 +178,8 @@ mod removed {
 mod elsewhere {
     use super::*;
 
-    /// Consumer 1 on the queue, consumer 2 on the other one, four confirmed by 15, a move from 20 to 30.
+    /// Consumer 1 is on the main queue and consumer 2 on the other. Four messages are confirmed by 15 ms, and a move
+    /// runs from 20 to 30 ms.
     fn story(messages: u64) -> Story {
         let other = Event::Attach { consumer: 2, queue: OTHER, presettled: false, filtered: false };
         let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).at(1, 2, other).at(1, 2, credit(2, 10));
@@ -211,7 +212,7 @@ mod elsewhere {
         assert_eq!(story.broken(), NOTHING, "nobody looked into the other queue");
     }
 
-    /// Seed 2007 of b1891c8 in the simulator.
+    /// A moved message may be lost with a pre-settled link of the target queue, so a survey need not find it.
     #[test]
     fn what_was_moved_may_be_on_its_way_to_a_pre_settled_link_that_is_lost() {
         let lost = |presettled| {
@@ -261,7 +262,7 @@ mod elsewhere {
         };
         assert_eq!(two(1, 3), NOTHING);
         assert_eq!(two(3, 1), [("I5", 1)]);
-        // One that was seen before has lost its place.
+        // A message that was delivered before the move may have lost its position.
         let seen = story(4).at(16, 1, recv(1, 1, 0)).at(17, 1, release(1, 1));
         let seen = seen.at(40, 2, recv_of(OTHER, 3, 2, 0)).at(41, 2, recv_of(OTHER, 1, 2, 0));
         assert_eq!(seen.broken(), NOTHING);
@@ -306,7 +307,7 @@ mod elsewhere {
 mod wanted {
     use super::*;
 
-    /// A consumer with credit whose process says every 100 ms until 1,500 that it is alive, and one message, confirmed by 15.
+    /// One message is confirmed by 15 ms, and a consumer with credit ticks every 100 ms until 1,500 ms.
     fn story(then: impl Fn(Story) -> Story) -> Story {
         let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
         (100..=1_500).step_by(100).fold(then(story), |story, ms| story.at(ms, 1, Event::Tick))
@@ -318,7 +319,8 @@ mod wanted {
         assert_eq!(story.broken(), NOTHING);
     }
 
-    /// Seed 9807: it came to the queue with a commit, was moved away, and its producer learned of the commit long after.
+    /// A message can enter the queue and be moved away long before its producer learns of the confirm, as with a late
+    /// commit reply.
     #[test]
     fn what_was_moved_away_before_its_producer_was_told_is_not_ready() {
         let late = |move_it: bool| {
@@ -331,7 +333,7 @@ mod wanted {
         assert_eq!(late(false), [("I9", 1)]);
     }
 
-    /// Seed 12102 of d9a4e2c: a message was moved away after its broker had ended, and a client that had not noticed gave it back after that.
+    /// A message can be moved away after its link has died, before a client that has not noticed releases it.
     #[test]
     fn what_is_given_back_may_have_been_moved_away_since_it_was_sent_there() {
         let received = |story: Story| story.at(20, 1, recv(0, 1, 0));
@@ -415,7 +417,7 @@ mod browsed {
         assert_eq!(two.broken(), [("I5", 1)], "each link by itself");
     }
 
-    /// Seed 774 of 4262d47: a consumer gave back what it had while an operator moved messages, and it was moved behind later ones.
+    /// A message that a consumer releases during a move can be moved after later messages.
     #[test]
     fn what_was_given_back_during_a_move_is_behind_what_was_sent_later() {
         let shown_there = |had: bool| {

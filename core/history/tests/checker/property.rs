@@ -1,4 +1,4 @@
-//! Histories of the reference broker are never blamed; with one planted fault they are, and for that fault.
+//! The checker accepts every history of the reference broker, and reports each planted fault under the right invariant.
 
 use super::reference::Fault;
 use super::world::World;
@@ -23,15 +23,15 @@ proptest! {
     }
 }
 
-/// A consumer closed its link in order after it was broken, with an acknowledgement that never arrived; the random runs above met it.
+/// A consumer detaches a link that is already broken, so its last acknowledgement never reaches the broker.
 #[test]
 fn an_end_that_nobody_answered_proves_no_acknowledgement() {
     let (report, _) = check(4_193_727_880_522_057_418, 115, Fault::None);
     assert!(report.is_clean(), "{report}");
 }
 
-/// Runs seeds until the fault happened `wanted` times, and demands that each time it was found, and nothing else. A counter that is
-/// too low may tell of a lost message as well, and one that is too high of a duplicate.
+/// Runs seeds until the fault has occurred `wanted` times, and asserts that each occurrence violates `invariant` and no
+/// other. I12 is also allowed, because a lost or duplicated message can change a counter.
 fn caught(fault: Fault, invariant: Invariant, wanted: u32) {
     let mut exercised = 0;
     for seed in 0..400 {

@@ -1,33 +1,33 @@
-//! A tiny correct broker: entries in memory, a durable copy that a flush brings up to date, crashes that fall back to it.
+//! A minimal correct broker. It keeps entries in memory and a durable copy, which a flush updates and a crash restores.
 //!
-//! It keeps the promises of `docs/guarantees.md` in the plainest way. One planted [`Fault`] makes it break one of them.
-//! Must not know: clients' processes, files, the checker.
+//! It implements `docs/guarantees.md` in the simplest way, and each planted [`Fault`] breaks one guarantee. It must not
+//! know about client processes, files or the checker.
 
 use packhorse_history::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Entries of one mark range: all of them are flagged after a crash if one was dispatched.
+/// The size of a dispatch mark's range. If one entry in it was dispatched, a crash flags all of them.
 const RANGE: u64 = 4;
-/// Failed deliveries after which an entry is a dead letter.
+/// The number of failed deliveries after which an entry is dead-lettered.
 const ATTEMPTS: u32 = 4;
 
-/// What the broker does wrong, once.
+/// A fault that the broker commits once per run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
     /// A confirmed message vanishes.
     Lose,
-    /// A message comes back although its acknowledgement was confirmed.
+    /// A message is redelivered although its acknowledgement was confirmed.
     Duplicate,
-    /// A message that was delivered comes again as if for the first time.
+    /// A message is redelivered without the flag.
     Unflagged,
-    /// Two messages change places.
+    /// Two messages are delivered in the wrong order.
     Swap,
-    /// A count goes down.
+    /// A delivery count decreases.
     CountDown,
-    /// A message comes that nobody sent.
+    /// A message is delivered that was never sent.
     Phantom,
-    /// A body changes.
+    /// A body is corrupted.
     Body,
     /// Nothing is delivered for a while.
     Silence,
@@ -63,7 +63,7 @@ enum Op {
     Dead(usize, MessageId),
 }
 
-/// What a client is told when the flush that covers it has happened.
+/// A reply that is sent to a client after the flush that covers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Confirmed(MessageId),
@@ -80,7 +80,7 @@ pub(crate) enum Outcome {
     Reject,
 }
 
-/// The broker. Queues are numbers.
+/// The reference broker. Queues are identified by index.
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) queues: Vec<Vec<Entry>>,
@@ -111,7 +111,7 @@ impl Broker {
         }
     }
 
-    /// A message comes in on a link; answers whether its confirm is due at once.
+    /// Enqueues a message from `link`. Returns whether it can be confirmed without a flush.
     pub(crate) fn enqueue(&mut self, queue: usize, link: u32, id: MessageId, priority: u8, persistent: bool) -> bool {
         let order = self.next_order;
         self.next_order += 1;
@@ -127,7 +127,7 @@ impl Broker {
         !persistent
     }
 
-    /// Everything so far becomes durable; answers who is told what.
+    /// Makes all pending changes durable, and returns the resulting replies with their links.
     pub(crate) fn flush(&mut self) -> Vec<(u32, Answer)> {
         for op in std::mem::take(&mut self.pending) {
             match op {
@@ -155,7 +155,7 @@ impl Broker {
         std::mem::take(&mut self.waiting)
     }
 
-    /// The process dies and starts again.
+    /// Simulates a crash and restart.
     pub(crate) fn crash(&mut self) {
         self.pending.clear();
         self.waiting.clear();
@@ -175,7 +175,7 @@ impl Broker {
         }
     }
 
-    /// The next entry for this link: highest priority, oldest.
+    /// Dispatches the oldest entry of the highest priority to `link`.
     pub(crate) fn dispatch(&mut self, queue: usize, link: u32) -> Option<&Entry> {
         let ready = self.queues[queue]
             .iter()
@@ -188,7 +188,7 @@ impl Broker {
         Some(entry)
     }
 
-    /// A link settles. Late ones find nothing.
+    /// Settles a delivery. Has no effect if the link no longer holds the entry.
     pub(crate) fn settle(&mut self, queue: usize, link: u32, id: MessageId, outcome: Outcome) {
         let held = |entry: &Entry| entry.id == id && entry.state == State::Held(link);
         let Some(index) = self.queues[queue].iter().position(held) else { return };
@@ -218,7 +218,7 @@ impl Broker {
         if entry.attempts >= ATTEMPTS {
             return self.bury(queue, index);
         }
-        // Not again before the count is durable.
+        // Do not redeliver the entry before its new count is durable.
         entry.state = State::Staged;
         self.pending.push(Op::Count(queue, entry.id, entry.deliveries, entry.attempts));
     }
@@ -231,14 +231,14 @@ impl Broker {
         }
     }
 
-    /// A link closes in order: what it holds goes back as it was.
+    /// Closes a link gracefully, which releases its deliveries unchanged.
     pub(crate) fn close(&mut self, queue: usize, link: u32) {
         for entry in self.queues[queue].iter_mut().filter(|entry| entry.state == State::Held(link)) {
             entry.state = State::Ready;
         }
     }
 
-    /// A connection breaks: what it holds may have been seen.
+    /// Handles a lost connection. The client may have seen its deliveries, so they count as failed.
     pub(crate) fn cut(&mut self, queue: usize, link: u32) {
         self.waiting.retain(|(to, _)| *to != link);
         while let Some(index) = self.queues[queue].iter().position(|entry| entry.state == State::Held(link)) {
@@ -251,16 +251,16 @@ impl Broker {
     }
 }
 
-/// What a correct broker never does.
+/// Operations that plant faults.
 impl Broker {
-    /// An entry vanishes, from memory and from the disk.
+    /// Removes an entry from memory and from the durable copy.
     pub(crate) fn forget(&mut self, queue: usize, id: MessageId) {
         self.queues[queue].retain(|entry| entry.id != id);
         self.durable[queue].remove(&id);
         self.pending.retain(|op| !matches!(op, Op::Enqueue(_, entry) if entry.id == id));
     }
 
-    /// An entry that is gone is there again.
+    /// Restores an entry that was already acknowledged.
     pub(crate) fn revive(&mut self, queue: usize, id: MessageId) {
         let entry = Entry {
             id,

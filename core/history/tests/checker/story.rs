@@ -1,6 +1,7 @@
-//! A history told by hand: files in memory, times in milliseconds, one queue unless said, producer 1, consumer numbers free.
+//! A builder for explicit test histories. Files are in memory and times in milliseconds. Events use one queue and
+//! producer 1 by default, and any consumer number.
 //!
-//! Must not know: what the checker makes of it.
+//! This module must not know how the checker evaluates a history.
 
 use packhorse_history::{
     BrokerChange, Counters, Event, Header, JsonlWriter, MessageId, Options, Report, XaVerb, check_files,
@@ -22,12 +23,12 @@ pub(crate) fn header(process: usize, incarnation: u32, at_ms: u64) -> Header {
     }
 }
 
-/// The message of producer 1 with this number.
+/// Returns the id of producer 1's message with this sequence number.
 pub(crate) fn message(sequence: u64) -> MessageId {
     MessageId::new(PRODUCER, sequence)
 }
 
-/// A persistent message to the queue.
+/// Sends a persistent message to the default queue.
 pub(crate) fn send(sequence: u64) -> Event<'static> {
     Event::Send {
         message: message(sequence),
@@ -42,7 +43,7 @@ pub(crate) fn send(sequence: u64) -> Event<'static> {
     }
 }
 
-/// A delivery from the queue; flagged if its count is not 0.
+/// A delivery from the default queue, flagged if its count is not 0.
 pub(crate) fn recv(sequence: u64, consumer: u32, delivery_count: u32) -> Event<'static> {
     Event::Recv {
         message: message(sequence),
@@ -108,12 +109,12 @@ pub(crate) fn start() -> Event<'static> {
     Event::Broker { change: BrokerChange::Start }
 }
 
-/// A quiet reading.
+/// A quiet counter reading with this depth.
 pub(crate) fn counters(depth: i64) -> Event<'static> {
     Event::Counters { queue: QUEUE, counters: Counters { quiet: true, depth: Some(depth), ..Counters::default() } }
 }
 
-/// The same in a transaction.
+/// Like `send`, in transaction `tx`.
 pub(crate) fn send_in(tx: u64, sequence: u64) -> Event<'static> {
     match send(sequence) {
         Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, delay_ms, priority, .. } => {
@@ -168,31 +169,31 @@ pub(crate) fn listed(xids: &'static str) -> Event<'static> {
     Event::RecoverList { xids: Some(xids), broker: None }
 }
 
-/// Files being told.
+/// A history under construction, with one file per process.
 pub(crate) struct Story {
     files: Vec<JsonlWriter<Vec<u8>>>,
 }
 
 impl Story {
-    /// As many processes, all begun at 0.
+    /// Creates a history of `processes` processes that all start at time 0.
     pub(crate) fn of(processes: usize) -> Story {
         let files = (0..processes).map(|process| new_file(&header(process, 0, 0)));
         Story { files: files.collect() }
     }
 
-    /// One more file.
+    /// Adds a file with this header.
     pub(crate) fn and(mut self, header: &Header) -> Story {
         self.files.push(new_file(header));
         self
     }
 
-    /// An event of a process.
+    /// Appends an event to the file of `process`.
     pub(crate) fn at(mut self, ms: u64, process: usize, event: Event<'_>) -> Story {
         self.files[process].put(ms * 1_000_000, &event).expect("a vector takes everything");
         self
     }
 
-    /// One message sent and confirmed by process 0 in each of these milliseconds.
+    /// Process 0 sends each of `sequences` at `ms`, and gets its confirm 5 ms later.
     pub(crate) fn confirmed(mut self, ms: u64, sequences: std::ops::Range<u64>) -> Story {
         for sequence in sequences {
             self = self.at(ms, 0, send(sequence)).at(ms + 5, 0, sent_ok(sequence));
@@ -212,7 +213,7 @@ impl Story {
         check_files(sources, &Options::default()).expect("the story is a history")
     }
 
-    /// The codes of the invariants that are broken, with how often.
+    /// Checks the history, and returns the code and count of each violated invariant.
     pub(crate) fn broken(self) -> Vec<(&'static str, u64)> {
         let report = self.check();
         let counts = packhorse_history::Invariant::ALL.iter().map(|one| (one.code(), report.count(*one)));

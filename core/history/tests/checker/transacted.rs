@@ -1,6 +1,8 @@
-//! Clients with transactions around the reference broker that has them: local ones over several queues, a manager with a log of its own
-//! that dies at every step and recovers, and clients without any. Connections break, processes and the broker die. A correct broker is
-//! never blamed; one planted fault is always found, and for what it is.
+//! Runs transactional clients against the transactional reference broker: local transactions over several queues, an XA
+//! transaction manager with its own log that may die at any step and recover, and non-transactional clients.
+//! Connections break, and clients and the broker are killed.
+//!
+//! The checker must accept the correct broker, and report each planted fault under the right invariant.
 
 use super::story::{begin, commit, commit_ok, commit_unknown, rollback_ok};
 use super::transacted_reference::{Answer, Broker, QUEUES, Stage};
@@ -12,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const NAMES: [&str; QUEUES] = ["left", "right"];
 const TRANSACTORS: usize = 2;
-/// The process that commits in two phases.
+/// The process that acts as the XA transaction manager.
 const MANAGER: usize = TRANSACTORS;
 const CLIENTS: usize = TRANSACTORS + 3;
-/// The process that kills the broker and drains.
+/// The process that kills the broker and drains the queues.
 const HARNESS: usize = CLIENTS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +27,9 @@ enum Fault {
     Half,
     /// A prepared branch is forgotten.
     Forget,
-    /// What a prepared branch acknowledged is ready again.
+    /// A message that a prepared branch acknowledged becomes ready again.
     ReleaseRemove,
-    /// What a prepared branch sent is there already.
+    /// A message that a prepared branch sent becomes visible before the commit.
     ShowStaged,
 }
 
@@ -60,7 +62,7 @@ enum Wait {
 struct Client {
     writer: JsonlWriter<Vec<u8>>,
     incarnation: u32,
-    /// Of the connection, its producing and its consuming link; 0: there is none.
+    /// The number of the connection and of its producer and consumer links, or 0 while disconnected.
     connection: u32,
     queue: usize,
     to_broker: VecDeque<ToBroker>,
@@ -68,7 +70,7 @@ struct Client {
     granted: u32,
     credit: u32,
     holds: Vec<MessageId>,
-    /// The transaction, and what is waited for.
+    /// The current transaction, or 0.
     tx: u64,
     wait: Wait,
 }
@@ -85,11 +87,11 @@ struct World {
     next_sequence: u64,
     next_tx: u64,
     xids: BTreeMap<u64, String>,
-    /// The manager's log: what it decided. It survives the manager.
+    /// The transaction manager's log of decisions, which survives its restarts.
     log: BTreeMap<u64, bool>,
-    /// Known as prepared in a file, and nobody has asked to decide it.
+    /// Branches that a file records as prepared, and for which no decision has been requested.
     in_doubt: BTreeSet<u64>,
-    /// Local ones of whose commit nobody knows.
+    /// Local transactions whose commit was not answered, each with its client.
     unknown: Vec<(usize, u64)>,
 }
 
@@ -166,13 +168,14 @@ impl World {
         self.clients[client].writer.put(at_us * 1_000, &event).expect("a vector takes everything");
     }
 
-    /// An observation: lost if the process is killed before its next act. Its clock may have been read a little before.
+    /// Records an observation, with a timestamp that may be slightly early. It is lost if the process is killed before
+    /// its next action.
     fn observe(&mut self, client: usize, event: Event<'_>) {
         let early_us = self.below(1_000) as u64;
         self.put(client, self.now_us - early_us, event);
     }
 
-    /// An act: in the file before it is done.
+    /// Records an action and flushes it before it is performed.
     fn act(&mut self, client: usize, event: Event<'_>) {
         self.put(client, self.now_us, event);
         self.clients[client].writer.flush().expect("a vector takes everything");
@@ -214,7 +217,7 @@ impl World {
         }
     }
 
-    // --- the broker's side
+    // --- broker side
 
     fn broker_reads(&mut self, client: usize, most: usize) {
         for _ in 0..most {
@@ -239,7 +242,7 @@ impl World {
                             Some(same) if *same == commit => ToClient::Answer(Answer::Decided(tx, commit)),
                             _ => ToClient::NotThere(tx, if commit { XaVerb::Commit } else { XaVerb::Rollback }),
                         };
-                        // While its decision is on its way nobody is answered.
+                        // While a decision waits for its flush, repeated requests get no reply.
                         if broker.transactions.get(&tx).is_none_or(|one| one.stage != Stage::OnItsWay) {
                             one.to_client.push_back(answer);
                         }
@@ -280,9 +283,9 @@ impl World {
         self.observe(HARNESS, Event::Broker { change: BrokerChange::Start });
     }
 
-    // --- the clients' side
+    // --- client side
 
-    /// The connection breaks: what was on its way to the broker is lost, the client reads nothing more.
+    /// Breaks the connection, which loses everything in flight in both directions.
     fn cut(&mut self, client: usize) {
         let connection = self.clients[client].connection;
         if connection != 0 {
@@ -315,7 +318,7 @@ impl World {
         self.now_us += 1_000;
         let next = self.client(client, self.clients[client].incarnation + 1);
         let mut killed = std::mem::replace(&mut self.clients[client], next);
-        // Not flushed: what it had observed since its last act is gone with it.
+        // Do not flush: observations since the last action are lost with the process.
         let bytes = std::mem::take(killed.writer.get_mut());
         self.finished.push((format!("client-{client}-{}", killed.incarnation), bytes));
         self.unknown.retain(|(of, _)| *of != client);
@@ -378,7 +381,7 @@ impl World {
         self.act(client, attach);
         let one = &mut self.clients[client];
         (one.connection, one.queue, one.granted, one.credit) = (consumer, queue, 0, 0);
-        // What became of a commit is asked for now and then; the broker ends what is on its way first.
+        // Sometimes query the outcome of an unanswered commit. The broker first completes pending commits.
         while let Some(at) = self.unknown.iter().position(|(of, _)| *of == client) {
             let (_, tx) = self.unknown.remove(at);
             if self.one_in(2) {
@@ -458,7 +461,8 @@ impl World {
                     self.xa(client, XaVerb::Prepare, tx, Some(0));
                     self.clients[client].writer.flush().expect("a vector takes everything");
                     self.in_doubt.insert(tx);
-                    // In the log before it is done; sometimes the manager thinks for long.
+                    // Log the decision before sending it. Sometimes the manager disconnects instead and leaves the
+                    // branch in doubt.
                     let commit = !self.one_in(3);
                     self.log.insert(tx, commit);
                     if self.one_in(3) { self.cut(client) } else { self.decide(client, tx, commit) }
@@ -472,7 +476,7 @@ impl World {
                     let xids = xids.join(" ");
                     self.observe(client, Event::RecoverList { xids: Some(&xids), broker: None });
                     self.clients[client].wait = Wait::Nothing;
-                    // Not all at once.
+                    // Leave some branches in doubt until a later recovery.
                     for tx in listed {
                         if !self.one_in(4) {
                             let commit = self.log.get(&tx).copied().unwrap_or(false);
@@ -525,9 +529,9 @@ impl World {
         }
     }
 
-    // --- the end
+    // --- end of the run
 
-    /// Nobody acts any more; everything on its way arrives, or connections break.
+    /// Ends the workload: completes the requests in flight, disconnects the clients, and drains the queues.
     fn rest(&mut self) {
         if matches!(self.fault, Fault::ReleaseRemove | Fault::ShowStaged) {
             self.leave_one_in_doubt();
@@ -543,7 +547,7 @@ impl World {
         self.flush();
         self.now_us += 100_000;
         self.plant_at_the_end();
-        // What is there while branches are in doubt, and when they are decided.
+        // Drain once while branches are in doubt, and again after they are decided.
         self.drain(false);
         self.resolve();
         self.now_us += 100_000;
@@ -553,7 +557,7 @@ impl World {
         }
     }
 
-    /// So that there is one, with work of both kinds.
+    /// Runs the manager until it leaves a branch in doubt that has both sent and acknowledged messages.
     fn leave_one_in_doubt(&mut self) {
         for _ in 0..400 {
             self.now_us += 1_000;
@@ -581,7 +585,7 @@ impl World {
         }
     }
 
-    /// The manager decides all that is left.
+    /// Runs the manager until it has decided all remaining branches.
     fn resolve(&mut self) {
         for _ in 0..40 {
             self.now_us += 5_000;
@@ -673,7 +677,8 @@ fn a_world_has_transactions_of_every_fate() {
     assert!(all.iter().all(|count| *count >= 100), "{all:?}");
 }
 
-/// Runs seeds until the fault happened `wanted` times, and demands that each time it was found, and no invariant but these.
+/// Runs seeds until the fault has occurred `wanted` times, and asserts that each occurrence violates `invariant` and no
+/// others except `also`.
 fn caught(fault: Fault, invariant: Invariant, also: &[Invariant], wanted: u32) {
     let mut exercised = 0;
     for seed in 0..400 {
@@ -701,7 +706,7 @@ fn half_a_commit_is_found() {
 
 #[test]
 fn a_forgotten_branch_is_found() {
-    // What it acknowledged comes again, and it may be told as committed by its manager all the same.
+    // The branch's acknowledged messages are redelivered, although its manager may still decide to commit it.
     caught(Fault::Forget, Invariant::Prepared, &[], 20);
 }
 

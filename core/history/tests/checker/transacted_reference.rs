@@ -1,7 +1,7 @@
-//! A tiny correct broker with transactions: entries in memory, a durable copy that a flush brings up to date, crashes that fall back to
-//! it. Local transactions and branches stage what they do, and what is decided happens with a flush, all of it at once.
+//! A minimal correct broker with transactions. It keeps entries in memory and a durable copy, which a flush updates and
+//! a crash restores. Local transactions and branches stage their work, and a flush applies each decision atomically.
 //!
-//! Must not know: clients' processes, files, the checker.
+//! This module must not know about client processes, files or the checker.
 
 use packhorse_history::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ pub(crate) const QUEUES: usize = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Ready,
-    /// With the consumer of this connection.
+    /// Held by the consumer on this connection.
     Held(u32),
     /// Acknowledged in this transaction.
     Removing(u64),
@@ -24,11 +24,11 @@ pub(crate) struct Entry {
     pub(crate) state: State,
 }
 
-/// How far a transaction is.
+/// The state of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     Open,
-    /// Its record waits for a flush: nothing touches it.
+    /// The transaction's record waits for a flush, and no request affects it meanwhile.
     OnItsWay,
     Prepared,
 }
@@ -50,7 +50,7 @@ enum Op {
     Decide(u64, bool),
 }
 
-/// What a client is told once it is durable.
+/// A reply that is sent to a client once its operation is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Confirmed(MessageId),
@@ -59,19 +59,20 @@ pub(crate) enum Answer {
     Decided(u64, bool),
 }
 
-/// The broker. Queues are numbers, entries in their order.
+/// The reference broker. Queues are identified by index and keep their entries in order.
 #[derive(Debug, Default)]
 pub(crate) struct Broker {
     pub(crate) queues: [Vec<Entry>; QUEUES],
     pub(crate) transactions: BTreeMap<u64, Tx>,
     durable: [Vec<Entry>; QUEUES],
     durable_branches: BTreeMap<u64, Tx>,
-    /// Dispatched at least once, as is known after a crash.
+    /// The messages that were ever dispatched. This set survives a crash.
     marked: BTreeSet<MessageId>,
     pending: Vec<(u32, Op, Answer)>,
-    /// How each was decided, for those who ask again.
+    /// The outcome of each completed transaction, for repeated requests.
     pub(crate) decided: BTreeMap<u64, bool>,
-    /// The next commit of several messages loses one.
+    /// Planted fault: if `Some(false)`, the next commit of several persistent messages loses one and sets this to
+    /// `Some(true)`.
     pub(crate) halve: Option<bool>,
 }
 
@@ -112,7 +113,7 @@ impl Broker {
         }
     }
 
-    /// Asked to prepare. False: there is no such branch any more.
+    /// Handles a prepare request. Returns false if the branch is no longer open.
     pub(crate) fn prepare(&mut self, connection: u32, tx: u64) -> bool {
         let there = self.transaction(connection, tx).map(|one| one.stage = Stage::OnItsWay).is_some();
         if there {
@@ -121,7 +122,7 @@ impl Broker {
         there
     }
 
-    /// Asked to commit or to roll back. False: there is nothing to decide.
+    /// Handles a commit or rollback request. Returns false if the transaction cannot be decided.
     pub(crate) fn decide(&mut self, connection: u32, tx: u64, commit: bool) -> bool {
         let own = |one: &&mut Tx| match one.stage {
             Stage::Open => one.connection == connection && !one.branch,
@@ -135,7 +136,7 @@ impl Broker {
         there
     }
 
-    /// Everything so far becomes durable; answers who is told what.
+    /// Makes all pending changes durable, and returns the resulting replies with their connections.
     pub(crate) fn flush(&mut self) -> Vec<(u32, Answer)> {
         let mut answers = Vec::new();
         for (connection, op, answer) in std::mem::take(&mut self.pending) {
@@ -170,7 +171,7 @@ impl Broker {
         self.durable[queue].retain(|entry| entry.id != id);
     }
 
-    /// What a transaction did happens, or does not.
+    /// Commits or rolls back a transaction's work.
     pub(crate) fn end(&mut self, tx: u64, commit: bool) {
         let Some(mut one) = self.transactions.remove(&tx) else { return };
         self.decided.insert(tx, commit);
@@ -187,7 +188,8 @@ impl Broker {
         }
     }
 
-    /// What is in this state comes back, and its count is in the durable copy at once.
+    /// Returns all entries in `state` to their queues, and makes their new counts durable at once. Returns whether
+    /// there were any.
     fn give_back(&mut self, state: State) -> bool {
         let mut some = false;
         for (entries, durable) in self.queues.iter_mut().zip(&mut self.durable) {
@@ -203,7 +205,7 @@ impl Broker {
         some
     }
 
-    /// A connection is gone.
+    /// Handles a lost connection: returns its deliveries and rolls back its open transactions.
     pub(crate) fn cut(&mut self, connection: u32) {
         self.give_back(State::Held(connection));
         let mine = |one: &Tx| one.connection == connection && one.stage == Stage::Open;
@@ -211,7 +213,7 @@ impl Broker {
         gone.into_iter().for_each(|tx| self.end(tx, false));
     }
 
-    /// The process dies and starts again.
+    /// Simulates a crash and restart.
     pub(crate) fn crash(&mut self) {
         self.pending.clear();
         self.transactions = self.durable_branches.clone();
@@ -242,14 +244,15 @@ impl Broker {
         self.durable_branches.keys().copied().collect()
     }
 
-    /// Planted: a prepared branch is forgotten, as if it had been rolled back.
+    /// Planted fault: forgets a prepared branch, as if it had been rolled back.
     pub(crate) fn forget(&mut self, tx: u64) {
         self.durable_branches.remove(&tx);
         self.end(tx, false);
         self.decided.remove(&tx);
     }
 
-    /// Planted: what a branch acknowledged is ready again, or what it sent is there already.
+    /// Planted fault: exposes a message that a branch sent or, if `sent` is false, returns the messages that it
+    /// acknowledged.
     pub(crate) fn expose(&mut self, tx: u64, sent: bool) -> bool {
         if sent {
             let Some(&(queue, id, persistent)) = self.transactions.get(&tx).and_then(|one| one.sends.first()) else {

@@ -1,7 +1,8 @@
-//! Clients around the reference broker: processes that send, consume, are stopped and killed; connections that break with bytes in
-//! them; each process writes its history as `docs/formats/history.md` demands. Everything follows from one seed.
+//! Simulates clients of the reference broker. Processes send, consume, and are paused and killed, and connections break
+//! with data in flight. Each process writes its history as `docs/formats/history.md` requires. The seed determines the
+//! whole run.
 //!
-//! Must not know: what the checker makes of it.
+//! This module must not know how the checker evaluates a history.
 
 use super::reference::{Answer, Broker, Fault, Outcome, State};
 use packhorse_history::{BrokerChange, Counters, Event, Header, JsonlWriter, MessageId};
@@ -13,10 +14,10 @@ const CONSUMERS: usize = 3;
 /// The process that kills the broker, drains and reads counters.
 const HARNESS: usize = PRODUCERS + CONSUMERS;
 
-/// What became of a run.
+/// The result of a run.
 pub(crate) struct Run {
     pub(crate) files: Vec<(String, Vec<u8>)>,
-    /// The planted fault happened, and clients saw enough to know.
+    /// Whether the planted fault occurred in a way that the history reveals.
     pub(crate) exercised: bool,
 }
 
@@ -38,19 +39,19 @@ struct Link {
     process: usize,
     queue: usize,
     consumes: bool,
-    /// As the broker sees it.
+    /// Whether the link is connected, from the broker's point of view.
     connected: bool,
     credit: u32,
     to_broker: VecDeque<ToBroker>,
     to_client: VecDeque<ToClient>,
-    /// As the client sees it: credit given and not used, deliveries held, sends without an answer.
+    /// The client's view: its unused credit, followed by its unsettled deliveries and unanswered sends.
     granted: u32,
     holds: Vec<MessageId>,
     unanswered: BTreeSet<MessageId>,
     closing: bool,
 }
 
-/// Something seen, for planting faults where clients can tell.
+/// A client observation, tracked so that faults are planted only where the history reveals them.
 enum Note {
     Confirmed(MessageId),
     Acknowledged(usize, MessageId),
@@ -59,7 +60,7 @@ enum Note {
 
 struct Process {
     writer: JsonlWriter<Vec<u8>>,
-    /// What it has seen since its file was flushed.
+    /// The process's observations since its file was last flushed.
     notes: Vec<Note>,
     incarnation: u32,
     stopped: bool,
@@ -77,16 +78,18 @@ pub(crate) struct World {
     finished: Vec<(String, Vec<u8>)>,
     next_link: u32,
     next_sequence: BTreeMap<u32, u64>,
-    /// What clients have recorded, so that a fault is planted where it can be seen.
+    /// The confirms that clients have flushed to their files. Like the next two fields, this selects messages for which
+    /// a fault is detectable.
     confirmed: BTreeSet<MessageId>,
     acknowledged: Vec<(usize, MessageId)>,
     counts: BTreeMap<MessageId, Vec<u32>>,
-    /// Given back unseen at least once.
+    /// The messages that were released at least once.
     given_back: BTreeSet<MessageId>,
 }
 
 impl World {
-    /// Runs `steps` random steps with the fault planted, then lets everything come to rest, drains, and closes the files.
+    /// Runs `steps` random steps with `fault` planted, then completes all requests in flight, drains the queues and
+    /// closes the files.
     pub(crate) fn run(seed: u64, steps: usize, fault: Fault) -> Run {
         let mut world = World {
             random: seed ^ 0x9e37_79b9_7f4a_7c15,
@@ -146,13 +149,14 @@ impl World {
         self.below(n) == 0
     }
 
-    /// An observation: recorded, and lost if the process is killed before its next act. Its clock may have been read a little before.
+    /// Records an observation, with a timestamp that may be slightly early. It is lost if the process is killed before
+    /// its next action.
     fn observe(&mut self, process: usize, event: Event<'_>) {
         let early_us = self.below(1_000);
         self.put(process, self.now_us.saturating_sub(early_us), event);
     }
 
-    /// An act: in the file before it is done.
+    /// Records an action and flushes it before it is performed.
     fn act(&mut self, process: usize, event: Event<'_>) {
         self.put(process, self.now_us, event);
         self.flush_file(process);
@@ -189,9 +193,9 @@ impl World {
         }
     }
 
-    // --- the broker's side
+    // --- broker side
 
-    /// Everybody's turn: the broker owes a delivery within a second.
+    /// Serves every link, because I9 requires a delivery within a second.
     fn serve(&mut self) {
         self.served_us = self.now_us;
         while self.any_link(|link| link.connected && !link.to_broker.is_empty()).is_some() {
@@ -230,7 +234,7 @@ impl World {
         }
     }
 
-    /// What was on its way to the broker is lost; what was on its way to the client may still be read, or a part of it.
+    /// Breaks a link. Data in flight to the broker is lost, and the client can still read a random prefix of its input.
     fn break_link(&mut self, process: usize, link: usize) {
         let keep = self.below(4) as usize;
         let link = &mut self.processes[process].links[link];
@@ -305,7 +309,7 @@ impl World {
         }
     }
 
-    // --- the clients' side
+    // --- client side
 
     fn kill_client(&mut self) {
         let process = self.below(HARNESS as u64) as usize;
@@ -321,7 +325,7 @@ impl World {
         self.now_us += 1_000;
         let next = self.process(process, self.processes[process].incarnation + 1);
         let mut killed = std::mem::replace(&mut self.processes[process], next);
-        // Not flushed: what it had observed since its last act is gone with it.
+        // Do not flush: observations since the last action are lost with the process.
         let bytes = std::mem::take(killed.writer.get_mut());
         self.finished.push((format!("process-{process}-{}", killed.incarnation), bytes));
     }
@@ -378,7 +382,7 @@ impl World {
         });
     }
 
-    /// A link that is gone, once everything that still came is read.
+    /// Removes a disconnected link once the client has read all its remaining input. Returns whether it did.
     fn notices_the_end(&mut self, process: usize, link: usize) -> bool {
         let one = &self.processes[process].links[link];
         if one.connected || !one.to_client.is_empty() {
@@ -438,11 +442,11 @@ impl World {
             self.act(process, Event::Detach { consumer: number, orderly: true, confirmed: false });
             let held = std::mem::take(&mut self.processes[process].links[link].holds);
             self.given_back.extend(held);
-            // The broker hears of it after what was sent before. The client reads on to its answer, or does not care.
+            // The broker handles the detach after the earlier requests. The client may or may not read up to the reply.
             let reads_on = self.fault == Fault::Swap || self.one_in(2);
             let link = &mut self.processes[process].links[link];
             link.closing = true;
-            // Of one that is broken already, which the client has not noticed, nobody answers the end.
+            // If the link is already broken, unnoticed by the client, the detach gets no reply.
             let reached = link.connected;
             link.to_broker.push_back(ToBroker::Close);
             while link.connected && !link.to_broker.is_empty() {
@@ -460,7 +464,7 @@ impl World {
                 let held = std::mem::take(&mut self.processes[process].links[link_index].holds);
                 self.given_back.extend(held);
                 if reached {
-                    // In the file at once, for without it a swap may be explained.
+                    // Flush this at once, because without it the checker would excuse a swap.
                     self.act(process, Event::Detach { consumer: number, orderly: true, confirmed: true });
                 }
             } else {
@@ -486,7 +490,7 @@ impl World {
         self.act(process, Event::Credit { consumer, credit });
         let link = &mut self.processes[process].links[link];
         link.granted = credit;
-        // What the client has not read yet counts against it, as the link's delivery-count does.
+        // Unread deliveries count against the new credit, as with the AMQP link's delivery-count.
         let unread = link.to_client.iter().filter(|one| matches!(one, ToClient::Delivery { .. })).count() as u32;
         let left = credit.saturating_sub(unread);
         if link.connected {
@@ -573,9 +577,9 @@ impl World {
         }
     }
 
-    // --- the end
+    // --- end of the run
 
-    /// Nobody acts any more; everything on its way arrives.
+    /// Ends the workload, delivers everything in flight, and takes a quiet counter reading.
     fn rest(&mut self) {
         for process in 0..HARNESS {
             self.processes[process].stopped = false;
@@ -626,7 +630,7 @@ impl World {
         self.observe(HARNESS, Event::Counters { queue: QUEUES[queue], counters });
     }
 
-    /// The harness's own links take everything that is left; all others go.
+    /// Closes all client links, and consumes the remaining messages on the harness's own links.
     fn drain(&mut self) {
         for process in 0..HARNESS {
             while let Some(link) = self.processes[process].links.pop() {
@@ -698,7 +702,7 @@ impl World {
 
     // --- faults
 
-    /// Faults that are planted while everything runs.
+    /// Plants the faults that occur during the workload.
     fn plant(&mut self) {
         if self.exercised || self.fault == Fault::None {
             return;
@@ -732,7 +736,7 @@ impl World {
         }
     }
 
-    /// Faults that are planted while the harness drains, so that it surely sees them.
+    /// Plants the faults that occur during the drain, where the harness is certain to observe them.
     fn plant_at_the_end(&mut self, queue: usize, link: usize) {
         if self.exercised {
             return;
@@ -742,7 +746,7 @@ impl World {
             Fault::Unflagged => {
                 let counts = &self.counts;
                 let seen_once = |id| counts.get(&id).is_some_and(|seen| seen.contains(&0));
-                // One that was never given back unseen.
+                // Pick a message that was never released, which would excuse the missing flag.
                 let back = entries
                     .iter_mut()
                     .find(|entry| entry.deliveries > 0 && seen_once(entry.id) && !self.given_back.contains(&entry.id));

@@ -1,4 +1,4 @@
-//! I12: counters are what clients saw.
+//! I12: the broker's counters agree with what the clients observed.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! I6, and what I1 to I4, I8 and I12 say of transactions: everything that a transaction did is there, or nothing.
+//! I6, and I1 to I4, I8 and I12 for transactions: all of a transaction's work takes effect, or none of it.
 
 use super::*;
 
-/// Sends `sequences` in transaction 1, from 10, and asks for its commit at 15.
+/// Sends `sequences` in transaction 1 at 10 ms, and requests its commit at 15 ms.
 fn asked(sequences: std::ops::Range<u64>) -> Story {
     let mut story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).at(9, 0, begin(1));
     for sequence in sequences {
@@ -15,7 +15,7 @@ fn taken(story: Story, ms: u64, sequence: u64) -> Story {
     story.at(ms, 1, recv(sequence, 1, 0)).at(ms + 1, 1, ack(sequence, 1)).at(ms + 2, 1, ack_ok(sequence, 1))
 }
 
-/// Message 0, confirmed, is acknowledged by consumer 1 in transaction 1, which sends message 1 as well.
+/// In transaction 1, consumer 1 acknowledges the confirmed message 0, and message 1 is sent.
 fn both() -> Story {
     let story = two_consumers().confirmed(2, 0..1).at(9, 1, begin(1)).at(10, 1, recv(0, 1, 0));
     story.at(11, 1, ack_in(1, 0, 1)).at(11, 0, send_in(1, 1))
@@ -76,7 +76,8 @@ mod sends {
 
     #[test]
     fn nothing_under_way_is_decided() {
-        // Gone for good by what it acknowledged, and its message is nowhere, by looks at different times.
+        // The acknowledged message is gone, which implies a commit, but the sent message is missing. The queues are
+        // inspected at different times.
         let story = |quiet: bool| {
             let story = both().at(15, 0, commit(1)).at(16, 0, commit_unknown(1));
             let story = if quiet { story.at(90, 2, counters(0)) } else { story };
@@ -170,7 +171,7 @@ mod sends {
 mod acknowledgements {
     use super::*;
 
-    /// It comes again, flagged or not, and is acknowledged by itself.
+    /// Redelivers message 0 with delivery count `count`, and acknowledges it outside a transaction.
     fn again(story: Story, count: u32) -> Story {
         let story = story.at(40, 2, recv(0, 2, count)).at(41, 2, ack(0, 2)).at(42, 2, ack_ok(0, 2));
         empty(story)
@@ -235,7 +236,7 @@ mod acknowledgements {
 
     #[test]
     fn of_two_transactions_the_one_that_came_last_has_it() {
-        // Rolled back the first time, nobody knows of the second one.
+        // The first transaction rolled back, and the outcome of the second is unknown.
         let story = alone().at(17, 1, commit_unknown(1)).at(40, 2, recv(0, 2, 1)).at(41, 2, ack_in(2, 0, 2));
         assert_eq!(empty(story.at(42, 2, commit(2))).broken(), NOTHING);
     }

@@ -1,4 +1,4 @@
-//! I11: no more than settings allow.
+//! I11: resources stay within their configured limits.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! I5: what is sent in transactions comes in the order of commits.
+//! I5: transactional sends are delivered in commit order.
 
 use super::*;
 
@@ -10,7 +10,8 @@ fn committed(story: Story, ms: u64, tx: u64) -> Story {
     story.at(ms, 0, commit(tx)).at(ms + 2, 0, commit_ok(tx))
 }
 
-/// Received in this order on one link, and by two links of which the second begins after the first delivery was seen.
+/// Returns the violations for receiving `first` and then `second`: once on a single link, and once with a second link
+/// that attaches after the first delivery.
 fn orders(story: impl Fn() -> Story, first: u64, second: u64) -> [Vec<(&'static str, u64)>; 2] {
     let one = story().at(60, 1, recv(first, 1, 0)).at(61, 1, recv(second, 1, 0));
     let two = story().at(60, 1, recv(first, 1, 0)).at(70, 2, attach(3)).at(70, 2, credit(3, 5));
@@ -51,7 +52,7 @@ fn two_commits_at_a_time_have_no_order() {
 
 #[test]
 fn by_itself_and_in_a_transaction() {
-    // 0 in a transaction that is committed after 1 was confirmed; 2 is sent after the commit.
+    // Message 0 is in a transaction that commits after message 1 was confirmed. Message 2 is sent after the commit.
     let story = || {
         let story = sent(two_consumers(), 10, 1, 0).at(12, 0, send(1)).at(14, 0, sent_ok(1));
         committed(story, 20, 1).at(25, 0, send(2)).at(27, 0, sent_ok(2))

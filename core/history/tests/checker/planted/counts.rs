@@ -1,4 +1,4 @@
-//! I10: counts and flags do not go down.
+//! I10: delivery counts never decrease, and the redelivered flag is never lost.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Messages whose stored bodies were damaged on purpose.
+//! Messages whose stored bodies the harness has corrupted.
 
 use super::*;
 

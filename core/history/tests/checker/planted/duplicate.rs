@@ -1,8 +1,8 @@
-//! I3: what was acknowledged, and answered, does not come again.
+//! I3: a message is not redelivered after its acknowledgement was confirmed.
 
 use super::*;
 
-/// Received by consumer 1 at 20, acknowledged at 21, the answer seen at 25.
+/// Consumer 1 receives message 0 at 20 ms, acknowledges it at 21 ms, and sees the confirmation at 25 ms.
 fn acknowledged() -> Story {
     two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1)).at(25, 1, ack_ok(0, 1))
 }
@@ -36,7 +36,8 @@ fn an_answer_that_came_after_the_second_delivery() {
 
 #[test]
 fn an_old_delivery_that_a_stopped_process_reads_late() {
-    // Process 2 was stopped with the delivery in its socket; the broker gave the message to consumer 1, one count higher.
+    // Process 2 was paused with the delivery in its socket. Meanwhile the broker gave the message to consumer 1, with a
+    // higher count.
     let story = two_consumers().confirmed(10, 0..1).at(2_000, 1, recv(0, 1, 1)).at(2_001, 1, ack(0, 1));
     assert_eq!(story.at(2_005, 1, ack_ok(0, 1)).at(5_000, 2, recv(0, 2, 0)).broken(), NOTHING);
 }

@@ -1,4 +1,4 @@
-//! I1: what is confirmed comes to an end that somebody knows.
+//! I1: every confirmed message ends up acknowledged, dead-lettered or expired.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! One planted history for each invariant that breaks just it, and near misses that break nothing.
+//! For each invariant, histories that violate only that invariant, and near misses that violate none.
 
 mod accounting;
 mod atomicity;

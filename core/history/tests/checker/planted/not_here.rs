@@ -1,4 +1,4 @@
-//! I2: what a link gave back as undeliverable here.
+//! I2: a message returned as undeliverable-here is not redelivered to the same link.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! I5: first deliveries in the order of sending.
+//! I5: first deliveries are in send order.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn a_return_to_its_place_is_no_first_delivery() {
 
 #[test]
 fn what_was_sent_again_may_be_late_where_messages_are_refused() {
-    // The second is answered first, the first when its client has sent it again; the third is refused, or not.
+    // Message 1 is confirmed first, and message 0 only after a possible resend. Message 2 may be refused.
     let story = |again: bool, refused: bool, browses: bool| {
         let mut story = two_consumers().at(10, 0, send(0)).at(10, 0, send(1)).at(10, 0, send(2)).at(11, 0, sent_ok(1));
         story = if again { story.at(12, 0, Event::SentUnknown { message: message(0) }) } else { story };
@@ -45,7 +45,7 @@ fn what_was_sent_again_may_be_late_where_messages_are_refused() {
 
 #[test]
 fn what_came_back_before_a_link_began_comes_before_what_was_sent_later() {
-    // The link that held the first one ends, and is answered at 30; another one begins then or before.
+    // The link that holds message 0 detaches, with the reply at 30 ms. A second link attaches before or after that.
     let ended = |began: u64, released: bool, answered: bool| {
         let mut story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..3);
         if began < 20 {

@@ -1,4 +1,4 @@
-//! Outcomes in transactions: they happen at the commit, and rolled back each is a delivery that was seen.
+//! Outcomes in transactions take effect at the commit. A rollback turns each of them into a failed delivery.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn modified(delivery_failed: bool, undeliverable_here: bool) -> Event<'static> {
     Event::Modified { message: message(0), consumer: 1, delivery_failed, undeliverable_here, tx: Some(1) }
 }
 
-/// Message 0 came to consumer 1, which said this in transaction 1.
+/// Consumer 1 receives message 0 and settles it with `what` in transaction 1.
 fn said(what: Event<'static>) -> Story {
     two_consumers().confirmed(10, 0..1).at(15, 1, begin(1)).at(20, 1, recv(0, 1, 0)).at(21, 1, what)
 }

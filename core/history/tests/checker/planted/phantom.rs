@@ -1,4 +1,4 @@
-//! I2: what is received was sent, as it was sent, to where it was sent.
+//! I2: every received message was sent, with the same body and to the same queue.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! I8: each message in one place.
+//! I8: each message is in exactly one queue.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn present(sequence: u64, queue: &'static str) -> Event<'static> {
     Event::Present { message: message(sequence), queue }
 }
 
-/// Three confirmed, the first of them consumed.
+/// Three messages are confirmed, and the first is consumed.
 fn three() -> Story {
     Story::of(2).confirmed(10, 0..3).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1)).at(22, 1, ack_ok(0, 1))
 }
@@ -40,7 +40,8 @@ fn a_survey_that_is_not_complete_says_nothing() {
 
 #[test]
 fn what_nobody_knows_for_certain_may_be_missing() {
-    // Not confirmed; acknowledged without an answer; found as a dead letter; not persistent over an end of the broker.
+    // Message 0 is unconfirmed, 1 has an unconfirmed acknowledgement, 2 is a dead letter, and 3 is non-persistent
+    // across a broker restart.
     let story = Story::of(2).at(10, 0, send(0)).confirmed(11, 1..3);
     let story = story.at(20, 1, recv(1, 1, 0)).at(21, 1, ack(1, 1));
     let story = story.at(22, 1, Event::Dlq { message: message(2), reason: "rejected" });

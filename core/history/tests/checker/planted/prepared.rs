@@ -1,10 +1,10 @@
-//! I7: a prepared branch stays as it is until somebody decides it.
+//! I7: a prepared branch is preserved until it is decided.
 
 use super::*;
 
 const B: &str = "1:aa:bb";
 
-/// Branch B acknowledges message 0, sends message 1, and is prepared at 20.
+/// Branch B acknowledges message 0, sends message 1, and is prepared at 20 ms.
 fn prepared() -> Story {
     let story = two_consumers().confirmed(2, 0..1).at(9, 1, branch(1, B)).at(9, 1, xa(XaVerb::Start, B));
     let story = story.at(10, 1, answer(XaVerb::Start, B, 0)).at(10, 1, recv(0, 1, 0)).at(11, 1, ack_in(1, 0, 1));
@@ -20,7 +20,7 @@ fn list(story: Story, ms: u64, xids: &'static str) -> Story {
     story.at(ms, 2, recover()).at(ms + 5, 2, listed(xids))
 }
 
-/// An operator empties a queue, or deletes it.
+/// An operator purges or deletes a queue.
 fn emptied(story: Story, (ms, process): (u64, usize), queue: &'static str, deletes: bool) -> Story {
     let purge = |messages| Event::Purge { operation: 1, queue, deletes, messages };
     story.at(ms, process, purge(None)).at(ms + 1, process, purge(Some(0)))

@@ -1,4 +1,4 @@
-//! I5: of what is ready the higher priority comes first.
+//! I5: among ready messages, the higher priority is delivered first.
 
 use super::*;
 
@@ -8,7 +8,8 @@ fn of(sequence: u64, priority: u8, persistent: bool) -> Event<'static> {
     Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, delay_ms, priority, tx }
 }
 
-/// Two messages, confirmed at 15, before there is credit at `credit_at`; the one of a low priority comes first.
+/// Two messages are confirmed at 15 ms, and credit is granted at `credit_at`. Message 0, with priority 4, is delivered
+/// before message 1, with priority `high`.
 fn low_first(high: u8, persistent: bool, credit_at: u64) -> Story {
     let story = Story::of(2).at(1, 1, attach(1)).at(10, 0, of(0, 4, true)).at(11, 0, of(1, high, persistent));
     let story = story.at(15, 0, sent_ok(0)).at(15, 0, sent_ok(1)).at(credit_at, 1, credit(1, 10));

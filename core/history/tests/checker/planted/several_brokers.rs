@@ -1,4 +1,4 @@
-//! What befalls one of several brokers.
+//! Faults that affect only one of several brokers.
 
 use super::*;
 use packhorse_history::{BrokerChange, Options, Spread, check_network};

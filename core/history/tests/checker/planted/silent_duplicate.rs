@@ -1,4 +1,4 @@
-//! I4: what comes again says so.
+//! I4: a redelivery is flagged.
 
 use super::*;
 

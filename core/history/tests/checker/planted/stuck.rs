@@ -1,8 +1,8 @@
-//! I9: what is ready and wanted is delivered.
+//! I9: a ready message is delivered to a consumer with credit.
 
 use super::*;
 
-/// A consumer whose process says every 100 ms that it is alive, from 100 to `until`.
+/// Adds a tick of `process` every 100 ms, from 100 ms to `until`.
 fn alive(mut story: Story, process: usize, until: u64) -> Story {
     for ms in (100..=until).step_by(100) {
         story = story.at(ms, process, Event::Tick);
@@ -151,7 +151,8 @@ fn given_back_and_wanted() {
 
 #[test]
 fn acknowledged_and_given_back_by_a_slow_client_of_a_broker_that_has_died() {
-    // Consumer 1 reads what the dead broker had sent it after consumer 2 has taken the message from the living one.
+    // Consumer 1 reads a delivery from the dead broker after consumer 2 has received the message from the restarted
+    // one.
     let story = |second: &[Event<'static>]| {
         let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
         let story = story.at(20, 0, kill()).at(40, 0, start());
