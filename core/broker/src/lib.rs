@@ -49,7 +49,6 @@ pub use command::{SettingsCommand, SettingsReport};
 pub use command::{Span, SpanEvent, Spans, TraceParent};
 pub use command::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use config::{Config, ConfigError, TransactionConfig};
-pub use content::StoredMessage;
 pub use greeting::{GREETING_BYTES, Greeting};
 pub use io::{
     BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail, Protocol, Security,

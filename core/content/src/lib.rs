@@ -7,6 +7,7 @@ mod delivery;
 mod derived;
 mod error;
 mod fields;
+pub mod json;
 pub mod openwire;
 mod operator;
 mod schedule;

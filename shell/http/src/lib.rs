@@ -45,12 +45,13 @@ pub use directory::{BackupError, BackupStream, CompactionStatus, DataDirectory, 
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};
-pub use messages::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, message_json, parse_message_line, value_json};
+pub use messages::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, parse_message_line};
 pub use metrics::describe_metrics;
 pub use monitoring::Monitoring;
 pub use network::{PeerUrl, check_tls_files, has_credentials, parse_bridge};
 pub use node::{Node, Phase};
 pub use openapi::openapi;
+pub use packhorse_content::json::{message_json, value_json};
 pub use reload::ReloadRequest;
 pub use server::{HttpLimits, Server};
 pub use settings::settings_json;

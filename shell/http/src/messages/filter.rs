@@ -102,9 +102,8 @@ impl Filter {
         (message.content.is_some() || !self.reads_content())
             && self.sequences.as_ref().is_none_or(|sequences| sequences.contains(&message.sequence))
             && self.selector.as_ref().is_none_or(|selector| message.matches(selector))
-            && self
-                .search
-                .as_ref()
-                .is_none_or(|text| String::from_utf8_lossy(&json::body(message)).to_lowercase().contains(text))
+            && self.search.as_ref().is_none_or(|text| {
+                String::from_utf8_lossy(&json::body(&message.stored())).to_lowercase().contains(text)
+            })
     }
 }

@@ -63,13 +63,14 @@ impl Message {
 
     pub(super) fn whole(report: &MessageReport, links: &Links) -> Message {
         Message {
-            body_base64: Some(BASE64_STANDARD.encode(json::body(report))),
+            body_base64: Some(BASE64_STANDARD.encode(json::body(&report.stored()))),
             ..Message::new(report, links, u64::MAX)
         }
     }
 
     fn new(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Message {
-        let readable = report.as_amqp10();
+        let stored = report.stored();
+        let readable = stored.as_amqp10();
         let (mut fields, mut start) =
             (json::fields(&readable, readable.bytes <= max_body_bytes), json::body(&readable));
         fields.entry("dead_letter").or_insert(Value::Null);
@@ -123,7 +124,7 @@ pub(crate) struct Enqueued {
 
 /// The content of a message.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "describes JSON that `json` writes and `compose` reads")]
+#[expect(dead_code, reason = "describes JSON that `packhorse_content::json` writes and reads")]
 pub(crate) struct MessageFields {
     /// Text, `{"base64": "…"}` for binary data, or any other JSON for an AMQP value.
     body: Option<Value>,
@@ -161,7 +162,7 @@ pub(crate) struct MessageFields {
 
 /// Why and from where a message was dead-lettered.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "describes JSON that `json` writes and `compose` reads")]
+#[expect(dead_code, reason = "describes JSON that `packhorse_content::json` writes and reads")]
 struct DeadLetter {
     reason: String,
     /// The error that a consumer gave.

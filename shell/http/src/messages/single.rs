@@ -3,7 +3,7 @@
 use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
 use super::shapes::{Enqueued, Message, MessageFields};
-use super::{Answer, PREFIX_BYTES, QueueHandle, compose, invalid_message, json};
+use super::{Answer, MILLIS, PREFIX_BYTES, QueueHandle, invalid_message, json};
 use crate::access::Caller;
 use crate::api::{Parameters, Shared, parameters};
 use crate::clients::Links;
@@ -59,7 +59,7 @@ impl Subject {
 
     pub(super) async fn find_id(&self, queue: &QueueHandle, mut scan: Scan) -> Result<Option<Found>, Problem> {
         scan.content_bytes = PREFIX_BYTES;
-        queue.find(scan, |message| json::has_id(message, &self.id)).await
+        queue.find(scan, |message| json::has_id(&message.stored(), &self.id)).await
     }
 
     async fn require(&self, content_bytes: u64) -> Result<Found, Problem> {
@@ -143,7 +143,7 @@ pub(super) async fn retry_message(caller: Caller, request: MessageRequest, body:
     }
     let audit = format!("to {to}, edited: [{}]", Vec::from_iter(changes.keys().cloned()).join(", "));
     let edited = (!changes.is_empty())
-        .then(|| compose::edit(message, changes).map(Box::new))
+        .then(|| json::edit(&message.stored(), changes, MILLIS).map(Box::new))
         .transpose()
         .map_err(invalid_message)?;
     if let Some(edited) = &edited {

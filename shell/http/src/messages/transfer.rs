@@ -2,7 +2,7 @@
 
 use super::filter::{Conditions, Filter};
 use super::{
-    MAX_MESSAGE_BYTES, QueueHandle, QueuePath, QueueRequest, compose, invalid_message, open, page_start, whole_number,
+    MAX_MESSAGE_BYTES, MILLIS, QueueHandle, QueuePath, QueueRequest, invalid_message, open, page_start, whole_number,
 };
 use crate::api::Parameters;
 use crate::operations::{self, Operation, OperationKind, Progress, Started, Wait};
@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream::{self, StreamExt};
 use packhorse_access::Right;
 use packhorse_broker::{MessageCommand, NewMessage, Scan};
+use packhorse_content::json;
 use packhorse_model::Sequence;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -38,7 +39,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
         _ if line.is_empty() => return Ok(None),
         Ok(Value::Object(object)) => match object.get("export_error") {
             Some(error) => Err(format!("the export is incomplete: {error}")),
-            None => compose::parse(object),
+            None => json::parse(object, MILLIS),
         },
         Ok(_) => Err(r#"must be a JSON object, such as {"body": "text"}"#.into()),
         Err(error) => Err(format!("must be one JSON object in UTF-8: {}", error.to_string().replace(" line 1 ", " "))),
@@ -97,7 +98,7 @@ impl Export {
             slice.messages.iter().filter(|message| self.filter.matches(message)).take(self.remaining as usize)
         {
             self.remaining -= 1;
-            match super::json::export(message) {
+            match json::export(&message.stored(), message.sequence, message.due_in_ms) {
                 Some(object) => lines.extend([&object.to_string(), "\n"]),
                 None => self.omitted.get_or_insert((message.sequence, 0)).1 += 1,
             }

@@ -1,46 +1,50 @@
 //! Messages as JSON, for operators and scripts (`docs/formats/messages.md`).
 
-use super::compose;
+mod compose;
+
+pub use compose::{ParseMillis, edit, parse};
+
+use crate::StoredMessage;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{Data, Map, MessageId, Value};
 use packhorse_amqp10::message::{BodySection, MessageView};
-use packhorse_broker::MessageReport;
-use packhorse_model::ContentFormat;
+use packhorse_model::{ContentFormat, Sequence};
 use serde_json::{Value as Json, json};
 
-pub(super) type Object = serde_json::Map<String, Json>;
+/// A JSON object.
+pub type Object = serde_json::Map<String, Json>;
 
-pub(super) const DEFAULT_PRIORITY: u8 = 4;
+const DEFAULT_PRIORITY: u8 = 4;
 /// Length of a body section's descriptor, type code and 32-bit size.
 const BODY_FRAMING_BYTES: usize = 8;
 /// An export omits the readable copy of a larger body.
 const READABLE_BYTES: u64 = 1 << 20;
 
 /// Annotations that the broker adds may take a message beyond the limit that applied on arrival.
-pub(super) fn lenient() -> Limits {
+fn lenient() -> Limits {
     Limits { message_head_bytes: u32::MAX, ..Limits::default() }
 }
 
 /// Returns whether this is the message id, as JSON shows it or as a JMS client prints it.
-pub(super) fn has_id(report: &MessageReport, wanted: &str) -> bool {
-    if report.head.format == ContentFormat::OpenWire {
-        return report.jms_id().as_deref() == Some(wanted);
+pub fn has_id(message: &StoredMessage<'_>, wanted: &str) -> bool {
+    if message.head.format == ContentFormat::OpenWire {
+        return message.jms_id().as_deref() == Some(wanted);
     }
-    let Some(id) = view(report).and_then(|view| view.properties().message_id).map(id_json) else { return false };
-    report.jms_id().as_deref() == Some(wanted) || id == wanted || id["base64"] == wanted
+    let Some(id) = view(message).and_then(|view| view.properties().message_id).map(id_json) else { return false };
+    message.jms_id().as_deref() == Some(wanted) || id == wanted || id["base64"] == wanted
 }
 
-fn view(report: &MessageReport) -> Option<MessageView<'_>> {
-    let content = report.content.as_ref().filter(|_| report.head.message_format == 0)?;
-    MessageView::parse_prefix(content, Some(report.bytes), &lenient()).ok()?
+fn view<'a>(message: &'a StoredMessage<'_>) -> Option<MessageView<'a>> {
+    let content = message.content.as_ref().filter(|_| message.head.message_format == 0)?;
+    MessageView::parse_prefix(content, Some(message.bytes), &lenient()).ok()?
 }
 
 /// Returns the body as far as it was read: text and binary data as they are, and other values as JSON.
-pub(super) fn body(report: &MessageReport) -> Vec<u8> {
-    let report = &*report.as_amqp10();
-    let Some(view) = view(report) else { return report.content.as_deref().unwrap_or_default().into() };
-    if !report.is_complete() {
+pub fn body(message: &StoredMessage<'_>) -> Vec<u8> {
+    let message = &*message.as_amqp10();
+    let Some(view) = view(message) else { return message.content.as_deref().unwrap_or_default().into() };
+    if !message.is_complete() {
         return view.bytes().get(view.layout().body_start() + BODY_FRAMING_BYTES..).unwrap_or_default().into();
     }
     let mut body = Vec::new();
@@ -59,19 +63,19 @@ pub(super) fn body(report: &MessageReport) -> Vec<u8> {
 }
 
 /// Returns the header, the properties and the annotations, and the body if `with_body` and it is complete.
-pub(super) fn fields(report: &MessageReport, with_body: bool) -> Object {
-    let report = &*report.as_amqp10();
-    let encoded = report.encoded().filter(|_| report.head.message_format == 0).unwrap_or_default();
-    let total = report.is_complete().then_some(encoded.len() as u64);
+pub fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
+    let message = &*message.as_amqp10();
+    let encoded = message.encoded().filter(|_| message.head.message_format == 0).unwrap_or_default();
+    let total = message.is_complete().then_some(encoded.len() as u64);
     let mut object = match MessageView::parse_prefix(&encoded, total, &lenient()) {
-        Ok(Some(view)) if with_body && report.is_complete() => message_json(&view),
+        Ok(Some(view)) if with_body && message.is_complete() => message_json(&view),
         Ok(Some(view)) => head_json(&view),
         _ => Object::new(),
     };
-    object.insert("durable".into(), report.head.persistent().into());
-    object.insert("priority".into(), report.head.priority.into());
-    object.insert("delivery_count".into(), report.deliveries.into());
-    if let Some(letter) = &report.overlay.dead_letter {
+    object.insert("durable".into(), message.head.persistent().into());
+    object.insert("priority".into(), message.head.priority.into());
+    object.insert("delivery_count".into(), message.deliveries.into());
+    if let Some(letter) = &message.overlay.dead_letter {
         let letter = json!({
             "reason": letter.reason.as_str(),
             "detail": letter.detail,
@@ -84,25 +88,25 @@ pub(super) fn fields(report: &MessageReport, with_body: bool) -> Object {
     object
 }
 
-/// Returns an object from which [`compose::parse`] restores the content byte for byte, or `None` if the
+/// Returns an object from which [`parse`] restores the content byte for byte, or `None` if the
 /// content is incomplete.
-pub(super) fn export(report: &MessageReport) -> Option<Json> {
-    let readable = report.is_complete().then(|| report.as_amqp10())?;
+pub fn export(message: &StoredMessage<'_>, sequence: Sequence, due_in_ms: Option<u64>) -> Option<Json> {
+    let readable = message.is_complete().then(|| message.as_amqp10())?;
     let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
-    if report.head.format == ContentFormat::OpenWire {
-        object.insert("openwire".into(), BASE64_STANDARD.encode(report.openwire()?).into());
-    } else if compose::parse(object.clone()).ok().map(|message| message.content()) != report.content {
-        object.insert("amqp".into(), BASE64_STANDARD.encode(report.encoded()?).into());
+    if message.head.format == ContentFormat::OpenWire {
+        object.insert("openwire".into(), BASE64_STANDARD.encode(message.openwire()?).into());
+    } else if parse(object.clone(), |_| None).ok().map(|parsed| parsed.content()) != message.content {
+        object.insert("amqp".into(), BASE64_STANDARD.encode(message.encoded()?).into());
     }
-    if report.head.message_format != 0 {
-        object.insert("message_format".into(), report.head.message_format.into());
+    if message.head.message_format != 0 {
+        object.insert("message_format".into(), message.head.message_format.into());
     }
     let states_delay =
         object.get("annotations").is_some_and(|annotations| annotations.get("x-opt-delivery-delay").is_some());
-    if let Some(delay_ms) = report.due_in_ms.or(states_delay.then_some(0)) {
+    if let Some(delay_ms) = due_in_ms.or(states_delay.then_some(0)) {
         object.insert("delay_ms".into(), delay_ms.into());
     }
-    object.insert("sequence".into(), report.sequence.to_string().into());
+    object.insert("sequence".into(), sequence.to_string().into());
     Some(object.into())
 }
 
@@ -113,7 +117,7 @@ pub fn message_json(view: &MessageView<'_>) -> serde_json::Map<String, Json> {
     object
 }
 
-pub(super) fn head_json(view: &MessageView<'_>) -> Object {
+fn head_json(view: &MessageView<'_>) -> Object {
     let (header, properties) = (view.header(), view.properties());
     let fields = [
         ("durable", json!(header.durable.unwrap_or(false))),
@@ -136,7 +140,7 @@ pub(super) fn head_json(view: &MessageView<'_>) -> Object {
     fields.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.into(), value)).collect()
 }
 
-pub(super) fn body_json(view: &MessageView<'_>) -> Json {
+fn body_json(view: &MessageView<'_>) -> Json {
     let sections: Vec<_> = view.body().map(section_json).collect();
     <[Json; 1]>::try_from(sections).map_or_else(Json::Array, |[only]| only)
 }
@@ -158,7 +162,7 @@ fn id_json(id: MessageId<'_>) -> Json {
     }
 }
 
-pub(super) fn key_text(key: &Value<'_>) -> String {
+fn key_text(key: &Value<'_>) -> String {
     key.as_text().map_or_else(|| value_json(key).to_string(), Into::into)
 }
 

@@ -2,12 +2,11 @@
 //!
 //! JSON has fewer types than AMQP. If there is an original, whatever still reads the same is copied from it.
 
-use super::json::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, lenient, value_json};
-use crate::values::parse_millis;
+use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, lenient, value_json};
+use crate::{NewMessage, StoredMessage};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{self, Data, Map, MessageId, Properties, Value, ValueWriter};
 use packhorse_amqp10::message::{BodySection, Header, MessageView, Section, write_data, write_sequence, write_value};
-use packhorse_broker::{MessageReport, NewMessage};
 use packhorse_model::{DeadLetter, QueueName, Reason};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -54,9 +53,12 @@ const DESCRIPTIVE: [&str; 11] = [
 /// The original of a message that has none: a header with `durable` set.
 const BLANK: &[u8] = b"\x00\x53\x70\xc0\x02\x01\x41";
 
+/// Parses a duration with a unit into milliseconds.
+pub type ParseMillis = fn(&str) -> Option<u64>;
+
 /// Builds a message from the fields of an export. An error names the field, its value and the rule that it breaks.
-pub(super) fn parse(object: Object) -> Result<NewMessage, String> {
-    let mut fields = Fields::new(object)?;
+pub fn parse(object: Object, millis: ParseMillis) -> Result<NewMessage, String> {
+    let mut fields = Fields::new(object, millis)?;
     let base64 = |key| fields.get(key, "base64", None, |json| BASE64_STANDARD.decode(json.as_str()?).ok());
     let originals = (base64("amqp")?, base64("openwire")?);
     let message_format = fields.number("message_format", None, u32::MAX)?.unwrap_or(0);
@@ -66,7 +68,7 @@ pub(super) fn parse(object: Object) -> Result<NewMessage, String> {
         (None, Some(original)) => fields.apply_to_openwire(original)?,
         (Some(opaque), _) if message_format != 0 => NewMessage::new(opaque, message_format)?,
         (Some(original), _) => NewMessage::new(fields.apply_to(&original)?, 0)?,
-        _ if fields.0.contains_key("body") => NewMessage::new(fields.apply_to(BLANK)?, message_format)?,
+        _ if fields.object.contains_key("body") => NewMessage::new(fields.apply_to(BLANK)?, message_format)?,
         _ => return Err("the field body is required".into()),
     };
     message.deliveries = deliveries;
@@ -77,24 +79,27 @@ pub(super) fn parse(object: Object) -> Result<NewMessage, String> {
 }
 
 /// Returns a copy of a message with other values for some fields. Null removes a field.
-pub(super) fn edit(report: &MessageReport, changes: Object) -> Result<NewMessage, String> {
-    let report = report.as_amqp10();
-    let original = report.encoded().filter(|_| report.is_complete() && report.head.message_format == 0);
+pub fn edit(stored: &StoredMessage<'_>, changes: Object, millis: ParseMillis) -> Result<NewMessage, String> {
+    let stored = stored.as_amqp10();
+    let original = stored.encoded().filter(|_| stored.is_complete() && stored.head.message_format == 0);
     let original = original.ok_or("the message is unreadable or has a vendor's format, so it cannot be edited")?;
-    let mut fields = Fields::new(changes)?;
+    let mut fields = Fields::new(changes, millis)?;
     let mut message = NewMessage::new(fields.apply_to(&original)?, 0)?;
     // The message has served its original delay.
     message.delay_ms = fields.number("delay_ms", None, u64::MAX)?.or(Some(0));
     Ok(message)
 }
 
-struct Fields(Object);
+struct Fields {
+    object: Object,
+    millis: ParseMillis,
+}
 
 impl Fields {
-    fn new(object: Object) -> Result<Fields, String> {
+    fn new(object: Object, millis: ParseMillis) -> Result<Fields, String> {
         match object.keys().find(|key| !FIELDS.contains(&key.as_str()) && !DESCRIPTIVE.contains(&key.as_str())) {
             Some(key) => Err(format!("unknown field {key:.100}; expected {}", FIELDS.join(", "))),
-            None => Ok(Fields(object)),
+            None => Ok(Fields { object, millis }),
         }
     }
 
@@ -106,7 +111,7 @@ impl Fields {
         original: Option<T>,
         parse: impl FnOnce(&'a Json) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        match self.0.get(key) {
+        match self.object.get(key) {
             None => Ok(original),
             Some(Json::Null) => Ok(None),
             Some(json) => {
@@ -121,8 +126,7 @@ impl Fields {
         original: Option<T>,
         max: T,
     ) -> Result<Option<T>, String> {
-        let duration =
-            |json: &Json| parse_millis(json.as_str().filter(|_| key.ends_with("_ms"))?).ok()?.try_into().ok();
+        let duration = |json: &Json| (self.millis)(json.as_str().filter(|_| key.ends_with("_ms"))?)?.try_into().ok();
         self.get(key, &format!("a whole number from 0 to {max}"), original, |json| {
             whole_number(json).or_else(|| duration(json))
         })
@@ -133,14 +137,18 @@ impl Fields {
         let original = NewMessage::from_openwire(original)?;
         let Some(converted) = original.to_amqp10() else { return Ok(original) };
         let edited = self.apply_to(&converted)?;
-        if edited == Fields(Object::new()).apply_to(&converted)? { Ok(original) } else { NewMessage::new(edited, 0) }
+        if edited == (Fields { object: Object::new(), ..*self }).apply_to(&converted)? {
+            Ok(original)
+        } else {
+            NewMessage::new(edited, 0)
+        }
     }
 
     fn apply_to(&mut self, original: &[u8]) -> Result<Vec<u8>, String> {
         let view =
             MessageView::parse(original, &lenient()).map_err(|error| format!("amqp is not a message: {error}"))?;
         let unchanged = head_json(&view);
-        self.0.retain(|key, value| unchanged.get(key) != Some(&*value));
+        self.object.retain(|key, value| unchanged.get(key) != Some(&*value));
         let (layout, mut out) = (view.layout(), Vec::new());
         self.header(view.header())?.encode(&mut out);
         self.put_section(
@@ -163,7 +171,7 @@ impl Fields {
             view.application_properties(),
             &original[application],
         )?;
-        match self.0.get("body").filter(|body| **body != body_json(&view)) {
+        match self.object.get("body").filter(|body| **body != body_json(&view)) {
             Some(body) => put_body(&mut out, body, view.body().next())?,
             None => out.extend_from_slice(&original[layout.body_start()..]),
         }
@@ -212,7 +220,7 @@ impl Fields {
         original: Option<Map<'_>>,
         encoded: &[u8],
     ) -> Result<(), String> {
-        if !self.0.contains_key(key) {
+        if !self.object.contains_key(key) {
             out.extend_from_slice(encoded);
         } else if let Some(object) =
             self.get(key, "an object", None, Json::as_object)?.filter(|object| !object.is_empty())
