@@ -63,6 +63,7 @@ pub fn read(view: &MessageView<'_>, default_durable: bool, arrived_ms: u64) -> (
 }
 
 /// Returns whether a JMS client says that the message's `to` is a topic or a temporary topic, if it says anything.
+#[inline]
 pub fn is_for_topic(view: &MessageView<'_>) -> Option<bool> {
     Some(matches!(view.message_annotation("x-opt-jms-dest")?.as_integer()?, 1 | 3))
 }
@@ -86,6 +87,7 @@ pub(crate) fn shown_content_type<'m>(view: &MessageView<'m>) -> Option<&'m str> 
 }
 
 /// Returns the head of a message whose bytes the broker does not interpret.
+#[inline]
 pub fn opaque_head(message_format: u32, persistent: bool, arrived_ms: u64) -> Head {
     let flags = if persistent { HeadFlags::PERSISTENT } else { HeadFlags::default() };
     Head { arrived_ms, ttl_ms: 0, message_format, priority: DEFAULT_PRIORITY, flags, format: ContentFormat::Amqp10 }
@@ -154,6 +156,7 @@ pub struct Front {
 /// Appends what goes out in front of a message's content, and tells how much of the content it replaces: a header, and the
 /// annotations and properties if they have changed. `content` may be the first part of `whole` bytes. `None`: more of it is needed,
 /// which cannot be with [`Limits::message_head_bytes`] of it.
+#[inline]
 pub fn put_front(
     out: &mut Vec<u8>,
     front @ Front { head, deliveries, overlay, stamp, qualifies_reply_to }: &Front,

@@ -29,6 +29,7 @@ pub(crate) struct MessageFields<'a> {
 
 impl<'a> MessageFields<'a> {
     /// `start` is the first part of `whole` bytes of stored content. The fields of a section that it lacks are null.
+    #[inline]
     pub(crate) fn new(head: &Head, start: &'a [u8], whole: u64) -> MessageFields<'a> {
         MessageFields { view: MessageView::stored(if head.message_format == 0 && whole > 0 { start } else { &[] }) }
     }

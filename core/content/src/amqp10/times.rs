@@ -50,11 +50,13 @@ pub(super) fn delivery_time(view: &MessageView<'_>, timestamp: i64) -> i64 {
     timestamp.saturating_add(delay_ms(view, timestamp).unwrap_or(0))
 }
 
+#[inline]
 pub(super) fn read_expiry(view: &MessageView<'_>, head: &mut Head, wall_ms: i64) {
     expire_at(head, view.properties().absolute_expiry_time.unwrap_or(0), wall_ms);
 }
 
 /// Applies an expiry time that the content states. Clients send 0 for a message that never expires.
+#[inline]
 pub(crate) fn expire_at(head: &mut Head, stated_ms: i64, wall_ms: i64) {
     if stated_ms <= 0 {
         return;
