@@ -6,7 +6,7 @@ mod sink;
 use crate::cli::Receive;
 use crate::{End, amqp, output};
 use packhorse_client::{AckMode, Address, Confirm, Connection, Consumer, Delivery, ErrorKind, Outcome, Subscription};
-pub(crate) use render::Format;
+use render::Format;
 use sink::Sink;
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};

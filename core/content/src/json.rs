@@ -1,8 +1,10 @@
 //! Messages as JSON, for operators and scripts (`docs/formats/messages.md`).
 
 mod compose;
+mod print;
 
 pub use compose::{ParseMillis, edit, parse};
+pub use print::{body_line, body_raw, document, dumped_body, dumped_fields};
 
 use crate::StoredMessage;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -47,16 +49,17 @@ pub fn body(message: &StoredMessage<'_>) -> Vec<u8> {
     if !message.is_complete() {
         return view.bytes().get(view.layout().body_start() + BODY_FRAMING_BYTES..).unwrap_or_default().into();
     }
+    join_body(&view, |value| value.as_binary().or(value.as_text().map(str::as_bytes)))
+}
+
+/// Concatenates the body sections. A value for which `plain` has no bytes is written as JSON.
+fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a [u8]>) -> Vec<u8> {
     let mut body = Vec::new();
     for section in view.body() {
-        let plain = match section {
-            BodySection::Data(bytes) => Some(bytes),
-            BodySection::Value(value) => value.as_binary().or(value.as_text().map(str::as_bytes)),
-            BodySection::Sequence(_) => None,
-        };
-        match plain {
-            Some(bytes) => body.extend_from_slice(bytes),
-            None => body.extend_from_slice(section_json(section).to_string().as_bytes()),
+        match section {
+            BodySection::Data(bytes) => body.extend_from_slice(bytes),
+            BodySection::Value(value) if let Some(bytes) = plain(value) => body.extend_from_slice(bytes),
+            _ => body.extend_from_slice(section_json(section).to_string().as_bytes()),
         }
     }
     body

@@ -3,11 +3,10 @@
 use super::{DAMAGED, fail, progress, report};
 use crate::End;
 use crate::output::{self, escape};
-use crate::receive::Format;
-use base64::prelude::{BASE64_STANDARD, Engine};
+use packhorse_content::json::{dumped_body, dumped_fields};
 use packhorse_disk::{Message, OpenError, StoppedStore};
-use packhorse_model::{Content, ContentFormat};
-use serde_json::{Map, Value, json};
+use packhorse_model::Content;
+use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};
 
 /// Characters of a body in the table.
@@ -57,8 +56,7 @@ fn content<'a>(message: &Message<'a>) -> Option<&'a [u8]> {
 
 fn line(message: &Message<'_>) -> String {
     let entry = message.entry;
-    let body = content(message).filter(|_| entry.head.format == ContentFormat::Amqp10);
-    let body = body.map(|body| Format::Raw.render(body)).unwrap_or_default();
+    let body = content(message).map(|content| dumped_body(&entry.head, content)).unwrap_or_default();
     let preview: String = String::from_utf8_lossy(&body[..body.len().min(4 * PREVIEW)]).chars().take(PREVIEW).collect();
     // A message of an in-doubt branch has no position in its queue yet.
     let sequence = if message.branch.is_some() { "-".into() } else { entry.key.sequence.to_string() };
@@ -68,16 +66,6 @@ fn line(message: &Message<'_>) -> String {
 
 fn document(message: &Message<'_>) -> Value {
     let entry = message.entry;
-    let content = content(message).map(|bytes| match entry.head.format {
-        ContentFormat::Amqp10 => {
-            let mut fields: Map<String, Value> =
-                serde_json::from_slice(&Format::Json.render(bytes)).unwrap_or_default();
-            // The header is not stored with the content, so these would only show its defaults.
-            fields.retain(|name, _| !["delivery_count", "durable", "priority"].contains(&name.as_str()));
-            fields.into()
-        }
-        _ => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
-    });
     json!({
         "queue": message.queue.as_str(),
         "sequence": message.branch.is_none().then_some(entry.key.sequence),
@@ -86,6 +74,6 @@ fn document(message: &Message<'_>) -> Value {
         "priority": entry.head.priority,
         "deliveries": entry.deliveries,
         "bytes": entry.content.length(),
-        "message": content,
+        "message": content(message).map(|content| dumped_fields(&entry.head, content)),
     })
 }

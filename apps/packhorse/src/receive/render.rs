@@ -2,13 +2,11 @@
 
 use crate::output::{escape_document, escape_lines};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use packhorse_client_core::codec::Data;
-use packhorse_client_core::{BodySection, Limits, MessageView};
-use packhorse_http::{message_json, value_json};
-use serde_json::json;
+use packhorse_content::json::{body_line, body_raw, document};
+use serde_json::Value;
 
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Format {
+pub(super) enum Format {
     /// The body and a newline.
     Line,
     /// Like `Line`, with terminal control characters escaped.
@@ -20,15 +18,11 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub(crate) fn render(self, message: &[u8]) -> Vec<u8> {
-        let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
-        let mut out = match (MessageView::parse(message, &limits), self) {
-            (Ok(view), Format::Json) => document(&view).to_string().into(),
-            (Err(e), Format::Json) => {
-                json!({ "not_a_message": e.to_string(), "base64": base64(message) }).to_string().into()
-            }
-            (Ok(view), _) => self.body(&view),
-            (Err(_), _) => message.to_vec(),
+    pub(super) fn render(self, message: &[u8]) -> Vec<u8> {
+        let mut out = match self {
+            Format::Line | Format::Terminal => body_line(message),
+            Format::Raw => body_raw(message),
+            Format::Json => escape_document(&Value::from(document(message)).to_string()).into(),
         };
         if self == Format::Terminal {
             out = match str::from_utf8(&out) {
@@ -36,38 +30,12 @@ impl Format {
                 // The message is about to be removed, so none of it may be left out.
                 Err(_) => format!("binary, {} B, base64: {}", out.len(), base64(&out)).into(),
             };
-        } else if self == Format::Json {
-            out = escape_document(&String::from_utf8_lossy(&out)).into();
         }
         if self != Format::Raw {
             out.push(b'\n');
         }
         out
     }
-
-    fn body(self, view: &MessageView<'_>) -> Vec<u8> {
-        let mut out = Vec::new();
-        for section in view.body() {
-            match section {
-                BodySection::Data(data) => out.extend(data),
-                BodySection::Value(value) => match (value.data(), self) {
-                    (Data::String(text), _) | (Data::Symbol(text), Format::Raw) => out.extend(text.as_bytes()),
-                    (Data::Binary(data), Format::Raw) => out.extend(data),
-                    (Data::Null, Format::Raw) => {}
-                    _ => out.extend(value_json(&value).to_string().as_bytes()),
-                },
-                BodySection::Sequence(list) => {
-                    let items: serde_json::Value = list.iter().map(|item| value_json(&item)).collect();
-                    out.extend(items.to_string().as_bytes());
-                }
-            }
-        }
-        out
-    }
-}
-
-fn document(view: &MessageView<'_>) -> serde_json::Value {
-    message_json(view).into()
 }
 
 fn base64(bytes: &[u8]) -> String {
@@ -78,6 +46,7 @@ fn base64(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
     use packhorse_client_core::{Body, Draft, MessageId};
+    use serde_json::json;
 
     #[test]
     fn base64_is_that_of_rfc_4648() {
@@ -93,20 +62,18 @@ mod tests {
         draft.application = &[("k", "v")];
         let mut bytes = Vec::new();
         draft.encode(&mut bytes);
-        let view = MessageView::parse(&bytes, &Limits::default()).unwrap();
         let expected = json!({
             "durable": true, "priority": 4, "delivery_count": 0, "body": "hi",
             "message_id": "abababab-abab-abab-abab-abababababab", "properties": { "k": "v" },
         });
-        assert_eq!(document(&view), expected);
+        assert_eq!(Value::from(document(&bytes)), expected);
     }
 
     #[test]
     fn bytes_that_are_no_text_are_in_base64() {
         let mut bytes = Vec::new();
         Draft::new(Body::Data(&[0xff, 0])).encode(&mut bytes);
-        let view = MessageView::parse(&bytes, &Limits::default()).unwrap();
-        assert_eq!(document(&view)["body"], json!({ "base64": "/wA=" }));
+        assert_eq!(document(&bytes)["body"], json!({ "base64": "/wA=" }));
     }
 
     #[test]
