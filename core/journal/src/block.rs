@@ -1,10 +1,10 @@
-//! A block: what one flush writes. Header, metadata of all batches, then their content as it is
+//! A block is what one flush writes: a header, the metadata of all its batches, and then their content unchanged
 //! (`docs/formats/journal.md`, "Blocks").
 
 use crate::bytes_io::{Reader, crc};
 use bytes::Bytes;
 
-/// Blocks and segments are laid out in units of this: a confirmed block is never rewritten.
+/// The alignment of blocks and segments, which ensures that appending never rewrites a confirmed block.
 pub(crate) const UNIT: u64 = 4096;
 
 /// Bytes of a block's header.
@@ -15,9 +15,9 @@ const MAGIC: u32 = u32::from_le_bytes(*b"phBK");
 /// A block's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlockHeader {
-    /// Number of the start of the store that wrote it.
+    /// The number of the run that wrote the block.
     pub(crate) run: u32,
-    /// + 1 each block, store-wide, from 1.
+    /// The block number. Blocks are numbered consecutively from 1 across the whole store.
     pub(crate) number: u64,
     /// Highest block known durable when this one was issued.
     pub(crate) durable: u64,
@@ -29,9 +29,9 @@ pub(crate) struct BlockHeader {
     pub(crate) length: u32,
     /// Bytes of metadata.
     pub(crate) meta: u32,
-    /// Batches.
+    /// The number of batches.
     pub(crate) count: u32,
-    /// The header CRC of the block before: the chain.
+    /// The header CRC of the previous block, which chains the blocks together.
     pub(crate) previous: u32,
 }
 
@@ -41,7 +41,8 @@ impl BlockHeader {
         padded(u64::from(self.length))
     }
 
-    /// Reads a header; `None` when its CRC under `salt` fails or its lengths cannot be. Answers the header's CRC too.
+    /// Decodes a header and returns it with its CRC. Returns `None` if the CRC does not match under `salt`, or the
+    /// lengths are invalid.
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<(BlockHeader, u32)> {
         let bytes = bytes.get(..HEADER)?;
         let mut r = Reader::new(bytes);
@@ -65,7 +66,7 @@ impl BlockHeader {
         (sum == crc(salt, &bytes[..HEADER - 4]) && fits).then_some((header, sum))
     }
 
-    /// Whether `meta`, the metadata behind the header `bytes`, is whole.
+    /// Returns whether `meta` matches the metadata CRC in the encoded header `bytes`.
     pub(crate) fn meta_holds(bytes: &[u8], meta: &[u8], salt: u32) -> bool {
         bytes.get(56..60).is_some_and(|sum| sum == crc(salt, meta).to_le_bytes())
     }
@@ -81,7 +82,7 @@ pub(crate) fn padded(length: u64) -> u64 {
     length.next_multiple_of(UNIT)
 }
 
-/// Fills in the header in front of `out`, whose bytes from [`HEADER`] on are the metadata. Answers the header's CRC.
+/// Writes the header to the start of `out`, which holds the metadata from [`HEADER`] on. Returns the header's CRC.
 pub(crate) fn finish(out: &mut [u8], header: &BlockHeader, salt: u32) -> u32 {
     let meta_crc = crc(salt, &out[HEADER..]);
     let mut bytes = [0u8; HEADER];
@@ -102,7 +103,7 @@ pub(crate) fn finish(out: &mut [u8], header: &BlockHeader, salt: u32) -> u32 {
     sum
 }
 
-/// Zeros after a block of `length` bytes up to the next unit, so that no page is written in part.
+/// Returns the zeros that pad a block of `length` bytes to a whole unit, so that no page is partly written.
 pub(crate) fn padding(length: u64) -> Option<Bytes> {
     let n = (padded(length) - length) as usize;
     (n > 0).then(|| crate::bytes_io::zeros(n))

@@ -1,4 +1,4 @@
-//! Little-endian writing to and checked reading from byte buffers, and the checksum. Nothing here panics on bad input.
+//! Little-endian encoding, bounds-checked decoding, and checksums. Nothing here panics on bad input.
 
 use bytes::Bytes;
 
@@ -15,13 +15,13 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// A length as u32, then the bytes.
+/// Appends a u32 length followed by the bytes.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_u32(out, bytes.len() as u32);
     out.extend_from_slice(bytes);
 }
 
-/// Seven bits a byte, low first, high bit = more follow.
+/// Appends a LEB128 varint: seven bits per byte, lowest first, with the high bit set if more bytes follow.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -30,12 +30,12 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Zeros up to the next multiple of `unit`.
+/// Pads with zeros up to the next multiple of `unit`.
 pub(crate) fn pad_to(out: &mut Vec<u8>, unit: usize) {
     out.resize(out.len().next_multiple_of(unit), 0);
 }
 
-/// The bytes end before the value does, or the value cannot be.
+/// A decoding error: the input is truncated or holds an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -50,17 +50,17 @@ impl<'a> Reader<'a> {
         Reader { rest: bytes }
     }
 
-    /// Whether nothing is left.
+    /// Returns whether all bytes have been read.
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// A reader of what is left.
+    /// Returns a reader for the remaining bytes.
     pub(crate) fn rest(&self) -> Reader<'a> {
         Reader { rest: self.rest }
     }
 
-    /// Bytes left.
+    /// Returns the number of remaining bytes.
     pub(crate) fn left(&self) -> usize {
         self.rest.len()
     }
@@ -122,7 +122,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A source of numbers that look random, from a seed: salts, identities. Not for secrets.
+/// A seeded pseudorandom generator (SplitMix64) for salts and store identities. Not for secrets.
 #[derive(Clone, Debug)]
 pub(crate) struct Draw(u64);
 
@@ -140,13 +140,13 @@ impl Draw {
     }
 }
 
-/// Zeros without an allocation, for padding and for pre-writing; `n` at most [`ZEROS`].
+/// Returns `n` zeros without allocating, for padding and zero-filling. `n` must not exceed [`ZEROS`].
 pub(crate) fn zeros(n: usize) -> Bytes {
     static ZERO: [u8; ZEROS] = [0; ZEROS];
     Bytes::from_static(&ZERO).slice(..n)
 }
 
-/// Most bytes of [`zeros`].
+/// The maximum length that [`zeros`] can return.
 pub(crate) const ZEROS: usize = 256 * 1024;
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
-//! A checkpoint: the fold of the log up to one block, as a file, and how it is taken from the live index
-//! (`docs/formats/journal.md`, "Checkpoints").
+//! A checkpoint stores the state that replaying the log up to one *covered* block would give. This module has its
+//! format and builds it from the live index (`docs/formats/journal.md`, "Checkpoints").
 //!
-//! It is taken in slices while work goes on. A slice tells a queue as it is then, so that later ones may know of blocks
-//! that are not covered. That does no harm, because a start takes in all blocks from the covered one on once more, and
-//! each record but one says what holds afterwards, whatever held before. The one is Relocate, which needs what the entry
-//! was: the index remembers that while a checkpoint is taken, and it is told as an item of its own.
+//! A checkpoint is written in slices while the log keeps growing. Each slice records a queue's current state, so later
+//! slices may reflect blocks beyond the covered one. That is safe because recovery replays all blocks after the covered
+//! one, and replaying a record sets the resulting state regardless of the previous state.
 //!
-//! Must not know: files, when a checkpoint is due.
+//! The exception is Relocate, which needs the body of the entry that it moves. During a checkpoint, the index remembers
+//! those bodies, and each is written as a Moved item.
+//!
+//! This module must not know about files or when a checkpoint is due.
 
 mod header;
 mod item;
@@ -22,11 +24,11 @@ pub(crate) use header::{Header, Moment};
 pub(crate) use item::{Held, Item, Items, put_segments};
 pub(crate) use walk::Walk;
 
-/// Bytes in front of a section: length and sum.
+/// The size of a section's header: its length and checksum.
 pub(crate) const SECTION_HEADER: usize = 8;
 
-/// Fills in the header in front of a section whose items begin at [`SECTION_HEADER`]; answers the sum that the next one
-/// continues.
+/// Writes the header of a section whose items begin at [`SECTION_HEADER`]. `sum` is the previous section's checksum.
+/// Returns this section's checksum, which seeds the next one.
 pub(crate) fn finish_section(section: &mut [u8], sum: u32) -> u32 {
     let items = &section[SECTION_HEADER..];
     let (length, sum) = (items.len() as u32, crc(sum, items));
@@ -35,7 +37,7 @@ pub(crate) fn finish_section(section: &mut [u8], sum: u32) -> u32 {
     sum
 }
 
-/// Takes the sections apart; `None` when they are not what the header says.
+/// Splits `bytes` into sections. Returns `None` if their lengths or checksums do not match the header.
 pub(crate) fn sections<'a>(header: &Header, mut bytes: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let (mut sum, mut sections) = (header.salt, Vec::new());
     if bytes.len() as u64 != header.length {

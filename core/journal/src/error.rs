@@ -1,9 +1,10 @@
-//! Why a journal cannot be opened or go on. Each sentence names the thing, the limit or value, and what to do.
+//! Errors that stop a journal from opening or running. Each message names what failed, the relevant value or limit, and
+//! the next step.
 
 use packhorse_model::QueueName;
 use std::fmt;
 
-/// Ends the errors about damage.
+/// The advice appended to every error about damage.
 const ADVICE: &str = ". Run `packhorse journal verify DIR` to see what is affected. Then restore a backup, or save the rest with \
                       `packhorse journal salvage DIR --to NEW_DIR`";
 
@@ -15,13 +16,13 @@ pub enum JournalError {
         /// The data directory.
         dir: String,
     },
-    /// The directory was written by another version, or is no data directory (exit code 65).
+    /// The directory has an unsupported format version, or is not a data directory (exit code 65).
     OtherFormat {
-        /// The file that tells.
+        /// The file with the unsupported format.
         file: String,
-        /// What was found.
+        /// The format that was found.
         found: String,
-        /// What this program reads.
+        /// The formats that this version supports.
         known: String,
     },
     /// A block that was confirmed is damaged (exit code 65).
@@ -32,24 +33,24 @@ pub enum JournalError {
         offset: u64,
         /// What is wrong there.
         what: String,
-        /// Queues that exist before that place; the damaged block may concern any of them.
+        /// The queues that existed before the damaged block, any of which may be affected.
         queues: Vec<QueueName>,
     },
-    /// No checkpoint can be read, and what it stands for is no longer in the log (exit code 65).
+    /// No checkpoint is readable, and the log that it replaced has been reclaimed (exit code 65).
     CheckpointLost {
         /// A checkpoint has to cover the blocks up to this one.
         covers: u64,
     },
-    /// The disk refused an operation (exit code 70).
+    /// A disk operation failed (exit code 70).
     Fault {
-        /// The operation: "write", "sync" ….
+        /// The operation, such as "write" or "sync".
         op: &'static str,
         /// Path in the data directory.
         path: String,
-        /// The system's words.
+        /// The operating system's error message.
         error: String,
     },
-    /// No room for what a start needs (exit code 70).
+    /// There is not enough disk space to start (exit code 70).
     NoSpace {
         /// Bytes needed.
         needed: u64,

@@ -1,28 +1,29 @@
-//! Disk operations as data: what the journal asks for and what comes back. Names are relative to the data directory.
+//! Disk operations as plain data: the journal's requests and their results. File names are relative to the data
+//! directory.
 //!
-//! Must not know: file handles, threads, time. Whoever drives the journal runs these operations in any order and reports
-//! each one's end; what must happen in order is handed out in order.
+//! This module must not know about file handles, threads or time. The journal's driver may run the operations in any
+//! order, and reports each completion. The journal issues an operation only after those that must precede it.
 
 use bytes::Bytes;
 use std::fmt;
 
-/// A folder of the data directory.
+/// A directory within the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dir {
     /// The data directory itself.
     Root,
     /// Segments in use.
     Journal,
-    /// Spare segments, pre-written.
+    /// Preallocated spare segments.
     Pool,
     /// Large messages.
     Large,
-    /// Large messages that no entry refers to, set aside at a start.
+    /// Large messages that no entry referred to at startup.
     Attic,
 }
 
 impl Dir {
-    /// All folders, parents first.
+    /// All directories, parents first.
     pub const ALL: [Dir; 5] = [Dir::Root, Dir::Journal, Dir::Pool, Dir::Large, Dir::Attic];
 
     /// The path within the data directory; empty for the root.
@@ -36,7 +37,7 @@ impl Dir {
         }
     }
 
-    /// The folder that holds this one.
+    /// Returns the parent directory.
     pub fn parent(self) -> Dir {
         match self {
             Dir::Root | Dir::Journal | Dir::Pool | Dir::Large => Dir::Root,
@@ -48,17 +49,17 @@ impl Dir {
 /// One of the two checkpoint files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Slot {
-    /// The first.
+    /// The file `ckpt.A`.
     A,
-    /// The second.
+    /// The file `ckpt.B`.
     B,
 }
 
 impl Slot {
-    /// Both.
+    /// Both slots.
     pub const ALL: [Slot; 2] = [Slot::A, Slot::B];
 
-    /// The other one.
+    /// Returns the other slot.
     #[must_use]
     pub fn other(self) -> Slot {
         match self {
@@ -73,15 +74,15 @@ impl Slot {
 pub enum FileName {
     /// `STORE`: format and identity.
     Store,
-    /// `STORE.tmp`: being made.
+    /// `STORE.tmp`: the `STORE` file while it is being created.
     StoreTemp,
-    /// `ckpt.A` and `ckpt.B`: checkpoints, written by turns.
+    /// `ckpt.A` and `ckpt.B`: checkpoints, written alternately.
     Checkpoint(Slot),
     /// `journal/<id>.seg`.
     Segment(u32),
     /// `pool/<n>.free`.
     Pool(u32),
-    /// `pool/<n>.tmp`: being pre-written.
+    /// `pool/<n>.tmp`: a spare segment while it is being zero-filled.
     PoolTemp(u32),
     /// `large/<id>`.
     Large(u64),
@@ -96,7 +97,7 @@ pub enum FileName {
 }
 
 impl FileName {
-    /// The folder it is in.
+    /// Returns the directory that contains the file.
     pub fn dir(self) -> Dir {
         match self {
             FileName::Store | FileName::StoreTemp | FileName::Checkpoint(_) => Dir::Root,
@@ -108,7 +109,7 @@ impl FileName {
         }
     }
 
-    /// The file that has this base name in this folder; `None` for a file that is none of ours.
+    /// Parses the base name of a file in `dir`. Returns `None` for a file that does not belong to the journal.
     pub fn parse(dir: Dir, base: &str) -> Option<FileName> {
         let number = |suffix: &str| base.strip_suffix(suffix).and_then(|n| n.parse::<u32>().ok());
         let name = match dir {
@@ -131,7 +132,7 @@ impl FileName {
             Dir::Large => FileName::Large(u64::from_str_radix(base, 16).ok()?),
             Dir::Attic => FileName::Attic(u64::from_str_radix(base, 16).ok()?),
         };
-        // Only the spelling that we write: `1.seg` beside `00000001.seg` would be one segment twice.
+        // Accept only the canonical spelling. Otherwise `1.seg` and `00000001.seg` would name the same segment.
         (name.to_string().rsplit('/').next() == Some(base)).then_some(name)
     }
 }
@@ -158,67 +159,66 @@ impl fmt::Display for FileName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
-/// Which worker an operation is for. Lanes never wait for one another.
+/// The worker that runs an operation. Lanes never wait for one another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Block writes: producers wait for them. At most two in flight.
     Flush,
-    /// Everything else that writes: segments to come, spare segments, large messages, checkpoints.
+    /// All other writes: upcoming and spare segments, large messages and checkpoints.
     Side,
     /// Reads for consumers.
     Read,
 }
 
-/// One operation.
+/// A disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskOp {
-    /// Makes a folder; there already is no error. Before a run only.
+    /// Creates a directory, unless it exists. Used only at startup.
     CreateDir {
-        /// The folder.
+        /// The directory.
         dir: Dir,
     },
-    /// Makes a file that does not exist and gives it `length` bytes of allocated space (0: none).
+    /// Creates a new file and allocates `length` bytes for it.
     Create {
         /// The file.
         name: FileName,
-        /// Bytes; reading them before they are written gives zeros.
+        /// The bytes to allocate, or 0 for none. They read as zeros until they are written.
         length: u64,
     },
-    /// Writes the pieces one after another; with `sync`, then makes the file's data safe (fdatasync).
+    /// Writes `pieces` consecutively, starting at `offset`.
     Write {
         /// The file.
         name: FileName,
-        /// Where the first piece goes, bytes.
+        /// The byte offset of the first piece.
         offset: u64,
         /// The bytes.
         pieces: Vec<Bytes>,
-        /// See above.
+        /// Whether to make the file's data durable afterwards (`fdatasync`).
         sync: bool,
     },
-    /// Makes a file's data safe.
+    /// Makes a file's data durable.
     Sync {
         /// The file.
         name: FileName,
     },
-    /// Drops what the system remembers of a file, as far as it is clean: later reads see what is on the medium. Before a run
-    /// only.
+    /// Evicts a file's clean pages from the page cache, so that later reads come from the device. Used only at startup.
     Uncache {
         /// The file.
         name: FileName,
     },
-    /// Makes a folder's names safe.
+    /// Makes a directory's entries durable.
     SyncDir {
-        /// The folder.
+        /// The directory.
         dir: Dir,
     },
-    /// Gives a file another name.
+    /// Renames a file.
     Rename {
-        /// Old.
+        /// The old name.
         from: FileName,
-        /// New; no file has it.
+        /// The new name, which must not exist.
         to: FileName,
     },
-    /// Removes a file; not there is no error.
+    /// Removes a file, if it exists.
     Unlink {
         /// The file.
         name: FileName,
@@ -227,12 +227,12 @@ pub enum DiskOp {
     Read {
         /// The file.
         name: FileName,
-        /// First byte.
+        /// Offset of the first byte.
         offset: u64,
-        /// Most bytes.
+        /// Maximum number of bytes.
         length: u32,
     },
-    /// Shortens a file. Before a run only.
+    /// Shortens a file. Used only at startup.
     Truncate {
         /// The file.
         name: FileName,
@@ -244,7 +244,7 @@ pub enum DiskOp {
 }
 
 impl DiskOp {
-    /// The operation as a verb, for sentences.
+    /// Returns the operation as a verb, for error messages.
     pub fn verb(&self) -> &'static str {
         match self {
             DiskOp::CreateDir { .. } | DiskOp::Create { .. } => "create",
@@ -259,7 +259,7 @@ impl DiskOp {
         }
     }
 
-    /// What it concerns, for sentences.
+    /// Returns the affected file or directory, for error messages.
     pub fn subject(&self) -> Subject {
         match self {
             DiskOp::CreateDir { dir } | DiskOp::SyncDir { dir } => Subject::Dir(*dir),
@@ -276,10 +276,10 @@ impl DiskOp {
     }
 }
 
-/// What an operation concerns.
+/// The file or directory that an operation affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// A folder.
+    /// A directory.
     Dir(Dir),
     /// A file.
     File(FileName),
@@ -295,12 +295,12 @@ impl fmt::Display for Subject {
     }
 }
 
-/// How an operation ended well.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IoDone {
-    /// It is done.
+    /// The operation completed and returns no data.
     Done,
-    /// Bytes of a read.
+    /// The bytes that were read.
     Read(Bytes),
     /// The result of [`DiskOp::Measure`].
     Measured(Volume),
@@ -318,38 +318,38 @@ impl IoDone {
 /// The file system that holds the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// Its size.
+    /// The total size in bytes.
     pub total_bytes: u64,
     /// Bytes that an unprivileged process can still allocate.
     pub free_bytes: u64,
 }
 
-/// What kind of error.
+/// The category of a disk error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoErrorKind {
     /// The file system is full.
     NoSpace,
-    /// The file is not there.
+    /// The file does not exist.
     NotFound,
-    /// Anything else.
+    /// Any other error.
     Other,
 }
 
-/// How an operation failed.
+/// The error of a failed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IoError {
-    /// What kind.
+    /// The category of the error.
     pub kind: IoErrorKind,
-    /// The system's words.
+    /// The operating system's error message.
     pub text: String,
 }
 
 /// An operation's result.
 pub type IoResult = Result<IoDone, IoError>;
 
-/// Runs operations to their end, one by one: what recovery uses before a run.
+/// Runs disk operations synchronously, one at a time. Recovery uses it at startup.
 pub trait BlockingDisk {
-    /// Names and sizes in bytes of our files in a folder; an absent folder is empty.
+    /// Lists the journal's files in `dir` with their sizes in bytes. A missing directory counts as empty.
     fn list(&mut self, dir: Dir) -> Result<Vec<(FileName, u64)>, IoError>;
 
     /// Runs one operation.

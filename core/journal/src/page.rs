@@ -4,7 +4,7 @@
 //! The bytes of a page never change. A [`Page`] records what has happened to its entries since they were written, so that
 //! acknowledgements and returns need no read.
 //!
-//! Must not know: files, blocks, when a page is written or read.
+//! This module must not know about files, blocks, or when a page is written or read.
 
 mod codec;
 mod directory;
@@ -95,13 +95,13 @@ pub(crate) struct Usage {
 /// Changes to the counts that the page's bytes state.
 #[derive(Clone, Debug, Default)]
 struct Changes {
-    /// Inclusive ranges that starts found marked as dispatched, and how often.
+    /// Inclusive ranges that recovery found marked as dispatched, each with the number of startups that found it.
     marks: Vec<(Sequence, Sequence, u32)>,
     /// Returns since the last start. They override the marks.
     returns: BTreeMap<Sequence, Redelivery>,
 }
 
-/// What memory and checkpoints hold of a page.
+/// A page's directory entry: the part of it that is kept in memory and in checkpoints.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     pub(crate) extent: Extent,
@@ -120,7 +120,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Describes the page that holds these entries, which are ascending and at least one.
+    /// Creates the directory entry for a page of `entries`, which must be ascending and not empty.
     pub(crate) fn new(extent: Extent, entries: &[Entry]) -> Page {
         let mut summaries: [Summary; 10] = std::array::from_fn(|level| Summary::new(level as u8));
         let mut usage: Vec<Usage> = Vec::new();
@@ -207,8 +207,8 @@ impl Page {
         returns.insert(sequence, back);
     }
 
-    /// Returns the page with exact figures, unless it is empty, and the entries that leave it for memory: those that were
-    /// returned and those that `extract` selects.
+    /// Recomputes the page's statistics. Returns the refreshed page unless it is empty, and the entries that move from
+    /// it to memory: those that were returned and those that `extract` selects.
     pub(crate) fn refresh(
         &self,
         bytes: &[u8],
@@ -228,7 +228,7 @@ impl Page {
         Ok(((!kept.is_empty()).then(|| Page { changes, ..Page::new(self.extent, &kept) }), extracted))
     }
 
-    /// What the queue learns at a start. The page must not be stale.
+    /// Returns the page as recovery reports it to the queue. The page must not be stale.
     pub(crate) fn recovered(&self, queue: QueueId) -> RecoveredPage {
         let mut page = RecoveredPage::new(queue);
         page.sequences = self.members.ranges().map(|(first, last)| first..last + 1).collect();

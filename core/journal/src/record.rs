@@ -1,7 +1,7 @@
-//! Records: how operations look in a block's metadata (`docs/formats/journal.md`, "Records"). Encoding runs on the shard's
-//! thread before any lock; decoding is the one way back, for the live index and for recovery alike.
+//! Encodes operations as the records of a block's metadata (`docs/formats/journal.md`, "Records"). Encoding runs on the
+//! shard's thread without a lock. The live index and recovery share one decoder.
 //!
-//! Must not know: blocks, places, files. Offsets of bodies are relative to the batch's content.
+//! This module must not know about blocks, disk locations or files. Body offsets are relative to the batch's content.
 
 pub(crate) mod lanes;
 pub(crate) mod transactions;
@@ -61,9 +61,10 @@ mod meta {
 const VOLATILE: u8 = 1;
 const LARGE: u8 = 2;
 const OVERLAY: u8 = 4;
-/// Of a DispatchMark: the earlier ones are void. Its count is 0, so a reader without this flag ignores the record.
+/// Flag of a DispatchMark record: the queue's earlier marks are void. The count is 0, so a reader that does not know
+/// the flag ignores the record.
 const CLEARS_MARKS: u8 = 1;
-/// Of a Producer: a message is stored.
+/// Flag of a Producer record: the number of a stored message follows.
 const STORED: u8 = 1;
 
 /// Bytes of an Enqueue record without large content.
@@ -72,25 +73,25 @@ pub(crate) const ENQUEUE_BYTES: usize = 64;
 pub(crate) const BATCH_BYTES: usize = 24;
 pub(crate) const PAGE_BYTES: usize = 32;
 
-/// A batch made ready for a block: metadata, and content in pieces that are written as they are.
+/// An encoded batch, ready to be added to a block: its metadata, and its content in pieces that are written unchanged.
 #[derive(Debug)]
 pub struct Encoded {
     pub(crate) meta: Vec<u8>,
     pub(crate) pieces: Vec<Bytes>,
     pub(crate) content: u32,
     pub(crate) urgent: bool,
-    /// Large messages that it refers to; mostly none.
+    /// The large messages that the batch refers to. Usually empty.
     pub(crate) large: Vec<LargeId>,
-    /// Entries that it relocates, whose pages the index must read first.
+    /// The entries that the batch relocates. The index must read their pages before it applies the batch.
     pub(crate) relocated: Vec<EntryKey>,
 }
 
 impl Encoded {
-    /// Encodes a batch and sums its bodies. Needs no lock.
+    /// Encodes a batch and computes the checksums of its bodies. Needs no lock.
     ///
     /// # Panics
-    /// When an operation names bytes outside its batch, or the batch holds 2 GiB: the caller's mistake, and half a batch
-    /// must not be written.
+    /// If an operation refers to bytes outside its batch, or the content reaches 2 GiB. Both are bugs in the caller,
+    /// and a partial batch must never be written.
     #[must_use]
     pub fn new(batch: Batch) -> Encoded {
         let urgent = batch.urgent();
@@ -156,16 +157,16 @@ impl Encoded {
     }
 }
 
-/// How the run before a start ended.
+/// How the previous run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// In a way that no message is blamed for: the log's last block is [`stop_meta`], or the process was killed.
+    /// No message is blamed: the log's last block is [`stop_meta`], or the process was killed.
     Stop,
-    /// Otherwise, as far as can be known not before this broker time, ms.
+    /// The process crashed, at or after this broker time in ms.
     Crash(u64),
 }
 
-/// The metadata of the block that ends a log in order.
+/// Returns the metadata of the block that records a graceful shutdown.
 pub(crate) fn stop_meta() -> Vec<u8> {
     let mut out = Vec::with_capacity(8);
     let start = open(&mut out, code::META, meta::STOP, 0, 0);
@@ -173,7 +174,8 @@ pub(crate) fn stop_meta() -> Vec<u8> {
     out
 }
 
-/// The metadata of a Start block: this run exists, the one before it ended so, and each queue's numbers jump.
+/// Returns the metadata of the Start block of `run`. It records how the previous run ended, and reserves `jump` more
+/// sequence numbers for every queue.
 pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
     let mut out = Vec::new();
     let batch = open(&mut out, code::BATCH, 0, 0, 0);
@@ -245,7 +247,8 @@ pub(crate) fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-/// Whether a planted fault forgets the last of these records: of several, and one about a message.
+/// Returns whether the planted fault drops the last operation. It applies only to a message operation in a batch of
+/// several.
 fn planted_at(ops: &[Op]) -> bool {
     let message = |op: &Op| matches!(op, Op::Enqueue { .. } | Op::Acknowledge { .. } | Op::Redeliver { .. });
     ops.len() > 1 && ops.last().is_some_and(message) && planted(Planted::DropLastRecord)
@@ -407,7 +410,7 @@ pub(crate) fn put_head(out: &mut Vec<u8>, head: &Head) {
 /// Bits of the settings' first byte.
 const DURABLE: u8 = 1;
 const LIMITED: u8 = 2;
-/// Stands for no limit.
+/// The stored value for "no limit".
 const NO_LIMIT: u64 = u64::MAX;
 
 pub(crate) fn put_settings(out: &mut Vec<u8>, settings: &QueueSettings) {
@@ -426,7 +429,7 @@ pub(crate) fn put_settings(out: &mut Vec<u8>, settings: &QueueSettings) {
     }
 }
 
-/// A bit of a dead letter's reason.
+/// Flag in a dead letter's reason byte: the entry is still in its source queue.
 const LEAVING: u8 = 0x80;
 
 pub(crate) fn put_overlay(out: &mut Vec<u8>, overlay: &Overlay) {
@@ -443,7 +446,7 @@ pub(crate) fn put_overlay(out: &mut Vec<u8>, overlay: &Overlay) {
     }
 }
 
-/// Where an Enqueue's content is, within its batch.
+/// The location of an enqueued message's content: a range of its batch's content, or a large-message file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Where {
     Body { offset: u32, length: u32, crc: u32 },
@@ -453,7 +456,7 @@ pub(crate) enum Where {
 /// A decoded record.
 #[derive(Debug)]
 pub(crate) enum Record<'a> {
-    /// A batch begins; its records follow.
+    /// The start of a batch, whose records follow.
     Batch {
         content: u32,
     },
@@ -537,7 +540,7 @@ pub(crate) enum Record<'a> {
     },
 }
 
-/// A count, and for each range two varints.
+/// Appends a count, then two varints per range: its distance from the previous range, and last minus first.
 pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: impl Iterator<Item = (Sequence, Sequence)>) {
     let start = out.len();
     put_u32(out, 0);
@@ -551,7 +554,7 @@ pub(crate) fn put_ranges(out: &mut Vec<u8>, ranges: impl Iterator<Item = (Sequen
     out[start..start + 4].copy_from_slice(&count.to_le_bytes());
 }
 
-/// The ranges of an Acknowledge record, (first, last), closed.
+/// An iterator over encoded inclusive ranges (first, last), as in an Acknowledge record.
 #[derive(Clone, Debug)]
 pub(crate) struct Ranges<'a> {
     reader: Reader<'a>,
@@ -560,7 +563,7 @@ pub(crate) struct Ranges<'a> {
 }
 
 impl<'a> Ranges<'a> {
-    /// The ranges that [`put_ranges`] wrote, up to the record's end.
+    /// Starts reading the ranges that [`put_ranges`] wrote.
     pub(crate) fn new(mut reader: Reader<'a>) -> Result<Ranges<'a>, Malformed> {
         let left = reader.u32()?;
         Ok(Ranges { reader, left, before: 0 })
@@ -653,7 +656,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             meta::START => {
                 let _run = r.u64()?;
                 let jump = r.u64()?;
-                // Version 1 did not say how the run before had ended.
+                // Version 1 did not record how the previous run ended.
                 let (crashed, at_ms) = if r.is_empty() { (1, 0) } else { (r.u64()?, r.u64()?) };
                 Record::Start { jump, before: if crashed == 0 { End::Stop } else { End::Crash(at_ms) } }
             }

@@ -31,7 +31,7 @@ pub(crate) enum Stage {
         after: Option<PageKey>,
         last: Sequence,
     },
-    /// The part of a branch after this one is next.
+    /// Scrubbing in-doubt branches, continuing after this part.
     Branches(Option<(TxnId, QueueId)>),
 }
 
@@ -42,7 +42,7 @@ pub(crate) enum Subject {
     Branch(TxnId, Vec<Arc<Vec<Kept>>>),
 }
 
-/// Some messages of one queue, or nothing.
+/// One step of the scrub: some messages of one queue, or no work.
 #[derive(Debug)]
 pub struct ScrubStep {
     pub(crate) store: [u8; 16],

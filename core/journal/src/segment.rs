@@ -3,48 +3,48 @@
 use crate::block::UNIT;
 use crate::bytes_io::{Reader, crc, pad_to, put_u32, put_u64};
 
-/// The version of all formats in a data directory: what is written.
+/// The format version that this program writes, for all files in a data directory.
 pub(crate) const VERSION: u32 = 7;
-/// What can be read.
+/// The format versions that this program reads.
 pub(crate) const READS: core::ops::RangeInclusive<u32> = 1..=VERSION;
-/// … in words.
+/// [`READS`] as text, for error messages.
 pub(crate) const KNOWN: &str = "formats 1 to 7";
 const _: () = assert!((KNOWN.as_bytes()[KNOWN.len() - 1] - b'0') as u32 == VERSION, "KNOWN names the current version");
 
 const SEGMENT_MAGIC: &[u8; 8] = b"phSEGMNT";
 const STORE_MAGIC: &[u8; 8] = b"phSTORE\n";
 
-/// Bytes of a header that are summed, its CRC behind them.
+/// The number of header bytes that the CRC covers. The CRC follows them.
 const SUMMED: usize = 72;
 
-/// A segment's header: the first 4 KiB; what is used fits in one sector, which a disk writes whole or not at all.
+/// A segment's header, in its first 4 KiB. The fields fit in one sector, which a disk writes atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) store: [u8; 16],
     pub(crate) id: u32,
     pub(crate) salt: u32,
-    /// The start of the store that made it.
+    /// The run that created the segment.
     pub(crate) run: u32,
-    /// Made by a start: older segments hold nothing from block `first` on.
+    /// Whether recovery created the segment, which voids the blocks from `first` on in older segments.
     pub(crate) cut: bool,
-    /// No block below this one is in the segment; for a cut exactly the first.
+    /// A lower bound for the number of the segment's first block. Exact if `cut` is set.
     pub(crate) first: u64,
-    /// Bytes of the file.
+    /// The file size in bytes.
     pub(crate) size: u64,
-    /// Lowest block that a checkpoint must cover once segments before this one are gone; 1 = none is gone.
+    /// The block up to which a checkpoint is required because earlier segments were reclaimed, or 1 if none were.
     pub(crate) covers: u64,
 }
 
-/// What a segment's first bytes say.
+/// The result of decoding a segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderState {
-    /// Never used.
+    /// All zeros: the segment was never used.
     Blank,
-    /// Whole.
+    /// A valid header.
     Valid(SegmentHeader),
-    /// Another version of the format.
+    /// An intact header of an unsupported format version.
     Version(u32),
-    /// Neither.
+    /// Neither blank nor intact.
     Damaged,
 }
 
@@ -96,7 +96,7 @@ impl SegmentHeader {
     }
 }
 
-/// The STORE file's content.
+/// Encodes the STORE file.
 pub(crate) fn encode_store(uuid: [u8; 16]) -> Vec<u8> {
     let mut out = Vec::with_capacity(32);
     out.extend_from_slice(STORE_MAGIC);
@@ -107,7 +107,7 @@ pub(crate) fn encode_store(uuid: [u8; 16]) -> Vec<u8> {
     out
 }
 
-/// Reads the STORE file: the store's identity, or what is wrong in words.
+/// Decodes the STORE file. Returns the store's identity, or a description of what was found instead.
 pub(crate) fn decode_store(bytes: &[u8]) -> Result<[u8; 16], String> {
     let mut r = Reader::new(bytes);
     let magic = r.take(8);

@@ -12,7 +12,7 @@ use crate::segment::encode_store;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A moment of a running log, see [`crate::Log::begin_snapshot`].
+/// The state of a running log at one instant. See [`crate::Log::begin_snapshot`].
 #[derive(Debug)]
 pub struct Snapshot {
     pub(crate) head: LogHead,
@@ -27,12 +27,12 @@ pub struct Snapshot {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct SnapshotFile {
-    /// Its name.
+    /// The file's name.
     pub name: FileName,
-    /// It begins with this many bytes of the store's file of that name. The file of a large message may be shorter or
-    /// gone, if no entry refers to it.
+    /// The file begins with this many bytes of the store's file of the same name. A large message's file may be shorter
+    /// or missing if no entry refers to it.
     pub copied_bytes: u64,
-    /// The rest of its content.
+    /// The bytes that follow the copied ones.
     pub suffix: Bytes,
 }
 
@@ -55,7 +55,7 @@ impl Snapshot {
         for name in self.segments.iter().filter(|id| **id != self.head.segment).map(|id| FileName::Segment(*id)) {
             files.push(copied((name, *sizes.get(&name).ok_or_else(|| error(format!("{name} is missing")))?)));
         }
-        // The last segment ends like one that a start has trimmed.
+        // End the last segment as recovery would after trimming it.
         let name = FileName::Segment(self.head.segment);
         files.push(SnapshotFile { name, copied_bytes: self.end, suffix: zeros(TRIM_MARGIN as usize) });
         if let Some(bytes) = checkpoint {

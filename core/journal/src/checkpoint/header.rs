@@ -6,42 +6,44 @@ use crate::index::Place;
 use crate::segment::{READS, VERSION};
 
 const MAGIC: &[u8; 8] = b"phCHECKP";
-/// Bytes of the header that are summed.
+/// The number of header bytes that the CRC covers.
 pub(super) const SUMMED: usize = 136;
 
-/// A flag of the header: the covered block ends a run in order.
+/// Header flag: the covered block records a graceful shutdown.
 const STOPPED: u64 = 1;
 
-/// Where the log is when a checkpoint begins: all that it covers.
+/// The position of the log when a checkpoint begins, up to which the checkpoint replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) store: [u8; 16],
-    /// The start that is running.
+    /// The number of the current run.
     pub(crate) run: u32,
-    /// The last block handed out: blocks up to it are covered, and a start reads from the next one on. And its chain.
+    /// The covered block: the last one issued. Recovery replays from the next block on. `chain` is this block's header
+    /// CRC.
     pub(crate) block: u64,
     pub(crate) chain: u32,
-    /// Where the next block is, or in the segment after.
+    /// The position after the covered block. The next block is there, or at the start of the next segment.
     pub(crate) place: Place,
     pub(crate) broker_ms: u64,
     pub(crate) wall_ms: i64,
-    /// That block ends the run in order.
+    /// Whether the covered block records a graceful shutdown.
     pub(crate) stopped: bool,
 }
 
-/// A checkpoint's header: in the first 4 KiB of its file, within one sector; written when all else is safe.
+/// A checkpoint's header. It lies within the first sector of the file's first 4 KiB, and is written after everything
+/// else is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) moment: Moment,
-    /// + 1 each checkpoint of a store.
+    /// The checkpoint's number. A store numbers its checkpoints consecutively.
     pub(crate) number: u64,
     pub(crate) salt: u32,
-    /// The last block that a slice may know of: known to be durable.
+    /// The last block that any slice may reflect. It is durable before this header is written.
     pub(crate) seen: u64,
     pub(crate) next_queue: u64,
-    /// Bytes of all sections.
+    /// The total size of all sections, in bytes.
     pub(crate) length: u64,
-    /// The last section's sum, continued from all before it.
+    /// The last section's checksum, which is chained through all earlier sections.
     pub(crate) sum: u32,
 }
 
@@ -75,7 +77,7 @@ impl Header {
         out
     }
 
-    /// Reads a header; `None` when it is not whole. A version of its own is told.
+    /// Decodes a header. Returns `None` if it is corrupt, and its version as the error if that is unsupported.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Result<Header, u32>> {
         let mut r = Reader::new(bytes);
         let (magic, version, _) = (r.take(8).ok()?, r.u32().ok()?, r.u32().ok()?);

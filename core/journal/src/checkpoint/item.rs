@@ -1,4 +1,4 @@
-//! Items: what a checkpoint says, one fact each.
+//! The items of a checkpoint, each of which stores one piece of state.
 
 use super::transactions;
 use crate::bytes_io::{Malformed, Reader, put_u32, put_u64};
@@ -26,20 +26,20 @@ const LARGE: u8 = 2;
 const OVERLAY: u8 = 4;
 const SUSPECT: u8 = 8;
 
-/// A segment with something live in it.
+/// A segment that the checkpoint refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) id: u32,
     pub(crate) salt: u32,
-    /// It holds no block from this one on.
+    /// The first block number beyond the segment.
     pub(crate) end: u64,
-    /// Entries to be found in it.
+    /// The number of listed entries whose Enqueue records are in the segment.
     pub(crate) listed: u64,
-    /// Pages, and bodies of other entries and of messages that transactions add, that it holds.
+    /// The number of pages and other bodies in the segment, including those that transactions add.
     pub(crate) whole: u64,
 }
 
-/// One fact of a checkpoint.
+/// One decoded item of a checkpoint.
 #[derive(Debug)]
 pub(crate) enum Item<'a> {
     Queue {
@@ -51,19 +51,19 @@ pub(crate) enum Item<'a> {
         queue: QueueId,
         ranges: Ranges<'a>,
     },
-    /// An entry with all that is to be known of it.
+    /// An entry with its complete state.
     Entry {
         key: EntryKey,
         head: Head,
         stored: Stored,
         note: Note,
     },
-    /// What happened to a listed entry.
+    /// The counts and overlay of a listed entry.
     Numbers {
         key: EntryKey,
         note: Note,
     },
-    /// What an entry was that a block behind the covered one moves.
+    /// The body of an entry that is relocated after the covered block.
     Moved {
         key: EntryKey,
         stored: Stored,
@@ -78,18 +78,18 @@ pub(crate) enum Item<'a> {
         queue: QueueId,
         entries: Vec<Paged>,
     },
-    /// A branch, but for its operations.
+    /// A branch, without its operations.
     Branch {
         txn: TxnId,
         branch: Branch,
     },
-    /// So many records of operations went ahead in a queue.
+    /// The number of TxOps records that a transaction has written ahead in a queue.
     Ahead {
         txn: TxnId,
         queue: QueueId,
         records: u32,
     },
-    /// Operations, behind those told before: of a branch, or ahead.
+    /// Operations to append to a branch (`in_doubt`) or to a part that was written ahead.
     Operations {
         txn: TxnId,
         queue: QueueId,
@@ -228,7 +228,7 @@ pub(super) fn flags(stored: Option<&Stored>, note: Option<&Note>) -> u8 {
     flag(large, LARGE) | flag(overlay, OVERLAY) | flag(suspect, SUSPECT)
 }
 
-/// The table of segments, which ends a checkpoint.
+/// Writes the table of segments, which ends a checkpoint.
 pub(crate) fn put_segments(out: &mut Vec<u8>, held: impl Iterator<Item = Held>) {
     for Held { id, salt, end, listed, whole } in held {
         let start = open(out, code::SEGMENT, 0, 0, 0);

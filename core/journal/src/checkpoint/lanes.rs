@@ -1,4 +1,4 @@
-//! What a checkpoint says of lanes and origins.
+//! The checkpoint items for lanes and origins.
 
 use super::item::code;
 use crate::bytes_io::put_u64;

@@ -1,4 +1,4 @@
-//! Checkpoints inside the crate: what the walk tells, slice by slice, and what a start makes of it.
+//! Unit tests of checkpoints: what the walk writes, slice by slice, and what recovery rebuilds from it.
 
 mod compaction;
 mod lanes;
@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 /// Broker time of crashes, ms.
 const CRASH_MS: u64 = 50_000;
 
-/// So little that much is forgotten.
+/// Limits low enough that the histories evict a lot of state.
 const REMEMBER: Remember = Remember {
     branches_ms: 60,
     branches_max: 3,
@@ -40,13 +40,13 @@ const REMEMBER: Remember = Remember {
     ids_max: 4,
 };
 
-/// The block of the third start.
+/// The block that starts the third run.
 const FIRST: usize = 12;
 
 /// Metadata of a block, and where its content begins.
 type Block = (Vec<u8>, Place);
 
-/// Random blocks of all operations; four blocks a segment.
+/// Generates random blocks with all kinds of operations, four blocks per segment.
 struct History {
     draw: Draw,
     next: BTreeMap<u64, u64>,
@@ -193,7 +193,7 @@ fn place(n: u32) -> Place {
     Place { segment: n / 4 + 1, offset: n % 4 * 4096 + 4096 }
 }
 
-/// The items of a whole checkpoint: slices of `most` entries, between which `between` happens.
+/// Returns the items of a complete checkpoint, taken in slices of `most` entries. Calls `between` between slices.
 fn take(index: &mut Index, boundary: Place, most: usize, mut between: impl FnMut(&mut Index)) -> (Vec<u8>, Walk) {
     let mut walk = Walk::new(index, boundary);
     let mut out = Vec::new();
@@ -210,7 +210,7 @@ fn take(index: &mut Index, boundary: Place, most: usize, mut between: impl FnMut
     (out, walk)
 }
 
-/// The fold of a checkpoint and the blocks behind it.
+/// Loads a checkpoint and replays the blocks that follow it.
 fn fold(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> Fold {
     let mut fold = Fold::new(REMEMBER);
     let held = fold.load(next_queue, &[items]).unwrap();
@@ -221,7 +221,7 @@ fn fold(next_queue: u64, items: &[u8], file: &PageFile, tail: &[Block]) -> Fold 
     fold
 }
 
-/// What queues are told, and every place.
+/// Returns the recovered state, the location of every body, and the index.
 fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<String>, Index) {
     let mut index = Index::new(1);
     let (recovered, _) = fold.finish(&mut index, 2, 0);
@@ -235,7 +235,7 @@ fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<
     (recovered, places, index)
 }
 
-/// A start after a crash.
+/// Returns the Start record of a run that follows a crash.
 fn start(run: u32) -> Vec<u8> {
     start_meta(run, RESERVE, End::Crash(CRASH_MS))
 }
@@ -243,12 +243,13 @@ fn start(run: u32) -> Vec<u8> {
 #[test]
 fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
     let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) = (0, 0, 0, 0, [0; 3], 0);
-    // Items of transactions, by kind; and what was recovered of them.
+    // Coverage counters: checkpoint items by kind, and recovered transaction state by kind.
     let (mut items_of, mut told) = ([0; 11], [0; 6]);
     let mut compacted = 0;
     for seed in 0..1400 {
         let mut history = History { draw: Draw::new(seed), with_lanes: seed >= 640, ..empty() };
-        // Two runs that ended in a crash, and the start after; the third is the one in which the checkpoint is taken.
+        // The checkpoint is taken in the third of four runs. The first three end in a crash or, for the highest seeds,
+        // a kill.
         let starts = [(2, 6), (3, FIRST), (4, 39)];
         let blocks = (0..40).map(|n| match starts.iter().find(|(_, at)| *at == n) {
             Some((run, _)) => {
@@ -263,7 +264,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
         let most = 1 + history.below(4) as usize;
         let mut before = Fold::new(REMEMBER);
         all[..=FIRST].iter().for_each(|(meta, content)| before.apply(meta, *content).unwrap());
-        // Transactions are taken in by slices, some of which come between those of the checkpoint.
+        // The index applies transactions in slices, some of which fall between the checkpoint's slices.
         let mut slices = Draw::new(seed + 1);
         let mut index = Index::new(2);
         index.set_slice(1 + (slices.next() % 3) as usize);
@@ -316,7 +317,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
                 _ => {}
             }
         }
-        // A queue made in a block behind counts as well when that block is taken in.
+        // A queue that is created after the covered block is accounted for again when its block is replayed.
         let next_queue = index.next_queue();
         let mut whole = Fold::new(REMEMBER);
         all.iter().for_each(|(meta, content)| whole.apply(meta, *content).unwrap());
@@ -342,7 +343,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
         let (found, found_places, mut index) = facts(again, &file, history.queues);
         assert_eq!(found, expected, "seed {seed}");
         assert_eq!(found_places, places, "seed {seed}");
-        // What a start has made of it makes the same checkpoint again.
+        // A checkpoint of the recovered index must give the same state again.
         let (items, walk) = take(&mut index, place(40), most, |_| {});
         for segment in 0..12 {
             assert_eq!(index.live_in(segment), walk.held(segment), "seed {seed}");
@@ -376,7 +377,7 @@ fn a_long_line_costs_a_few_bytes() {
     PageFile::default().write(&mut index, 1);
     let (items, _) = take(&mut index, place(1_000_000), 8192, |_| {});
     assert!(items.len() < 1000, "{} bytes", items.len());
-    // Every other one is gone: the worst that runs can meet.
+    // Acknowledge every other entry, which is the worst case for encoding ranges.
     let mut batch = Batch::default();
     (0..50_000).for_each(|n| batch.acknowledge(queue, 2 * n));
     index.apply(&Encoded::new(batch).meta, place(4), &mut Vec::new()).unwrap();
@@ -432,7 +433,7 @@ fn sections_are_whole_and_in_order_or_not_there() {
         assert_eq!(sections(&header, &bad), None, "bit {bit}");
     }
     assert_eq!(sections(&header, &bytes[..bytes.len() - 8]), None);
-    // Another checkpoint's sections in the same file.
+    // Sections left in the file by another checkpoint have a different salt.
     assert_eq!(sections(&Header { salt: 99, ..header }, &bytes), None);
 }
 
@@ -486,7 +487,7 @@ fn a_big_branch_is_told_in_slices_while_it_ends() {
             }
         }
         slices += 1;
-        // It ends after the first slice, and is told on as it was.
+        // The branch is rolled back after the first slice, but the checkpoint still records it as it was.
         if !std::mem::replace(&mut ended, true) {
             let decide = Decide { xid: xid.clone(), commit: false, numbers: Vec::new(), at_ms: 1 };
             apply(&mut index, Op::Decide(Box::new(decide)), Batch::default());

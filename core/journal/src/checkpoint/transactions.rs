@@ -1,5 +1,5 @@
-//! What a checkpoint says of transactions: as it was when the checkpoint was begun, for what a record does to a transaction depends
-//! on what was there before.
+//! The checkpoint items for transactions. They reflect the moment at which the checkpoint began, because the effect of
+//! a transaction record depends on the state before it.
 
 use super::item::{Item, put_stored, stored};
 use super::walk::SLICE_BYTES;
@@ -31,9 +31,9 @@ const COMMITTED: u8 = 1;
 const DECIDED: u8 = 2;
 const IN_DOUBT: u8 = 1;
 
-/// A branch costs a slice as much as so many entries.
+/// A branch counts as this many entries towards a slice's budget.
 const BRANCH_COST: usize = 8;
-/// About the bytes of an operation.
+/// The approximate size of an encoded operation, in bytes.
 const OPERATION_BYTES: usize = 48;
 
 pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<'a>, Malformed> {
@@ -86,7 +86,7 @@ fn lost(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
     Ok(LostPart { queue, who: r.text()?.into(), reason: r.text()?.into(), wall_ms })
 }
 
-/// Operations that are still to be told.
+/// A list of operations that is not yet completely written.
 #[derive(Debug)]
 struct List {
     txn: TxnId,
@@ -96,14 +96,15 @@ struct List {
     from: usize,
 }
 
-/// How far the telling of transactions is.
+/// The progress of writing the transaction items.
 #[derive(Debug, Default)]
 pub(super) struct Telling {
     lists: VecDeque<List>,
 }
 
 impl Telling {
-    /// Tells more, as long as there are looks left at entries and room in the slice; true: all is told. Bodies are counted in `whole`.
+    /// Writes more items while the entry budget `looks` and the slice's size allow. Returns true once all are written.
+    /// Counts the referenced bodies per segment in `whole`.
     pub(super) fn go_on(
         &mut self,
         transactions: &mut Transactions,
@@ -123,7 +124,8 @@ impl Telling {
         false
     }
 
-    /// Tells the next thing, but for its operations; false: no look is left, or there is none.
+    /// Writes the next item, and queues its operations for later. Returns false if the budget is used up or no item is
+    /// left.
     fn next(&mut self, transactions: &mut Transactions, looks: &mut usize, out: &mut Vec<u8>) -> bool {
         if let Some((txn, branch)) = transactions.branches.tell(looks) {
             *looks = looks.saturating_sub(BRANCH_COST);
@@ -174,7 +176,7 @@ impl Telling {
 }
 
 impl List {
-    /// Tells the next operations; true: these are the last.
+    /// Writes as many operations as fit in the slice. Returns true if the list is complete.
     fn tell(&mut self, looks: &mut usize, out: &mut Vec<u8>, whole: &mut Tally) -> bool {
         let mut room = SLICE_BYTES.saturating_sub(out.len());
         let fits = |work: &&Kept| {
@@ -210,7 +212,7 @@ impl List {
     }
 }
 
-/// About its length when it is told.
+/// Estimates the encoded size of an operation.
 fn bytes(work: &Kept) -> usize {
     let overlay = match work {
         Work::Remove { redelivery: Some(back), .. } => back.overlay.as_deref(),

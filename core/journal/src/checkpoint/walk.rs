@@ -1,4 +1,4 @@
-//! The walk through the index that makes a checkpoint's sections of it, a slice at a time.
+//! Walks the index and writes it as checkpoint sections, one slice at a time.
 
 use super::item::{code, flags, put_numbers, put_stored};
 use super::lanes::{put_lane_items, put_origins_item};
@@ -12,48 +12,48 @@ use crate::tally::Tally;
 use crate::values::ValueKey;
 use packhorse_model::{EntryKey, LaneId, QueueId, Sequence};
 
-/// Queues that a slice looks at.
+/// Maximum queues, or other steps of the walk, per slice.
 const SLICE_QUEUES: usize = 512;
-/// A note, page, lane or value counts as so many entries.
+/// A note, page, lane or value counts as this many entries towards a slice's budget.
 const NOTE_COST: usize = 8;
 /// Maximum runs of origins in one item.
 const ORIGIN_RUNS: usize = 256;
-/// Bytes after which a slice ends.
+/// A slice ends once it reaches this many bytes.
 pub(super) const SLICE_BYTES: usize = 128 * 1024;
 
-/// Where a walk is.
+/// The position of a walk: what it writes next.
 #[derive(Clone, Debug)]
 enum At {
-    /// Transactions, as they were at the beginning.
+    /// The transactions, as they were when the walk began.
     Transactions,
-    /// The queue after this one is next.
+    /// The queue after this one.
     After(Option<QueueId>),
-    /// The page after this one is next.
+    /// The queue's page after this one.
     Pages {
         queue: QueueId,
         after: Option<PageKey>,
     },
-    /// Entries in memory, from a number on.
+    /// The queue's entries in memory, from this sequence number on.
     Entries {
         queue: QueueId,
         from: Sequence,
     },
-    /// Origins from a number on.
+    /// The queue's origins, from this sequence number on.
     Origins {
         queue: QueueId,
         from: Sequence,
     },
-    /// The lane after this one is next.
+    /// The lane after this one.
     Lanes(Option<LaneId>),
-    /// The keyed value after this one is next.
+    /// The keyed value after this one.
     Values(Option<ValueKey>),
     Done,
 }
 
-/// Walks through the index and makes sections of it.
+/// An incremental walk over the index that produces a checkpoint's items.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    /// Entries stored beyond this place are told by the blocks that are not covered.
+    /// The end of the covered block. Entries stored beyond it are left out, because replay restores them.
     boundary: Place,
     at: At,
     telling: Telling,
@@ -61,28 +61,29 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
-    /// Begins; from now on the index remembers moves, and what transactions are now.
+    /// Starts a walk. From now on, the index remembers relocated entries and the current state of the transactions.
     pub(crate) fn new(index: &mut Index, boundary: Place) -> Walk {
         index.watch(true);
         Walk { boundary, at: At::Transactions, telling: Telling::default(), whole: Tally::default() }
     }
 
-    /// Whether all queues have been told.
+    /// Returns whether the whole index has been written.
     pub(crate) fn done(&self) -> bool {
         matches!(self.at, At::Done)
     }
 
-    /// Segments with something live, as far as it was told.
+    /// Returns the number of bodies and pages in `segment` that the items so far refer to.
     pub(crate) fn held(&self, segment: u32) -> u64 {
         self.whole.get(segment)
     }
 
-    /// Numbers of all segments with something live.
+    /// Returns the ids of all segments that the items so far refer to.
     pub(crate) fn segments(&self) -> impl Iterator<Item = u32> + '_ {
         self.whole.iter().map(|(id, _)| id)
     }
 
-    /// The next slice, appended to a section: it looks at `most` entries, fewer if there are many queues or bytes.
+    /// Appends the next slice to a section. It visits up to `most` entries, or fewer if it reaches the limit on queues
+    /// or bytes.
     pub(crate) fn slice(&mut self, index: &mut Index, out: &mut Vec<u8>, most: usize) {
         let (mut queues, mut entries) = (SLICE_QUEUES, most);
         while queues > 0 && entries > 0 && out.len() < SLICE_BYTES {
@@ -145,7 +146,7 @@ impl Walk {
         out: &mut Vec<u8>,
     ) {
         self.at = At::Entries { queue: id, from: 0 };
-        // A queue that is gone in the meantime is gone in what follows the covered block, too.
+        // If the queue was deleted meanwhile, replaying the blocks after the covered one deletes it too.
         let Some(queue) = index.queue(id) else { return };
         for (key, page) in queue.pages.iter_after(after) {
             if !page.volatile {
@@ -205,7 +206,8 @@ impl Walk {
         }
     }
 
-    /// What has moved since the last slice; after the last one, until the checkpoint ends.
+    /// Writes a Moved item for each entry relocated since the last call. Must also be called after the last slice,
+    /// until the checkpoint ends.
     pub(crate) fn moved(&mut self, index: &mut Index, out: &mut Vec<u8>) {
         for (key, stored) in index.moved() {
             if let Stored::Body { place, .. } = stored {

@@ -1,4 +1,4 @@
-//! Records are read back as they were written, and what is malformed is refused.
+//! Tests that records round-trip and that malformed ones are refused.
 
 use super::*;
 use crate::bytes_io::crc;
@@ -30,7 +30,7 @@ fn sample_overlay() -> Box<Overlay> {
     })
 }
 
-/// One of each operation.
+/// Returns a batch with one operation of each kind.
 fn all() -> Batch {
     let mut batch = Batch::default();
     let shared = batch.share_body(Bytes::from_static(b"shared body"));
@@ -73,7 +73,7 @@ fn all() -> Batch {
     batch
 }
 
-/// What comes back from the records of a batch, as operations; bodies by their content.
+/// Decodes a batch's records and describes each as text, with bodies replaced by their content.
 fn decoded(encoded: &Encoded) -> Vec<String> {
     let content: Vec<u8> = encoded.pieces.concat();
     let mut records = Records::new(&encoded.meta);
@@ -163,7 +163,7 @@ fn limits_come_back_and_settings_of_earlier_versions_have_none() {
             assert_eq!(settings(&mut reader).ok(), Some(told));
             assert!(reader.is_empty());
             assert_eq!(out.len() == 9, limits == QueueLimits::default(), "without limits they are as they were");
-            // A bit that nobody knows, and a policy.
+            // An unknown flag and an unknown overflow policy are refused.
             out[0] |= 4;
             assert!(settings(&mut Reader::new(&out)).is_err());
             out[0] = LIMITED;
@@ -201,7 +201,7 @@ fn starts_and_stops_come_back_and_a_start_of_version_1_follows_a_crash() {
 fn acknowledgements_cost_a_few_bytes_each() {
     let mut batch = Batch::default();
     for sequence in 0..1000 {
-        // Two queues' worth of gaps: no two of them make a range.
+        // Leave gaps, so that no two acknowledgements merge into a range.
         batch.acknowledge(Q, 1_000_000_000 + sequence * 3);
     }
     let encoded = Encoded::new(batch);
@@ -209,7 +209,7 @@ fn acknowledgements_cost_a_few_bytes_each() {
     assert!(encoded.meta.len().is_multiple_of(8));
 }
 
-/// Reads records of which bytes were changed, and an end cut off, again and again; how often they were refused.
+/// Decodes many copies of `whole` with random byte changes and truncations. Returns how many were refused.
 pub(super) fn read_damaged(whole: &[u8], seed: u64, mut seen: impl FnMut(Record<'_>)) -> u32 {
     let mut draw = crate::bytes_io::Draw::new(seed);
     let mut refused = 0;

@@ -1,6 +1,7 @@
-//! Records of transactions: codes 8 to 13 and 25, and the operations in them, which a checkpoint tells in the same form.
+//! Encodes transaction records (codes 8 to 13 and 25) and their operations. Checkpoints store operations in the same
+//! form.
 //!
-//! Must not know: what becomes of an operation.
+//! This module must not know what effect an operation has.
 
 use super::{Where, close, code, head, open, overlay, put_head, put_overlay};
 use crate::bytes_io::{Malformed, Reader, crc, put_bytes, put_u32, put_u64};
@@ -18,7 +19,7 @@ const TOKEN: u8 = 1;
 const XID: u8 = 2;
 const COMMIT: u8 = 1;
 
-/// Bits of a part.
+/// Flags of a part.
 const AHEAD: u8 = 1;
 const NUMBERS: u8 = 2;
 const FIGURES: u8 = 4;
@@ -28,46 +29,46 @@ const ADD: u8 = 1;
 const ADD_LARGE: u8 = 2;
 const REMOVE: u8 = 3;
 const NUMBER: u8 = 4;
-/// An entry that comes back at the commit, without an overlay and with one.
+/// An entry that the commit returns to its queue, without or with a new overlay.
 const RETURN: u8 = 5;
 const RETURN_CHANGED: u8 = 6;
 const DUPLICATE_ID: u8 = 7;
-/// The shortest operation, bytes.
+/// The size of the shortest operation, in bytes.
 const REMOVE_BYTES: usize = 17;
 
-/// One operation; `C` is where an added message's content is.
+/// One operation of a transaction. `C` is the location of an added message's content.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Work<C> {
     /// A message is added.
     Add {
-        /// Which of the part's.
+        /// The message's position among those that the part adds.
         index: u32,
         head: Head,
         content: C,
     },
-    /// An entry is removed; the numbers are those with which a rollback brings it back.
+    /// An entry is removed. The delivery and attempt counts apply if a rollback returns it.
     Remove {
         sequence: Sequence,
         deliveries: u32,
         attempts: u32,
-        /// It is not removed after all, but comes back at the commit.
+        /// If present, the commit returns the entry with this state instead of removing it.
         redelivery: Option<Arc<Redelivery>>,
     },
-    /// A message that is added has this number of a producer's.
+    /// The producer's number for an added message.
     Number { producer: ProducerId, number: u64, floor: u64 },
-    /// A message that is added has this duplicate id.
+    /// The duplicate id of an added message.
     DuplicateId(DuplicateId),
 }
 
 impl<C> Work<C> {
-    /// Whether it adds or removes a message.
+    /// Returns whether the operation adds or removes a message.
     pub(crate) fn counts(&self) -> bool {
         !matches!(self, Work::Number { .. } | Work::DuplicateId(_))
     }
 }
 
 impl<C: Copy> Work<C> {
-    /// Where the message that it adds is.
+    /// Returns the location of the added message's content, if the operation adds one.
     pub(crate) fn content(&self) -> Option<C> {
         match self {
             Work::Add { content, .. } => Some(*content),
@@ -76,7 +77,8 @@ impl<C: Copy> Work<C> {
     }
 }
 
-/// A record of a transaction: boxed in [`super::Record`], which is passed around for each message.
+/// A decoded transaction record. It is boxed in [`super::Record`] to keep that type small, because one is moved for
+/// each message.
 #[derive(Debug)]
 pub(crate) enum Transactional {
     TxOps(TxOps),
@@ -89,7 +91,7 @@ pub(crate) enum Transactional {
 }
 
 impl Transactional {
-    /// Operations that are in it.
+    /// Returns the operations in the record.
     pub(crate) fn works(&self) -> impl Iterator<Item = &Work<Where>> {
         let (works, parts): (&[Work<Where>], &[Part]) = match self {
             Transactional::TxOps(ops) => (&ops.works, &[]),
@@ -100,7 +102,7 @@ impl Transactional {
         works.iter().chain(parts.iter().flat_map(|part| &part.works))
     }
 
-    /// Entries of a queue that a decision in it removes, or keeps from being loaded.
+    /// Returns the entries of `queue` that this commit removes or this prepare holds.
     pub(crate) fn removed(&self, queue: QueueId) -> impl Iterator<Item = Sequence> {
         let (parts, returns): (&[Part], bool) = match self {
             Transactional::Commit(commit) => (&commit.parts, true),
@@ -109,7 +111,7 @@ impl Transactional {
         };
         let works = parts.iter().filter(move |part| part.queue == queue).flat_map(|part| &part.works);
         works.filter_map(move |work| match work {
-            // What a commit brings back is there.
+            // An entry that the commit returns stays loadable.
             Work::Remove { redelivery: Some(_), .. } if returns => None,
             Work::Remove { sequence, .. } => Some(*sequence),
             Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
@@ -117,7 +119,7 @@ impl Transactional {
     }
 }
 
-/// A part, as far as it did not go ahead.
+/// A decoded part, without the operations that were written ahead.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Part {
     pub(crate) queue: QueueId,
@@ -157,7 +159,7 @@ pub(crate) struct Prepare {
     pub(crate) at_ms: u64,
 }
 
-/// The pieces of a batch, and where each begins in its content.
+/// The pieces of a batch, and the offset of each in the batch's content.
 pub(super) struct Content<'a> {
     pub(super) pieces: &'a [Bytes],
     pub(super) starts: &'a [usize],
@@ -166,10 +168,10 @@ pub(super) struct Content<'a> {
 }
 
 impl Content<'_> {
-    /// Offset in the batch's content, length, sum.
+    /// Appends the body's offset in the batch's content, its length and its checksum.
     ///
     /// # Panics
-    /// When there are no such bytes.
+    /// If `body` lies outside the batch's pieces.
     #[inline]
     pub(super) fn put(&self, out: &mut Vec<u8>, body: &Body) {
         let (from, length) = (body.offset as usize, body.length as usize);
@@ -185,7 +187,7 @@ impl Content<'_> {
     }
 }
 
-/// Encodes an operation of transactions. Files that it refers to are appended to `large`.
+/// Encodes a transaction operation, and appends the large messages that it refers to to `large`.
 #[cold]
 pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut Vec<LargeId>) {
     let start;
@@ -252,7 +254,7 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
     close(out, start);
 }
 
-/// The way back, of the fields of a record with one of these codes.
+/// Decodes the fields of a transaction record.
 #[cold]
 pub(super) fn decode(code: u8, flags: u8, r: &mut Reader<'_>) -> Result<Box<Transactional>, Malformed> {
     Ok(Box::new(match code {
@@ -282,7 +284,7 @@ pub(super) fn decode(code: u8, flags: u8, r: &mut Reader<'_>) -> Result<Box<Tran
     }))
 }
 
-/// A count, and so many.
+/// Reads a count followed by that many items.
 fn list<T>(r: &mut Reader<'_>, one: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
     let count = r.u32()?;
     (0..count).map(|_| one(r)).collect()
@@ -315,7 +317,7 @@ fn token(r: &mut Reader<'_>) -> Result<Token, Malformed> {
     Ok(Token { broker, session, counter: r.u64()? })
 }
 
-/// An identity's bytes.
+/// Reads a 16-byte id.
 pub(crate) fn id(r: &mut Reader<'_>) -> Result<[u8; 16], Malformed> {
     r.take(16)?.try_into().map_err(|_| Malformed)
 }
@@ -388,7 +390,7 @@ fn numbers_of(r: &mut Reader<'_>) -> Result<(QueueId, Numbers), Malformed> {
     Ok((QueueId(r.u64()?), numbers(r)?))
 }
 
-/// All of it but what becomes of the parts.
+/// Encodes a heuristic decision, except for `commit`, which the caller stores as a flag.
 pub(crate) fn put_heuristic(out: &mut Vec<u8>, heuristic: &Heuristic) {
     let Heuristic { xid, outcome, commit: _, numbers, who, reason, wall_ms, at_ms } = heuristic;
     let (outcome, queue) = match outcome {
@@ -443,14 +445,14 @@ fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut 
     }
 }
 
-/// An added message, up to its content.
+/// Encodes an added message, except for the location of its content.
 pub(crate) fn put_add(out: &mut Vec<u8>, index: u32, head: &Head, large: bool) {
     let [a, b, c, d] = index.to_le_bytes();
     out.extend_from_slice(&[if large { ADD_LARGE } else { ADD }, a, b, c, d]);
     put_head(out, head);
 }
 
-/// A removed entry, or one that comes back; deliveries and attempts after a rollback.
+/// Encodes a removed or returned entry, with the delivery and attempt counts for a rollback.
 pub(crate) fn put_remove(
     out: &mut Vec<u8>,
     sequence: Sequence,
@@ -474,7 +476,7 @@ pub(crate) fn put_remove(
     }
 }
 
-/// The number of an added message.
+/// Encodes the producer's number for an added message.
 pub(crate) fn put_number(out: &mut Vec<u8>, producer: ProducerId, number: u64, floor: u64) {
     out.push(NUMBER);
     out.extend_from_slice(&producer.0);
@@ -482,19 +484,20 @@ pub(crate) fn put_number(out: &mut Vec<u8>, producer: ProducerId, number: u64, f
     put_u64(out, floor);
 }
 
-/// The duplicate id of an added message.
+/// Encodes the duplicate id of an added message.
 pub(crate) fn put_id(out: &mut Vec<u8>, id: DuplicateId) {
     out.push(DUPLICATE_ID);
     out.extend_from_slice(&id.0);
 }
 
-/// A count and operations; `content` reads where an added message's content is, in a file or not.
+/// Reads a count followed by that many operations. `content` reads the location of an added message, given whether it
+/// is large.
 pub(crate) fn works<C>(
     r: &mut Reader<'_>,
     content: impl Fn(&mut Reader<'_>, bool) -> Result<C, Malformed>,
 ) -> Result<Vec<Work<C>>, Malformed> {
     let count = r.u32()? as usize;
-    // A count that cannot be takes no memory.
+    // Bound the allocation by the input size, because the count may be corrupt.
     let mut works = Vec::with_capacity(count.min(r.left() / REMOVE_BYTES));
     for _ in 0..count {
         works.push(match r.u8()? {
@@ -530,7 +533,7 @@ fn redelivery(r: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed
     Ok(Redelivery { deliveries, attempts, overlay })
 }
 
-/// Where a content is, within its batch.
+/// Reads the location of a message's content within its batch, or of its large-message file.
 fn within(r: &mut Reader<'_>, large: bool) -> Result<Where, Malformed> {
     Ok(if large {
         Where::Large { id: LargeId(r.u64()?), length: r.u64()? }

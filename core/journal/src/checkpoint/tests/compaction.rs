@@ -1,4 +1,4 @@
-//! Does for an index what compaction does, with places from which the originals can be told.
+//! Stands in for compaction, and copies to locations from which the originals can be derived.
 
 use super::pages::PageFile;
 use crate::bytes_io::crc;

@@ -1,4 +1,4 @@
-//! Does for an index what the log does for its pages, with a map as the disk.
+//! Stands in for the log by storing an index's pages in a map.
 
 use crate::index::{Entry, Index, Lookup, Place, Request};
 use crate::page::Extent;

@@ -1,4 +1,4 @@
-//! Random operations of transactions for a history.
+//! Generates random transaction operations for the checkpoint tests.
 
 use super::History;
 use packhorse_model::{
@@ -11,45 +11,46 @@ use packhorse_store::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A part as the history knows it.
+/// The generator's state of one transaction part.
 #[derive(Default)]
 struct Staged {
     ahead: Ahead,
     adds: u32,
-    /// Whether a commit brings it back.
+    /// The settled entries, each with whether a commit returns it to the queue.
     removes: Vec<(Sequence, bool)>,
 }
 
 type Parts = BTreeMap<QueueId, Staged>;
 
-/// Transactions of a history.
+/// The generator's state of all transactions.
 #[derive(Default)]
 pub(super) struct Transactions {
     open: Vec<(TxnId, Parts)>,
-    /// In doubt.
+    /// The in-doubt branches.
     branches: Vec<(Xid, Parts)>,
-    /// Decided in one way or another: they may be forgotten, and completed ones come again.
+    /// Decided branches, which may be forgotten. Those marked `true` are completed, so their xids may be reused.
     ended: Vec<(Xid, bool)>,
     count: u64,
     ms: u64,
-    /// Large messages.
+    /// The number of large messages generated.
     pub(super) large: u64,
 }
 
 impl History {
-    /// A start: what no record names is gone.
+    /// Simulates a restart, which drops all open transactions.
     pub(super) fn start(&mut self) {
         for (_, parts) in std::mem::take(&mut self.transactions.open) {
             self.back(parts);
         }
     }
 
-    /// Entries that are not removed after all.
+    /// Returns the settled entries of rolled-back parts to the live set.
     fn back(&mut self, parts: Parts) {
         self.come_back(parts, false);
     }
 
-    /// The same, of all or of those that a commit brings back.
+    /// Returns settled entries to the live set: all of them after a rollback, and only the returned ones after a
+    /// commit.
     fn come_back(&mut self, parts: Parts, committed: bool) {
         for (queue, part) in parts {
             if self.next.contains_key(&queue.0) {
@@ -62,7 +63,7 @@ impl History {
     fn some_ops(&mut self, batch: &mut Batch, queue: QueueId, part: &mut Staged) -> Vec<TxnOp> {
         let mut ops = Vec::new();
         for _ in 0..self.below(4) {
-            // Rather young ones: old ones are suspects.
+            // Prefer recent entries, because the old ones are suspects.
             let at = self.live.iter().rposition(|key| key.queue == queue);
             if let Some(at) = at
                 && self.below(3) == 0
@@ -113,7 +114,7 @@ impl History {
         batch.push(Op::TxOps(Box::new(TxOps { txn, queue, record, ops })));
     }
 
-    /// A transaction that is open, or a new one, to be ended.
+    /// Takes an open transaction, or begins a new one.
     fn some_transaction(&mut self) -> (TxnId, Parts) {
         let n = self.transactions.open.len() as u64;
         if n > 0 && self.below(4) > 0 {
@@ -122,11 +123,11 @@ impl History {
         }
         self.transactions.count += 1;
         let number = self.transactions.count;
-        // Not in the order of their numbers, for there are several homes.
+        // Use several homes, so that ids are not ordered by number.
         (TxnId { run: 1, number, home: ShardId((number % 3) as u16) }, Parts::new())
     }
 
-    /// What is told of parts that end now.
+    /// Builds the parts of a commit or prepare record, with additional random operations.
     fn told(&mut self, batch: &mut Batch, parts: &mut Parts, numbers: bool) -> Vec<(QueueId, TxnPart)> {
         if self.below(2) == 0 {
             parts.entry(self.some_queue()).or_default();
@@ -139,7 +140,7 @@ impl History {
         told.collect()
     }
 
-    /// Numbers for messages, whose queue may be gone.
+    /// Assigns sequence numbers to `count` messages. The queue may have been deleted.
     fn numbers(&mut self, queue: QueueId, count: u32) -> Numbers {
         let first = match self.next.get_mut(&queue.0) {
             Some(next) => {
@@ -195,7 +196,7 @@ impl History {
             6..10 => {
                 let (txn, mut parts) = self.some_transaction();
                 if self.below(12) == 0 {
-                    // Given up by a record that names nothing.
+                    // A commit without parts discards what was written ahead.
                     let (parts, at_ms) = (std::mem::take(&mut parts), self.at_ms());
                     self.back(parts);
                     batch.push(Op::Commit(Box::new(Commit { txn, parts: Vec::new(), token: None, xid: None, at_ms })));

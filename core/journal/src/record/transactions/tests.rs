@@ -1,4 +1,4 @@
-//! Records of transactions come back as they were, and what is none is refused.
+//! Tests that transaction records round-trip and that malformed ones are refused.
 
 use super::*;
 use crate::record::tests::read_damaged;
@@ -31,7 +31,7 @@ fn part(ops: Vec<TxnOp>) -> TxnPart {
     TxnPart { ops, ..TxnPart::default() }
 }
 
-/// One of each operation, with all that may be in it and with nothing.
+/// Returns a batch with each kind of transaction operation, both with and without its optional fields.
 fn all() -> Batch {
     let mut batch = Batch::default();
     let head = sample_head();
@@ -102,7 +102,7 @@ fn all() -> Batch {
     batch
 }
 
-/// Operations of a record, with their bodies, as they were handed in.
+/// Describes decoded operations as text, including their bodies.
 fn ops(works: &[Work<Where>], content: &[u8]) -> String {
     let body = |from: Where| match from {
         Where::Body { offset, length, crc: sum } => {
@@ -170,7 +170,7 @@ fn each_operation_of_a_transaction_comes_back_as_it_was() {
                 assert_eq!((found.wall_ms, found.at_ms), (told.wall_ms, told.at_ms));
                 parts(found.parts.iter(), told.parts.iter().map(|(queue, part, figures)| (*queue, part, *figures)));
                 assert_eq!(ops(&found.parts[0].works, &content), format!("add 3 \"\", add 9 file 77 {}", 1u64 << 50));
-                // All of them come back: the two lists would differ else.
+                // Every operation of this part must be a return, or the two lists would differ.
                 let returned = told.parts[1].1.ops.iter().filter_map(|op| match op {
                     TxnOp::Acknowledge { redelivery: Some(back), .. } => Some(format!("return 5 4 3 {back:?}")),
                     _ => None,
@@ -226,11 +226,11 @@ fn what_cannot_be_is_refused() {
     let mut forget = Vec::new();
     put_xid(&mut forget, &xid(1, 1));
     assert!(!refused(code::FORGET, &forget));
-    // No format, and a global id of 65 bytes.
+    // The null format id is refused, and so is a global id of 65 bytes.
     assert!(refused(code::FORGET, &[&[0xff; 4], &forget[4..]].concat()));
     let long = [&7u32.to_le_bytes()[..], &65u32.to_le_bytes(), &[1; 65], &0u32.to_le_bytes()].concat();
     assert!(refused(code::FORGET, &long));
-    // A home above 16 bits, an operation of no kind, a part with an unknown bit.
+    // Refused: a home shard above 16 bits, an unknown operation kind, and a part with an unknown flag.
     let mut ahead = Vec::new();
     put_txn(&mut ahead, txn());
     put_u64(&mut ahead, 1);
