@@ -3,19 +3,21 @@
 //! Owns names, handles and the state of one link endpoint. What travels over a link is in `transfer` and `sending`.
 
 mod credit;
+mod sending;
+mod transfer;
 
 use alloc::format;
 use alloc::sync::Arc;
 
+use self::sending::Outgoing;
+use self::transfer::Incoming;
 use super::connection::{Connection, role_index};
 use super::emit::{Emit, Kind};
 use super::event::{Decision, Fault};
-use super::sending::Outgoing;
 use super::serial::Serial;
 use super::session::{after_end, unattached};
 use super::settle::{Outcomes, decision_of};
 use super::terms::{LinkReply, Misuse};
-use super::transfer::Incoming;
 use super::{LinkId, SessionId};
 use crate::codec::{Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, SenderSettleMode, Source};
 

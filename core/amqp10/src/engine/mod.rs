@@ -61,7 +61,6 @@ mod input;
 mod link;
 mod output;
 mod sasl;
-mod sending;
 mod serial;
 mod session;
 mod settle;
@@ -70,7 +69,6 @@ mod slab;
 mod tags;
 mod terms;
 mod timer;
-mod transfer;
 
 pub use connection::{Connection, Phase};
 pub use event::{

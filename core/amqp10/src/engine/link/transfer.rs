@@ -4,15 +4,15 @@
 
 use alloc::format;
 
-use super::LinkId;
-use super::connection::Connection;
-use super::emit::{Emit, Kind, Part, TransferKind, TransferState};
-use super::event::Fault;
-use super::link::{LinkState, shown};
-use super::serial::Serial;
-use super::settle::InDelivery;
-use super::tags;
+use super::{LinkState, shown};
 use crate::codec::{ReceiverSettleMode, Role, SenderSettleMode, Transfer};
+use crate::engine::LinkId;
+use crate::engine::connection::Connection;
+use crate::engine::emit::{Emit, Kind, Part, TransferKind, TransferState};
+use crate::engine::event::Fault;
+use crate::engine::serial::Serial;
+use crate::engine::settle::InDelivery;
+use crate::engine::tags;
 
 /// The longest delivery-tag.
 ///

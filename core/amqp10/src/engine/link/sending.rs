@@ -5,16 +5,16 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use super::connection::Connection;
-use super::link::{Link, LinkState};
-use super::output::SHARE_FROM_BYTES;
-use super::serial::Serial;
-use super::session::Session;
-use super::settle::OutDelivery;
-use super::terms::{Misuse, Piece, SendParams, Sent};
 use super::transfer::TAG_MAX;
-use super::{LinkId, SessionId};
+use super::{Link, LinkState};
 use crate::codec::{DeliveryState, FrameHeader, FrameKind, Role, SenderSettleMode, Transfer, Value};
+use crate::engine::connection::Connection;
+use crate::engine::output::SHARE_FROM_BYTES;
+use crate::engine::serial::Serial;
+use crate::engine::session::Session;
+use crate::engine::settle::OutDelivery;
+use crate::engine::terms::{Misuse, Piece, SendParams, Sent};
+use crate::engine::{LinkId, SessionId};
 
 /// The largest frame of a streamed delivery: other links get their turn in between.
 const STREAM_FRAME: usize = 256 * 1024;
@@ -134,7 +134,7 @@ impl Connection {
     }
 
     /// Sends a whole message: its bytes are the pieces one after the other. Returns the delivery-id. Unless settled, its
-    /// [`super::DeliveryOutcome`] follows.
+    /// [`crate::engine::DeliveryOutcome`] follows.
     ///
     /// # Errors
     ///
