@@ -1,23 +1,18 @@
 //! The connection: protocol headers, `open`, `close`, the dispatch of frames, and what happens when a rule is broken.
-//!
-//! Owns all state of one connection; the parts of it that concern sessions, links, deliveries and SASL are changed in the
-//! files named for them.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::mem;
 
 use super::emit::{Emit, Kind};
 use super::event::{DeliveryOutcome, Event, Fault, Told};
+use super::frame::{FrameWriter, MIN_MAX_FRAME_SIZE};
 use super::input::{Cut, Input};
-use super::link::Link;
-use super::output::{Chunks, Output};
-use super::session::Session;
-use super::slab::{Slab, SmallMap};
+use super::link::Links;
+use super::output::Chunks;
+use super::session::Sessions;
 use super::terms::{ClientConfig, Misuse, ServerConfig};
 use super::timer::{Timer, Wait};
-use super::{LinkId, SessionId};
 use crate::codec::{
     Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER,
     Transfer,
@@ -86,43 +81,23 @@ pub struct Connection {
     /// Where the peer's frames end is not known any more: what it sends is dropped unread.
     deaf: bool,
     pub(crate) sasl: super::sasl::Sasl,
-    pub(crate) header_sent: bool,
-    pub(crate) open_sent: bool,
-    pub(crate) open_seen: bool,
-    pub(crate) close_sent: bool,
-    pub(crate) close_seen: bool,
+    open_sent: bool,
+    open_seen: bool,
+    close_sent: bool,
+    close_seen: bool,
     /// Consumed bytes at the front of the caller's `partial`.
     taken: usize,
-    pub(crate) out: Output,
-    /// Whether a frame was made since the last `flush`.
-    pub(crate) wrote: bool,
+    pub(crate) out: FrameWriter,
     pub(crate) timer: Timer,
-    /// The largest frame the peer takes.
-    pub(crate) peer_frame: u32,
-    pub(crate) peer_channel_max: u16,
-
-    pub(crate) sessions: Slab<Session>,
-    /// The peer's channels.
-    pub(crate) channels_in: SmallMap<SessionId>,
-    /// Our channels.
-    pub(crate) channels_out: SmallMap<SessionId>,
-    pub(crate) links: Slab<Link>,
-    /// Links by name and our role, from the first `attach` to the first `detach`.
-    pub(crate) names: [BTreeMap<Arc<str>, LinkId>; 2],
+    pub(crate) sessions: Sessions,
+    pub(crate) links: Links,
+    /// The outcomes of the latest `disposition`.
     pub(crate) outcomes: Vec<DeliveryOutcome>,
-    /// Sessions with something for `flush`, each once.
-    pub(crate) dirty_sessions: Vec<SessionId>,
-    /// Links with a `flow` for `flush`, each once.
-    pub(crate) dirty_links: Vec<LinkId>,
-    /// Events that came beside another one.
+    /// Events for the next call of `next`, which a frame caused in addition to its own, or a command caused.
     pub(crate) pending: VecDeque<Emit>,
-    /// Links whose frame that aborts a delivery waits for the window.
-    pub(crate) owed_aborts: u32,
-    /// For encoding a delivery's state before it is compared.
-    pub(crate) scratch: Vec<u8>,
 }
 
-/// The position of a role in [`Connection::names`].
+/// Returns the index of a role in an array with one element per role.
 pub(crate) fn role_index(role: Role) -> usize {
     usize::from(role.wire())
 }
@@ -174,9 +149,9 @@ impl Connection {
             timer,
         );
         if config.sasl {
-            conn.raw(&SASL_PROTOCOL_HEADER);
+            conn.out.header(&SASL_PROTOCOL_HEADER);
         } else {
-            conn.send_header();
+            conn.out.amqp_header();
         }
         conn
     }
@@ -189,28 +164,17 @@ impl Connection {
             over: false,
             deaf: false,
             sasl: super::sasl::Sasl::default(),
-            header_sent: false,
             open_sent: false,
             open_seen: false,
             close_sent: false,
             close_seen: false,
             taken: 0,
-            out: Output::default(),
-            wrote: false,
+            out: FrameWriter::new(),
             timer,
-            peer_frame: 512,
-            peer_channel_max: u16::MAX,
-            sessions: Slab::default(),
-            channels_in: SmallMap::default(),
-            channels_out: SmallMap::default(),
-            links: Slab::default(),
-            names: [BTreeMap::new(), BTreeMap::new()],
+            sessions: Sessions::new(),
+            links: Links::default(),
             outcomes: Vec::new(),
-            dirty_sessions: Vec::new(),
-            dirty_links: Vec::new(),
             pending: VecDeque::new(),
-            owed_aborts: 0,
-            scratch: Vec::new(),
         }
     }
 
@@ -303,14 +267,14 @@ impl Connection {
     }
 
     /// Answers a fault of the connection and says it again.
-    pub(crate) fn fail(&mut self, fault: Fault, now_ms: u64) -> Fault {
+    fn fail(&mut self, fault: Fault, now_ms: u64) -> Fault {
         match fault.told {
             Told::Silence => self.over = true,
             Told::Header | Told::TlsHello => {
-                if self.set.server && !self.header_sent {
+                if self.set.server && !self.out.has_sent_amqp_header() {
                     let wanted =
                         if self.expect == Expect::FirstHeader { SASL_PROTOCOL_HEADER } else { PROTOCOL_HEADER };
-                    self.raw(&wanted);
+                    self.out.header(&wanted);
                 }
                 self.over = true;
             }
@@ -331,20 +295,15 @@ impl Connection {
         self.waiting = false;
         if !self.open_sent {
             // A peer may time out between its login and its protocol header.
-            self.send_header();
+            self.out.amqp_header();
             //= amqp10 2.4.3 (each side sends `open` before `close`)
             let id = Arc::clone(&self.set.container_id);
             let open = self.our_open(&Open { container_id: &id, ..Open::default() });
-            self.frame(0, |out| open.encode(out));
+            self.out.frame(0, |out| open.encode(out));
             self.open_sent = true;
         }
         self.flush_pending();
-        let fits = self.try_frame(0, |out| Close { error: error.copied() }.encode(out));
-        if !fits {
-            // A long sentence, or a map, in a small frame: the condition alone always fits.
-            let bare = error.map(|error| Error { condition: error.condition, description: None, info: None });
-            self.frame(0, |out| Close { error: bare }.encode(out));
-        }
+        self.out.frame_with_error(0, error, |error, out| Close { error }.encode(out));
         self.close_sent = true;
         if self.close_seen {
             self.over = true;
@@ -364,35 +323,28 @@ impl Connection {
             if self.expect == Expect::FirstHeader && !self.set.server && self.set.sasl {
                 return Err(wrong_header(bytes, "SASL"));
             }
-            if !self.header_sent && self.set.server {
-                self.send_header();
+            if self.set.server {
+                self.out.amqp_header();
             }
             self.expect = Expect::Frames;
             if self.set.open_ms > 0 {
                 self.timer.wait(now_ms, Wait::Open, self.set.open_ms);
-            } else if !self.sasl.done {
+            } else if !self.sasl.has_succeeded() {
                 // Only a login earns an unlimited wait.
                 self.timer.wait(now_ms, Wait::Open, self.set.sasl_ms);
             }
             return Ok(());
         }
-        if !self.set.sasl || (self.set.server && self.sasl.mechanisms.is_empty()) {
+        if !self.set.sasl || (self.set.server && !self.sasl.has_mechanisms()) {
             return Err(wrong_header(bytes, "AMQP 1.0"));
         }
         self.expect = Expect::Sasl;
         self.timer.wait(now_ms, Wait::Sasl, self.set.sasl_ms);
         if self.set.server {
-            self.raw(&SASL_PROTOCOL_HEADER);
-            self.send_mechanisms();
+            self.out.header(&SASL_PROTOCOL_HEADER);
+            self.sasl.send_mechanisms(&mut self.out);
         }
         Ok(())
-    }
-
-    /// Queues the AMQP header, once.
-    pub(crate) fn send_header(&mut self) {
-        if !mem::replace(&mut self.header_sent, true) {
-            self.raw(&PROTOCOL_HEADER);
-        }
     }
 
     fn on_frame(&mut self, bytes: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
@@ -446,8 +398,13 @@ impl Connection {
             //= amqp10 2.4.1
             Performative::Open(_) => Err(Fault::new("amqp:illegal-state", "received a second open frame")),
             Performative::Close(_) => Ok(self.on_close(bytes, body)),
-            Performative::Begin(begin) => self.on_begin(channel, &begin, bytes, body),
-            Performative::End(end) => self.on_end(channel, &end, bytes, body),
+            Performative::Begin(begin) => {
+                let kind = self.sessions.on_begin(channel, &begin, &self.set, &mut self.out)?;
+                Ok(kind.map(|kind| Emit::framed(kind, bytes, body)))
+            }
+            Performative::End(_) => {
+                Ok(Some(Emit::framed(self.sessions.on_end(channel, &self.set.limits)?, bytes, body)))
+            }
             Performative::Attach(attach) => self.on_attach(channel, &attach, bytes, body),
             Performative::Detach(detach) => self.on_detach(channel, &detach, bytes, body),
             Performative::Flow(flow) => self.on_flow(channel, &flow, bytes, body),
@@ -472,7 +429,7 @@ impl Connection {
                 alloc::format!("open must be sent on channel 0, got channel {channel}"),
             ));
         }
-        if open.max_frame_size < 512 {
+        if open.max_frame_size < MIN_MAX_FRAME_SIZE {
             return Err(Fault::new(
                 "amqp:connection:framing-error",
                 alloc::format!("max-frame-size must be at least 512, got {}", open.max_frame_size),
@@ -485,8 +442,8 @@ impl Connection {
                 alloc::format!("idle-time-out must be at least 1000 ms, got {idle}"),
             ));
         }
-        self.peer_frame = open.max_frame_size;
-        self.peer_channel_max = open.channel_max;
+        self.out.set_max_frame(open.max_frame_size);
+        self.sessions.set_peer_channel_max(open.channel_max);
         self.timer.peer_idle(idle);
         if self.open_sent {
             self.timer.opened(now_ms);
@@ -513,7 +470,7 @@ impl Connection {
     /// [`Misuse::WrongState`] (sent already, or too early), [`Misuse::FrameTooSmall`] (more than 512 bytes: the peer need not
     /// take more; amqp10 2.4.1).
     pub fn open(&mut self, open: &Open<'_>, now_ms: u64) -> Result<(), Misuse> {
-        self.open_within(open, 512, now_ms)
+        self.open_within(open, MIN_MAX_FRAME_SIZE, now_ms)
     }
 
     /// Like [`Connection::open`], but once the peer's `open` has arrived, ours may be as large as that allows.
@@ -521,7 +478,7 @@ impl Connection {
     /// # Errors
     /// As for [`Connection::open`].
     pub fn open_negotiated(&mut self, open: &Open<'_>, now_ms: u64) -> Result<(), Misuse> {
-        self.open_within(open, if self.open_seen { self.peer_frame.max(512) } else { 512 }, now_ms)
+        self.open_within(open, self.out.max_frame(), now_ms)
     }
 
     fn open_within(&mut self, open: &Open<'_>, limit: u32, now_ms: u64) -> Result<(), Misuse> {
@@ -533,14 +490,14 @@ impl Connection {
                 return Err(Misuse::WrongState);
             }
         } else {
-            if self.set.sasl && !self.sasl.init_sent {
+            if self.set.sasl && !self.sasl.has_sent_init() {
                 return Err(Misuse::WrongState);
             }
-            self.send_header();
+            self.out.amqp_header();
         }
         let open = self.our_open(open);
         //= amqp10 2.4.1
-        if !self.framed(0, FrameKind::Amqp, limit, |out| open.encode(out)) {
+        if !self.out.try_within(0, FrameKind::Amqp, limit, |out| open.encode(out)) {
             return Err(Misuse::FrameTooSmall);
         }
         self.open_sent = true;
@@ -568,7 +525,7 @@ impl Connection {
     ///
     /// [`Misuse::WrongState`]: closed already, or no protocol header was exchanged (then just drop the connection).
     pub fn close(&mut self, error: Option<&Error<'_>>, now_ms: u64) -> Result<(), Misuse> {
-        if self.close_sent || self.over || !self.header_sent {
+        if self.close_sent || self.over || !self.out.has_sent_amqp_header() {
             return Err(Misuse::WrongState);
         }
         self.send_close(error);
@@ -581,7 +538,7 @@ impl Connection {
     /// Sends an empty frame, if the connection is open. A host that has forgotten the connection resets it then.
     pub fn heartbeat(&mut self) {
         if self.usable() {
-            self.frame(0, |_| {});
+            self.out.frame(0, |_| {});
         }
     }
 
@@ -601,7 +558,7 @@ impl Connection {
     /// Whether the peer (a client) came without SASL.
     #[must_use]
     pub fn login_skipped(&self) -> bool {
-        self.expect == Expect::Frames && !self.sasl.done
+        self.expect == Expect::Frames && !self.sasl.has_succeeded()
     }
 
     /// How far the connection has come.
@@ -628,7 +585,7 @@ impl Connection {
     /// The largest frame that the peer takes, in bytes; 512 before its `open`.
     #[must_use]
     pub fn peer_max_frame_size(&self) -> u32 {
-        self.peer_frame
+        self.out.max_frame()
     }
 
     /// Writes what waits for the end of the turn (dispositions, flows) to the output. Call it before writing.
@@ -636,7 +593,7 @@ impl Connection {
         if self.usable() {
             self.flush_pending();
         }
-        if mem::replace(&mut self.wrote, false) {
+        if self.out.take_wrote() {
             self.timer.said(now_ms);
         }
     }
@@ -649,10 +606,25 @@ impl Connection {
         }
     }
 
+    /// Writes all pending dispositions, then all pending flows.
+    fn flush_pending(&mut self) {
+        self.sessions.flush_dispositions(&self.set.limits, &mut self.out);
+        self.links.flush_flows(&mut self.sessions, &mut self.out);
+        self.sessions.flush_flows(&mut self.out);
+    }
+
+    /// Frees empty buffers and tables. Call it when the connection has become idle; they grow again as needed.
+    pub fn shrink_to_fit(&mut self) {
+        self.out.shrink_to_fit();
+        self.outcomes.shrink_to_fit();
+        self.pending.shrink_to_fit();
+        self.sessions.shrink_to_fit();
+    }
+
     /// Whether [`Self::flush`] has anything to do: bytes written since the last one, dispositions or flows waiting.
     #[must_use]
     pub fn needs_flush(&self) -> bool {
-        self.wrote || !self.dirty_sessions.is_empty() || !self.dirty_links.is_empty()
+        self.out.wrote() || self.sessions.is_dirty() || self.links.is_dirty()
     }
 
     /// The bytes to write, in order, in chunks that are never empty.
@@ -720,9 +692,9 @@ impl Connection {
             }
             return Err(self.fail(fault, now_ms));
         }
-        if self.open_sent && !self.close_sent && self.timer.must_speak(now_ms) && !self.wrote {
+        if self.open_sent && !self.close_sent && self.timer.must_speak(now_ms) && !self.out.wrote() {
             //= amqp10 2.4.5
-            self.frame(0, |_| {});
+            self.out.frame(0, |_| {});
         }
         Ok(())
     }

@@ -4,26 +4,27 @@
 
 mod credit;
 mod sending;
+mod table;
 mod transfer;
 
 use alloc::format;
 use alloc::sync::Arc;
 
 use self::sending::Outgoing;
+pub(crate) use self::table::Links;
 use self::transfer::Incoming;
-use super::connection::{Connection, role_index};
+use super::connection::Connection;
 use super::emit::{Emit, Kind};
-use super::event::{Decision, Fault};
+use super::event::Fault;
 use super::serial::Serial;
-use super::session::{after_end, unattached};
-use super::settle::{Outcomes, decision_of};
 use super::terms::{LinkReply, Misuse};
+use super::unsettled::Outcomes;
 use super::{LinkId, SessionId};
 use crate::codec::{Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, SenderSettleMode, Source};
 
 /// How far a link has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LinkState {
+enum LinkState {
     /// Our `attach` is out, the peer's is awaited.
     Asking,
     /// The peer's `attach` came, ours is awaited from the caller.
@@ -35,53 +36,53 @@ pub(crate) enum LinkState {
 /// One link endpoint, from the first `attach` to the second `detach`.
 #[derive(Debug)]
 pub(crate) struct Link {
-    pub(crate) id: LinkId,
-    pub(crate) token: u64,
-    pub(crate) session: SessionId,
+    id: LinkId,
+    token: u64,
+    session: SessionId,
     /// What we are.
-    pub(crate) role: Role,
-    pub(crate) name: Arc<str>,
-    pub(crate) state: LinkState,
-    pub(crate) handle: u32,
-    pub(crate) peer_handle: Option<u32>,
+    role: Role,
+    name: Arc<str>,
+    state: LinkState,
+    handle: u32,
+    peer_handle: Option<u32>,
     /// Our `detach`, and whether it closed.
-    pub(crate) detach_sent: Option<bool>,
+    detach_sent: Option<bool>,
     /// The peer's `detach`, and whether it closed.
-    pub(crate) detach_seen: Option<bool>,
+    detach_seen: Option<bool>,
     /// Whether our `attach` had our terminus: then a null one in the answer is a refusal.
     had_terminus: bool,
     /// Whether the peer's `attach` had an unsettled map.
     peer_unsettled: bool,
     /// Receiver: the peer's map was not all of it: before it attaches again, it may only resume.
-    pub(crate) peer_incomplete: bool,
-    pub(crate) snd_mode: SenderSettleMode,
-    pub(crate) rcv_mode: ReceiverSettleMode,
+    peer_incomplete: bool,
+    snd_mode: SenderSettleMode,
+    rcv_mode: ReceiverSettleMode,
     /// The largest message the peer takes; 0 = no limit.
-    pub(crate) peer_max: u64,
+    peer_max: u64,
     /// The largest message we take; 0 = no limit.
-    pub(crate) our_max: u64,
+    our_max: u64,
     /// Of the deliveries on this link so far, the peer's word included.
-    pub(crate) delivery_count: Serial,
+    delivery_count: Serial,
     /// Sender: deliveries we may send; below 0 where the peer lowered it beneath what was sent already.
-    pub(crate) credit: i64,
+    credit: i64,
     /// Sender: the peer wants the credit used up. Receiver: we do.
-    pub(crate) drain: bool,
+    drain: bool,
     /// Receiver: whether the peer was told so.
-    pub(crate) drain_told: bool,
+    drain_told: bool,
     /// Sender: deliveries that could be sent, a hint for the peer.
     available: u32,
     /// Receiver: the delivery-count at which the credit given last ends.
     granted_to: Serial,
     /// Receiver: the furthest that any credit told ever went.
-    pub(crate) limit: Serial,
-    pub(crate) flow_due: bool,
+    limit: Serial,
+    flow_due: bool,
     dirty: bool,
     /// Whether anything unsettled ever went over it: without, its end needs no search.
-    pub(crate) had_unsettled: bool,
-    pub(crate) incoming: Option<Incoming>,
-    pub(crate) outgoing: Option<Outgoing>,
+    had_unsettled: bool,
+    incoming: Option<Incoming>,
+    outgoing: Option<Outgoing>,
     /// Sender: what the source's outcomes are.
-    pub(crate) outcomes: Outcomes,
+    outcomes: Outcomes,
 }
 
 impl Link {
@@ -146,13 +147,22 @@ impl Link {
         }
     }
 
+    pub(crate) fn outcomes(&self) -> Outcomes {
+        self.outcomes
+    }
+
+    /// Returns the link's session, unless we have sent our `detach`.
+    pub(crate) fn session_until_detach(&self) -> Option<SessionId> {
+        self.detach_sent.is_none().then_some(self.session)
+    }
+
     /// Neither side has detached and both have attached.
-    pub(crate) fn live(&self) -> bool {
+    fn live(&self) -> bool {
         self.state == LinkState::Attached && self.detach_sent.is_none() && self.detach_seen.is_none()
     }
 
     /// Receiver: credit that the peer has not used.
-    pub(crate) fn credit_left(&self) -> u32 {
+    fn credit_left(&self) -> u32 {
         match self.role {
             Role::Sender => u32::try_from(self.credit.max(0)).unwrap_or(u32::MAX),
             Role::Receiver => u32::try_from(self.granted_to.distance(self.delivery_count)).unwrap_or(0),
@@ -160,7 +170,7 @@ impl Link {
     }
 
     /// Receiver: whether a drain that was told has left no credit; tells so once.
-    pub(crate) fn drain_answered(&mut self) -> bool {
+    fn drain_answered(&mut self) -> bool {
         let answered = self.drain && self.drain_told && self.credit_left() == 0;
         if answered {
             self.drain = false;
@@ -203,20 +213,12 @@ impl Link {
 }
 
 impl Connection {
-    pub(crate) fn link(&self, id: LinkId) -> Option<&Link> {
-        self.links.get(id.index, id.generation)
-    }
-
-    pub(crate) fn link_mut(&mut self, id: LinkId) -> Option<&mut Link> {
-        self.links.get_mut(id.index, id.generation)
-    }
-
     /// A link that commands may change, and its session.
     fn usable_link(&mut self, id: LinkId) -> Result<&mut Link, Misuse> {
         if !self.usable() {
             return Err(Misuse::NotOpen);
         }
-        let link = self.links.get_mut(id.index, id.generation).ok_or(Misuse::NoLink)?;
+        let link = self.links.get_mut(id).ok_or(Misuse::NoLink)?;
         if link.detach_sent.is_some() { Err(Misuse::NoLink) } else { Ok(link) }
     }
 
@@ -226,62 +228,62 @@ impl Connection {
     ///
     /// [`Misuse::NoLink`].
     pub fn set_link_token(&mut self, link: LinkId, token: u64) -> Result<(), Misuse> {
-        self.link_mut(link).ok_or(Misuse::NoLink)?.token = token;
+        self.links.get_mut(link).ok_or(Misuse::NoLink)?.token = token;
         Ok(())
     }
 
     /// The caller's number for a link.
     #[must_use]
     pub fn link_token(&self, link: LinkId) -> Option<u64> {
-        self.link(link).map(|link| link.token)
+        self.links.get(link).map(|link| link.token)
     }
 
     /// The session of a link.
     #[must_use]
     pub fn link_session(&self, link: LinkId) -> Option<SessionId> {
-        self.link(link).map(|link| link.session)
+        self.links.get(link).map(|link| link.session)
     }
 
     /// What we are on a link.
     #[must_use]
     pub fn link_role(&self, link: LinkId) -> Option<Role> {
-        self.link(link).map(|link| link.role)
+        self.links.get(link).map(|link| link.role)
     }
 
     /// The name of a link.
     #[must_use]
     pub fn link_name(&self, link: LinkId) -> Option<&str> {
-        self.link(link).map(|link| &*link.name)
+        self.links.get(link).map(|link| &*link.name)
     }
 
     /// The settle modes of a link, as both sides agreed (each states its own).
     #[must_use]
     pub fn settle_modes(&self, link: LinkId) -> Option<(SenderSettleMode, ReceiverSettleMode)> {
-        self.link(link).map(|link| (link.snd_mode, link.rcv_mode))
+        self.links.get(link).map(|link| (link.snd_mode, link.rcv_mode))
     }
 
     /// The largest message that the peer takes on a link, in bytes; 0 = no limit.
     #[must_use]
     pub fn peer_max_message_size(&self, link: LinkId) -> Option<u64> {
-        self.link(link).map(|link| link.peer_max)
+        self.links.get(link).map(|link| link.peer_max)
     }
 
     /// Credit not used up: on a sending link what we may send, on a receiving one what the peer may.
     #[must_use]
     pub fn credit(&self, link: LinkId) -> u32 {
-        self.link(link).map_or(0, Link::credit_left)
+        self.links.get(link).map_or(0, Link::credit_left)
     }
 
     /// The delivery-count of a link.
     #[must_use]
     pub fn delivery_count(&self, link: LinkId) -> Option<u32> {
-        self.link(link).map(|link| link.delivery_count.0)
+        self.links.get(link).map(|link| link.delivery_count.0)
     }
 
     /// Whether a drain is not answered: on a sending link the peer's, until `drained`; on a receiving one ours.
     #[must_use]
     pub fn draining(&self, link: LinkId) -> bool {
-        self.link(link).is_some_and(|link| link.drain)
+        self.links.get(link).is_some_and(|link| link.drain)
     }
 
     /// Attaches a link. Name, role, termini, settle modes and all else stand in `attach`; handle and (for a sender)
@@ -295,68 +297,41 @@ impl Connection {
         if !self.usable() {
             return Err(Misuse::NotOpen);
         }
-        if !self.session(session).is_some_and(|session| !session.end_sent && !session.end_seen) {
-            return Err(Misuse::NoSession);
-        }
-        if self.names[role_index(attach.role)].contains_key(attach.name) {
+        let holder = self.sessions.get_mut(session).filter(|session| !session.is_ending()).ok_or(Misuse::NoSession)?;
+        if self.links.by_name(attach.role, attach.name).is_some() {
             return Err(Misuse::NameInUse);
         }
-        let id = self.new_link(session, attach.role, attach.name).ok_or(Misuse::Full)?;
-        let mut ours = *attach;
-        if let Some(link) = self.link_mut(id) {
-            ours.handle = link.handle;
-            link.token = token;
-            link.state = LinkState::Asking;
-            link.had_terminus = match attach.role {
-                Role::Sender => attach.target.is_some(),
-                Role::Receiver => attach.source.is_some(),
-            };
-            link.snd_mode = attach.snd_settle_mode;
-            link.rcv_mode = attach.rcv_settle_mode;
-            link.our_max = attach.max_message_size.unwrap_or(0);
-            link.takes_source(attach.source.as_ref());
-        }
-        ours.initial_delivery_count = (attach.role == Role::Sender).then_some(0);
-        if self.send_attach(session, &ours) {
-            Ok(id)
-        } else {
-            self.too_small(session);
-            Err(Misuse::FrameTooSmall)
-        }
+        let link = self.links.insert(holder, attach.role, attach.name, &self.set.limits).ok_or(Misuse::Full)?;
+        link.token = token;
+        link.state = LinkState::Asking;
+        link.had_terminus = match attach.role {
+            Role::Sender => attach.target.is_some(),
+            Role::Receiver => attach.source.is_some(),
+        };
+        link.snd_mode = attach.snd_settle_mode;
+        link.rcv_mode = attach.rcv_settle_mode;
+        link.our_max = attach.max_message_size.unwrap_or(0);
+        link.takes_source(attach.source.as_ref());
+        let (id, initial_delivery_count) = (link.id, (attach.role == Role::Sender).then_some(0));
+        let ours = Attach { handle: link.handle, initial_delivery_count, ..*attach };
+        self.send_attach(session, &ours).map(|()| id)
     }
 
-    fn new_link(&mut self, session: SessionId, role: Role, name: &str) -> Option<LinkId> {
-        if self.links.len() >= self.set.limits.links as usize {
-            return None;
-        }
-        let holder = self.session_mut(session)?;
-        let handle = holder.handles_out.lowest_free(holder.peer_handle_max)?;
-        let name: Arc<str> = Arc::from(name);
-        let kept = Arc::clone(&name);
-        let (index, generation) = self
-            .links
-            .insert_with(|index, generation| Link::new(LinkId { index, generation }, session, role, kept, handle));
-        let id = LinkId { index, generation };
-        self.names[role_index(role)].insert(name, id);
-        if let Some(session) = self.session_mut(session) {
-            session.handles_out.insert(handle, id);
-        }
-        Some(id)
-    }
-
-    fn send_attach(&mut self, session: SessionId, attach: &Attach<'_>) -> bool {
-        let Some(channel) = self.session(session).map(|session| session.channel) else { return false };
-        self.try_frame(channel, |out| attach.encode(out))
-    }
-
-    /// Ends a session because a frame of ours does not fit the peer's `max-frame-size`.
+    /// Writes an `attach`, or ends the session if the frame exceeds the peer's `max-frame-size`.
     ///
     //= amqp10 2.8.17
-    fn too_small(&mut self, session: SessionId) {
-        let text = format!("an outgoing frame exceeds the max-frame-size of {}", self.peer_frame);
-        if let Some(emit) = self.fail_session(session, Fault::new("amqp:session:frame-size-too-small", text)) {
-            self.pending.push_back(emit);
+    fn send_attach(&mut self, session: SessionId, attach: &Attach<'_>) -> Result<(), Misuse> {
+        if self
+            .sessions
+            .get(session)
+            .is_some_and(|session| self.out.try_frame(session.channel(), |out| attach.encode(out)))
+        {
+            return Ok(());
         }
+        let text = format!("an outgoing frame exceeds the max-frame-size of {}", self.out.max_frame());
+        let failed = self.fail_session(session, Fault::new("amqp:session:frame-size-too-small", text));
+        self.pending.extend(failed);
+        Err(Misuse::FrameTooSmall)
     }
 
     /// Accepts the link of [`super::Event::Attach`]. On a receiving link `grant` credit then.
@@ -394,12 +369,7 @@ impl Connection {
             desired_capabilities: reply.desired_capabilities,
             properties: reply.properties,
         };
-        if self.send_attach(session, &attach) {
-            Ok(())
-        } else {
-            self.too_small(session);
-            Err(Misuse::FrameTooSmall)
-        }
+        self.send_attach(session, &attach)
     }
 
     /// Refuses the link of [`super::Event::Attach`]: an `attach` without our terminus, at once a closing `detach` with the
@@ -447,7 +417,7 @@ impl Connection {
     }
 
     fn send_detach(&mut self, id: LinkId, closed: bool, error: Option<&Error<'_>>) {
-        let Some(link) = self.links.get_mut(id.index, id.generation) else { return };
+        let Some(link) = self.links.get_mut(id) else { return };
         let (session, handle, role) = (link.session, link.handle, link.role);
         if link.state == LinkState::Asked {
             // The sender's count is told here too (2.7.3).
@@ -462,44 +432,34 @@ impl Connection {
                 initial_delivery_count: (role == Role::Sender).then_some(0),
                 ..Attach::default()
             };
-            if !self.send_attach(session, &attach) {
-                self.too_small(session);
+            if self.send_attach(session, &attach).is_err() {
                 return;
             }
         }
+        let (Some(link), Some(session)) = (self.links.get_mut(id), self.sessions.get_mut(session)) else { return };
         //= ^ dispositions go out before our `detach`, never after
-        self.flush_ranges(session);
-        let Some(link) = self.links.get_mut(id.index, id.generation) else { return };
+        session.flush_dispositions(&self.set.limits, &mut self.out);
         link.detach_sent = Some(closed);
-        let halves = (link.incoming.take().map(|d| d.id), link.outgoing.take().and_then(|d| d.id));
-        let (over, search) = (link.detach_seen.is_some(), link.had_unsettled);
-        if let Some(session) = self.sessions.get_mut(session.index, session.generation) {
-            if let Some(delivery) = halves.0 {
-                session.forget_incoming(delivery);
-            }
-            if let Some(delivery) = halves.1 {
-                session.outgoing.remove(delivery);
-            }
-            if closed && search {
-                session.forget_deliveries(id);
-            }
+        if let Some(partial) = link.incoming.take() {
+            session.unsettled.remove_incoming(partial.id);
         }
-        if self.link(id).is_some_and(|link| link.state != LinkState::Asking) {
-            self.forget_name(id);
+        if let Some(partial) = link.outgoing.take().and_then(|partial| partial.id) {
+            session.unsettled.remove_outgoing(partial);
         }
-        let Some(channel) = self.session(session).map(|session| session.channel) else { return };
-        if !self.try_frame(channel, |out| Detach { handle, closed, error: error.copied() }.encode(out)) {
-            let bare = error.map(|error| Error { condition: error.condition, description: None, info: None });
-            self.frame(channel, |out| Detach { handle, closed, error: bare }.encode(out));
+        if closed && link.had_unsettled {
+            session.unsettled.remove_link(id);
         }
-        if over {
-            self.forget_link(id);
+        self.out.frame_with_error(session.channel(), error, |error, out| Detach { handle, closed, error }.encode(out));
+        if link.detach_seen.is_some() {
+            self.links.remove(id, session);
+        } else if link.state != LinkState::Asking {
+            self.links.release_name(id);
         }
     }
 
     /// Detaches a link for a fault of the peer's.
     pub(crate) fn fail_link(&mut self, id: LinkId, fault: Fault) -> Option<Emit> {
-        let link = self.link(id)?;
+        let link = self.links.get(id)?;
         if link.detach_sent.is_some() {
             return None;
         }
@@ -509,43 +469,11 @@ impl Connection {
         Some(Emit::bare(Kind::LinkFailed { link: id, token, fault }))
     }
 
-    fn forget_name(&mut self, id: LinkId) {
-        let Some(link) = self.links.get(id.index, id.generation) else { return };
-        let names = &mut self.names[role_index(link.role)];
-        if names.get(&link.name) == Some(&id) {
-            names.remove(&link.name);
-        }
-    }
-
-    /// Both `detach`es are out: handles and id are free.
-    fn forget_link(&mut self, id: LinkId) {
-        self.forget_name(id);
-        let Some(link) = self.links.remove(id.index, id.generation) else { return };
-        if let Some(session) = self.sessions.get_mut(link.session.index, link.session.generation) {
-            session.handles_out.remove(link.handle);
-            if let Some(handle) = link.peer_handle.filter(|_| link.detach_seen.is_none()) {
-                session.handles_in.remove(handle);
-            }
-            if link.detach_seen == Some(true) && link.had_unsettled {
-                session.forget_deliveries(id);
-            }
-        }
-    }
-
-    /// The session is over for us: its links are.
-    pub(crate) fn forget_links(&mut self, session: SessionId) {
-        loop {
-            let next = self.session(session).and_then(|session| session.handles_out.values().next());
-            let Some(link) = next else { break };
-            self.forget_link(link);
-        }
-    }
-
     /// Forgets the deliveries of a link that was detached without being closed; until then the peer's dispositions for
     /// them are still told. (Those of a closed link are forgotten anyway.)
     pub fn forget_deliveries(&mut self, session: SessionId, link: LinkId) {
-        if let Some(session) = self.session_mut(session) {
-            session.forget_deliveries(link);
+        if let Some(session) = self.sessions.get_mut(session) {
+            session.unsettled.remove_link(link);
         }
     }
 
@@ -557,22 +485,15 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let session = self.session_on(channel, "attach")?;
-        let Some(holder) = self.session(session) else { return Ok(None) };
-        if holder.end_sent {
-            return Ok(None);
-        }
-        if holder.end_seen {
-            return Err(after_end(channel, "attach"));
-        }
-        let handle = attach.handle;
+        let Some(holder) = self.sessions.recipient(channel, "attach", &self.set.limits)? else { return Ok(None) };
+        let (session, handle) = (holder.id(), attach.handle);
         if handle > self.set.limits.handle_max {
             return Err(Fault::new(
                 "amqp:connection:framing-error",
                 format!("attach on handle {handle} exceeds the handle-max of {}", self.set.limits.handle_max),
             ));
         }
-        if holder.handles_in.get(handle).is_some() {
+        if holder.peer_handles.get(handle).is_some() {
             return Err(Fault::new(
                 "amqp:session:handle-in-use",
                 format!("attach on handle {handle}, which is already in use"),
@@ -582,28 +503,29 @@ impl Connection {
             Role::Sender => Role::Receiver,
             Role::Receiver => Role::Sender,
         };
-        let known = self.names[role_index(role)].get(attach.name).copied();
+        let known = self.links.by_name(role, attach.name);
         let answers = |link: &Link| link.state == LinkState::Asking && link.session == session;
         if let Some(id) = known
-            && self.link(id).is_some_and(answers)
+            && self.links.get(id).is_some_and(answers)
         {
+            holder.peer_handles.insert(handle, id);
             return Ok(self.on_answer(id, attach, frame, body));
         }
         let stolen = known;
         if let Some(old) = known {
             self.send_detach(old, true, Some(&STOLEN));
-            self.forget_name(old);
+            self.links.release_name(old);
         }
-        let Some(id) = self.new_link(session, role, attach.name) else {
+        let Some(holder) = self.sessions.get_mut(session) else { return Ok(None) };
+        let Some(link) = self.links.insert(holder, role, attach.name, &self.set.limits) else {
             let text = format!("the connection has reached its limit of {} links", self.links.len());
             return Ok(self.fail_session(session, Fault::new("amqp:resource-limit-exceeded", text)));
         };
-        self.bind_handle(session, handle, id);
-        if let Some(link) = self.link_mut(id) {
-            link.snd_mode = attach.snd_settle_mode;
-            link.rcv_mode = attach.rcv_settle_mode;
-            link.peer_attached(attach);
-        }
+        let id = link.id;
+        holder.peer_handles.insert(handle, id);
+        link.snd_mode = attach.snd_settle_mode;
+        link.rcv_mode = attach.rcv_settle_mode;
+        link.peer_attached(attach);
         if role == Role::Receiver && attach.initial_delivery_count.is_none() {
             // Refused before the caller heard of it.
             let text = format!("attach of sender \"{}\" must set initial-delivery-count", shown(attach.name));
@@ -614,7 +536,7 @@ impl Connection {
             let (len, limit) = (attach.name.len(), self.set.limits.link_name_bytes);
             let text = format!("link name must be at most {limit} bytes, got {len}");
             self.fail_link(id, Fault::new("amqp:resource-limit-exceeded", text));
-            if let Some(link) = self.link_mut(id) {
+            if let Some(link) = self.links.get_mut(id) {
                 // Until the peer detaches, the place is taken, but not the name's memory.
                 link.name = Arc::from("");
             }
@@ -624,14 +546,8 @@ impl Connection {
         Ok(Some(Emit::framed(kind, frame, body)))
     }
 
-    fn bind_handle(&mut self, session: SessionId, handle: u32, link: LinkId) {
-        if let Some(session) = self.session_mut(session) {
-            session.handles_in.insert(handle, link);
-        }
-    }
-
     fn on_answer(&mut self, id: LinkId, attach: &Attach<'_>, frame: &[u8], body: &[u8]) -> Option<Emit> {
-        let link = self.link_mut(id)?;
+        let link = self.links.get_mut(id)?;
         link.state = LinkState::Attached;
         link.peer_attached(attach);
         let (session, token, role) = (link.session, link.token, link.role);
@@ -645,9 +561,8 @@ impl Connection {
             link.flow_due = true;
         }
         let (due, gone) = (link.flow_due, link.detach_sent.is_some());
-        self.bind_handle(session, attach.handle, id);
         if gone {
-            self.forget_name(id);
+            self.links.release_name(id);
             return None;
         }
         if role == Role::Receiver && attach.initial_delivery_count.is_none() && !refused {
@@ -655,7 +570,7 @@ impl Connection {
             return self.fail_link(id, Fault::new("amqp:invalid-field", text));
         }
         if due && !refused {
-            self.mark_link(id);
+            self.links.schedule_flow(id);
         }
         let kind = Kind::Attach { session, link: id, token, role, answer: true, refused, stolen: None };
         Some(Emit::framed(kind, frame, body))
@@ -669,51 +584,26 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let session = self.session_on(channel, "detach")?;
-        let Some(id) = self.link_on(session, channel, detach.handle, "detach")? else { return Ok(None) };
-        let id = match id {
-            Ok(id) => id,
-            Err(fault) => return Ok(self.fail_session(session, fault)),
+        let Some(session) = self.sessions.recipient(channel, "detach", &self.set.limits)? else { return Ok(None) };
+        let id = match (session.link_on(detach.handle, "detach"), session.id()) {
+            (Ok(id), _) => id,
+            (Err(fault), session) => return Ok(self.fail_session(session, fault)),
         };
-        let Some(link) = self.link_mut(id) else { return Ok(None) };
+        let Some(link) = self.links.get_mut(id) else { return Ok(None) };
         link.detach_seen = Some(detach.closed);
-        let (token, answered) = (link.token, link.detach_sent.is_some());
-        let half = link.incoming.take().map(|delivery| delivery.id);
-        let midway = half.is_some();
+        let (token, answered, midway) = (link.token, link.detach_sent.is_some(), link.incoming.is_some());
         //= amqp10 2.6.2 (the peer may use its handle again before we answer)
-        if let Some(session) = self.session_mut(session) {
-            session.handles_in.remove(detach.handle);
-        }
-        if let Some(delivery) = half
-            && let Some(session) = self.session_mut(session)
-        {
+        session.peer_handles.remove(detach.handle);
+        if let Some(partial) = link.incoming.take() {
             //= ^ detach midway = aborted
-            session.forget_incoming(delivery);
+            session.unsettled.remove_incoming(partial.id);
         }
         if answered {
-            self.forget_link(id);
+            self.links.remove(id, session);
         } else {
-            self.forget_name(id);
+            self.links.release_name(id);
         }
         Ok(Some(Emit::framed(Kind::Detached { link: id, token, answered, midway }, frame, body)))
-    }
-
-    /// The link on a handle of the peer's. None: the session drops all it gets.
-    pub(crate) fn link_on(
-        &self,
-        session: SessionId,
-        channel: u16,
-        handle: u32,
-        what: &str,
-    ) -> Result<Option<Result<LinkId, Fault>>, Fault> {
-        let Some(holder) = self.session(session) else { return Ok(None) };
-        if holder.end_sent {
-            return Ok(None);
-        }
-        if holder.end_seen {
-            return Err(after_end(channel, what));
-        }
-        Ok(Some(holder.handles_in.get(handle).ok_or_else(|| unattached(handle, what))))
     }
 }
 
@@ -724,17 +614,9 @@ const STOLEN: Error<'static> = Error {
 };
 
 /// A peer's name in one of our sentences: not more of it than a line takes.
-pub(crate) fn shown(name: &str) -> &str {
+fn shown(name: &str) -> &str {
     match name.char_indices().nth(64) {
         Some((end, _)) => &name[..end],
         None => name,
-    }
-}
-
-impl Outcomes {
-    /// What a source says.
-    pub(crate) fn of(source: &Source<'_>) -> Self {
-        let default = source.default_outcome.map_or(Decision::Released, |outcome| decision_of(Some(&outcome.into())));
-        Self::new(default, &source.outcomes)
     }
 }

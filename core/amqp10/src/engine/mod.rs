@@ -45,6 +45,19 @@
 //! the right `close` is queued, and what the peer still sends is dropped until its own `close`. Nothing else comes out of
 //! `next` after that but [`Event::Closed`]. A command that does not fit the state is [`Misuse`] and changes nothing.
 //!
+//! # Structure
+//!
+//! [`Connection`] runs the handshake and passes frames and commands to owners with private state:
+//!
+//! | owner | state |
+//! |---|---|
+//! | `FrameWriter` | the output and the peer's frame size |
+//! | `Sessions`, `Session` | channels, windows, transfer-ids and delivery-ids |
+//! | `Links`, `Link` | names, credit and the delivery in progress |
+//! | `Unsettled` | a session's unsettled deliveries and their tags |
+//! | `Ranges` | a session's dispositions that are not written yet |
+//! | `Timer` | handshake deadlines, the idle timeout and heartbeats |
+//!
 //! # Memory
 //!
 //! Every table has a cap in [`crate::limits::Limits`]. Once tables have grown to the traffic, a message costs no
@@ -60,15 +73,16 @@ pub mod fuzz;
 mod input;
 mod link;
 mod output;
+mod ranges;
 mod sasl;
 mod serial;
 mod session;
 mod settle;
-mod shrink;
 mod slab;
 mod tags;
 mod terms;
 mod timer;
+mod unsettled;
 
 pub use connection::{Connection, Phase};
 pub use event::{

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::connection::{Connection, Expect, sasl_fault};
 use super::emit::{Emit, Kind};
 use super::event::{Fault, Told};
+use super::frame::FrameWriter;
 use super::terms::Misuse;
 use super::timer::Wait;
 use crate::codec::{
@@ -18,15 +19,35 @@ use crate::codec::{
 #[derive(Debug, Default)]
 pub(crate) struct Sasl {
     /// Server: the encoded `sasl-mechanisms`, until they are sent.
-    pub(crate) mechanisms: Vec<u8>,
+    mechanisms: Vec<u8>,
     /// Client: whether `sasl-init` is out.
-    pub(crate) init_sent: bool,
+    init_sent: bool,
     /// Whether `sasl-init` (server) or the mechanisms (client) came.
     begun: bool,
     /// Challenges so far.
     rounds: u8,
     /// Whether the outcome was ok.
-    pub(crate) done: bool,
+    done: bool,
+}
+
+impl Sasl {
+    pub(crate) fn has_mechanisms(&self) -> bool {
+        !self.mechanisms.is_empty()
+    }
+
+    pub(crate) fn has_sent_init(&self) -> bool {
+        self.init_sent
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.done
+    }
+
+    //= amqp10 5.3.3.1 (sent even if `sasl-init` came first)
+    pub(crate) fn send_mechanisms(&mut self, out: &mut FrameWriter) {
+        let encoded = core::mem::take(&mut self.mechanisms);
+        out.sasl_frame(|out| out.extend_from_slice(&encoded));
+    }
 }
 
 #[cold]
@@ -44,17 +65,6 @@ impl Connection {
         assert!(!mechanisms.is_empty(), "sasl-mechanisms must name at least one");
         self.sasl.mechanisms.clear();
         SaslMechanisms { sasl_server_mechanisms: Symbols::from_slice(mechanisms) }.encode(&mut self.sasl.mechanisms);
-    }
-
-    pub(crate) fn send_mechanisms(&mut self) {
-        //= amqp10 5.3.3.1 (sent even if `sasl-init` came first)
-        let encoded = core::mem::take(&mut self.sasl.mechanisms);
-        self.sasl_frame(|out| out.extend_from_slice(&encoded));
-    }
-
-    fn sasl_frame(&mut self, fill: impl FnOnce(&mut Vec<u8>)) {
-        // Bearer tokens and challenges may be long: what we take ourselves, we also send.
-        self.framed(0, FrameKind::Sasl, u32::MAX, fill);
     }
 
     pub(crate) fn on_sasl(&mut self, frame: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
@@ -94,7 +104,7 @@ impl Connection {
                 if outcome.code == SaslCode::Ok {
                     self.sasl.done = true;
                     self.expect = Expect::AmqpHeader;
-                    self.send_header();
+                    self.out.amqp_header();
                     self.timer.wait(now_ms, Wait::Open, self.set.open_ms);
                 } else {
                     self.over = true;
@@ -117,7 +127,7 @@ impl Connection {
             return Err(Misuse::Full);
         }
         self.sasl.rounds += 1;
-        self.sasl_frame(|out| SaslChallenge { challenge }.encode(out));
+        self.out.sasl_frame(|out| SaslChallenge { challenge }.encode(out));
         self.waiting = false;
         Ok(())
     }
@@ -131,7 +141,7 @@ impl Connection {
     //= amqp10 5.3.3.6
     pub fn sasl_outcome(&mut self, code: SaslCode, additional_data: Option<&[u8]>) -> Result<(), Misuse> {
         self.sasl_turn(true)?;
-        self.sasl_frame(|out| SaslOutcome { code, additional_data }.encode(out));
+        self.out.sasl_frame(|out| SaslOutcome { code, additional_data }.encode(out));
         self.waiting = false;
         if code == SaslCode::Ok {
             self.sasl.done = true;
@@ -157,7 +167,7 @@ impl Connection {
         if self.set.server || !self.set.sasl || self.over || self.sasl.init_sent {
             return Err(Misuse::WrongState);
         }
-        self.sasl_frame(|out| SaslInit { mechanism, initial_response, hostname }.encode(out));
+        self.out.sasl_frame(|out| SaslInit { mechanism, initial_response, hostname }.encode(out));
         self.sasl.init_sent = true;
         self.waiting = false;
         Ok(())
@@ -170,7 +180,7 @@ impl Connection {
     /// [`Misuse::WrongState`]: it is not our turn.
     pub fn sasl_response(&mut self, response: &[u8]) -> Result<(), Misuse> {
         self.sasl_turn(false)?;
-        self.sasl_frame(|out| SaslResponse { response }.encode(out));
+        self.out.sasl_frame(|out| SaslResponse { response }.encode(out));
         self.waiting = false;
         Ok(())
     }

@@ -2,53 +2,55 @@
 //!
 //! Owns transfer-ids and windows. The window counts transfer frames, not deliveries.
 
+mod table;
+
 use alloc::format;
 
+pub(crate) use self::table::Sessions;
 use super::connection::Connection;
-use super::deliveries::Deliveries;
 use super::emit::{Emit, Kind};
 use super::event::Fault;
+use super::frame::{FrameWriter, Pieces};
+use super::link::Link;
+use super::ranges::Ranges;
 use super::serial::Serial;
-use super::settle::{InDelivery, OutDelivery, PendingRange};
 use super::slab::SmallMap;
-use super::tags::Tags;
 use super::terms::Misuse;
+use super::unsettled::Unsettled;
 use super::{LinkId, SessionId};
-use crate::codec::{Begin, End, Error, Flow, Role};
+use crate::codec::{Begin, End, Error, Flow, Role, Transfer};
+use crate::limits::Limits;
 
 /// What we say of our own outgoing window: advice without weight (amqp10 2.5.6), large so that nobody waits for it.
-pub(crate) const OUTGOING_WINDOW: u32 = 0x7fff_ffff;
+const OUTGOING_WINDOW: u32 = 0x7fff_ffff;
 
 /// One session, from the first `begin` to the second `end`.
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub(crate) id: SessionId,
-    pub(crate) token: u64,
-    pub(crate) channel: u16,
-    pub(crate) peer_channel: Option<u16>,
-    pub(crate) end_sent: bool,
-    pub(crate) end_seen: bool,
+    id: SessionId,
+    token: u64,
+    channel: u16,
+    peer_channel: Option<u16>,
+    end_sent: bool,
+    end_seen: bool,
     /// Id of our next transfer frame. Ours start at 0.
-    pub(crate) next_out: Serial,
+    next_out: Serial,
     /// Frames we may send.
-    pub(crate) peer_window: u32,
-    pub(crate) next_delivery: Serial,
+    peer_window: u32,
+    next_delivery: Serial,
     /// Id of the peer's next transfer frame; none before its `begin`.
-    pub(crate) next_in: Option<Serial>,
+    next_in: Option<Serial>,
     /// Frames the peer may still send.
-    pub(crate) window_left: u32,
+    window_left: u32,
     /// The size that `window_left` is refreshed to.
     window: u32,
-    pub(crate) flow_due: bool,
-    pub(crate) dirty: bool,
-    pub(crate) handles_in: SmallMap<LinkId>,
-    pub(crate) handles_out: SmallMap<LinkId>,
-    pub(crate) peer_handle_max: u32,
-    pub(crate) outgoing: Deliveries<OutDelivery>,
-    pub(crate) incoming: Deliveries<InDelivery>,
-    pub(crate) tags: Tags,
-    /// Dispositions not yet out, by our role.
-    pub(crate) ranges: [PendingRange; 2],
+    flow_due: bool,
+    dirty: bool,
+    peer_handle_max: u32,
+    ranges: Ranges,
+    pub(crate) peer_handles: SmallMap<LinkId>,
+    pub(crate) our_handles: SmallMap<LinkId>,
+    pub(crate) unsettled: Unsettled,
 }
 
 impl Session {
@@ -68,17 +70,15 @@ impl Session {
             window,
             flow_due: false,
             dirty: false,
-            handles_in: SmallMap::default(),
-            handles_out: SmallMap::default(),
             peer_handle_max: u32::MAX,
-            outgoing: Deliveries::default(),
-            incoming: Deliveries::default(),
-            tags: Tags::default(),
-            ranges: [PendingRange::default(), PendingRange::default()],
+            ranges: Ranges::default(),
+            peer_handles: SmallMap::default(),
+            our_handles: SmallMap::default(),
+            unsettled: Unsettled::default(),
         }
     }
 
-    fn peer_began(&mut self, channel: u16, begin: &Begin<'_>) {
+    fn on_begin(&mut self, channel: u16, begin: &Begin<'_>) {
         self.peer_channel = Some(channel);
         self.next_in = Some(Serial(begin.next_outgoing_id));
         //= amqp10 2.5.6 (before their first flow, their next-incoming-id is our first id)
@@ -86,9 +86,128 @@ impl Session {
         self.peer_handle_max = begin.handle_max;
     }
 
-    /// Whether both sides have begun and neither has ended.
-    pub(crate) fn live(&self) -> bool {
-        self.next_in.is_some() && !self.end_sent && !self.end_seen
+    /// Sends our `begin`, which is a reply if the peer has begun the session.
+    fn send_begin(&self, limits: &Limits, out: &mut FrameWriter) {
+        let begin = Begin {
+            remote_channel: self.peer_channel,
+            next_outgoing_id: self.next_out.0,
+            incoming_window: self.window,
+            outgoing_window: OUTGOING_WINDOW,
+            handle_max: limits.handle_max,
+            ..Begin::default()
+        };
+        out.frame(self.channel, |out| begin.encode(out));
+    }
+
+    pub(crate) fn id(&self) -> SessionId {
+        self.id
+    }
+
+    pub(crate) fn channel(&self) -> u16 {
+        self.channel
+    }
+
+    /// Returns whether both sides have begun and neither has ended.
+    pub(crate) fn is_live(&self) -> bool {
+        self.next_in.is_some() && !self.is_ending()
+    }
+
+    /// Returns whether either side has sent its `end`.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.end_sent || self.end_seen
+    }
+
+    pub(crate) fn has_sent_end(&self) -> bool {
+        self.end_sent
+    }
+
+    /// Returns how many transfer frames we may send.
+    pub(crate) fn peer_window(&self) -> u32 {
+        self.peer_window
+    }
+
+    /// Returns our lowest free handle within the peer's `handle-max`.
+    pub(crate) fn free_handle(&mut self) -> Option<u32> {
+        self.our_handles.lowest_free(self.peer_handle_max)
+    }
+
+    /// Returns the link on a handle of the peer. `performative` names the frame in the fault.
+    ///
+    //= amqp10 2.8.17
+    pub(crate) fn link_on(&self, handle: u32, performative: &str) -> Result<LinkId, Fault> {
+        self.peer_handles.get(handle).ok_or_else(|| {
+            let text = format!("{performative} on handle {handle}, which has no attached link");
+            Fault::new("amqp:session:unattached-handle", text)
+        })
+    }
+
+    /// Applies the session fields of a `flow`. Returns whether it has opened a closed window.
+    fn on_flow(&mut self, flow: &Flow<'_>) -> bool {
+        let was_closed = self.peer_window == 0;
+        //= amqp10 2.5.6 (null: our first id)
+        let seen = Serial(flow.next_incoming_id.unwrap_or(0));
+        self.peer_window = window(flow.incoming_window, seen, self.next_out);
+        // The peer's id is adopted unchecked. A change moves the peer's view of our window, so we restate the window.
+        let theirs = Some(Serial(flow.next_outgoing_id));
+        self.flow_due |= core::mem::replace(&mut self.next_in, theirs) != theirs;
+        self.flow_due |= flow.echo && flow.handle.is_none();
+        was_closed && self.peer_window > 0
+    }
+
+    /// Writes a `flow`, with the state of `link` if there is one.
+    pub(crate) fn send_flow(&mut self, link: Option<&mut Link>, echo: bool, out: &mut FrameWriter) {
+        self.window_left = self.window.max(self.window_left);
+        self.flow_due = false;
+        let mut flow = Flow {
+            next_incoming_id: self.next_in.map(|id| id.0),
+            incoming_window: self.window_left,
+            next_outgoing_id: self.next_out.0,
+            outgoing_window: OUTGOING_WINDOW,
+            echo,
+            ..Flow::default()
+        };
+        if let Some(link) = link {
+            link.describe(&mut flow);
+        }
+        out.frame(self.channel, |out| flow.encode(out));
+    }
+
+    /// Counts a transfer frame against our window. Returns whether that has made a `flow` due.
+    ///
+    //= amqp10 2.5.6
+    #[inline]
+    pub(crate) fn count_incoming(&mut self) -> Result<bool, Fault> {
+        if self.window_left == 0 {
+            let text = format!("transfer exceeds the incoming-window of {} frames", self.window);
+            return Err(Fault::new("amqp:session:window-violation", text));
+        }
+        self.window_left -= 1;
+        self.next_in = self.next_in.map(|id| id.plus(1));
+        //= ^ refreshed when half used, never withheld because of one link
+        Ok(self.window_left <= self.window / 2 && !core::mem::replace(&mut self.flow_due, true))
+    }
+
+    pub(crate) fn take_delivery_id(&mut self) -> Serial {
+        self.next_delivery.take()
+    }
+
+    /// Writes one frame as [`FrameWriter::transfer`] does. Returns `None` if the peer's window is closed.
+    #[inline]
+    pub(crate) fn send_transfer(
+        &mut self,
+        transfer: &Transfer<'_>,
+        pieces: &mut Pieces<'_>,
+        last: bool,
+        max_payload: usize,
+        out: &mut FrameWriter,
+    ) -> Option<bool> {
+        self.peer_window = self.peer_window.checked_sub(1)?;
+        self.next_out = self.next_out.plus(1);
+        Some(out.transfer(self.channel, transfer, pieces, last, max_payload))
+    }
+
+    pub(crate) fn flush_dispositions(&mut self, limits: &Limits, out: &mut FrameWriter) {
+        self.ranges.flush(self.channel, limits, out);
     }
 }
 
@@ -111,58 +230,9 @@ impl Connection {
         if !self.usable() {
             return Err(Misuse::NotOpen);
         }
-        let id = self.new_session(token).ok_or(Misuse::Full)?;
-        self.send_begin(id, None);
-        Ok(id)
-    }
-
-    fn new_session(&mut self, token: u64) -> Option<SessionId> {
-        if self.sessions.len() >= self.set.limits.sessions as usize {
-            return None;
-        }
-        let max = self.peer_channel_max.min(self.set.limits.channel_max);
-        let channel = self.channels_out.lowest_free(u32::from(max))? as u16;
-        let window = self.set.incoming_window;
-        let (index, generation) = self
-            .sessions
-            .insert_with(|index, generation| Session::new(SessionId { index, generation }, channel, token, window));
-        let id = SessionId { index, generation };
-        self.channels_out.insert(u32::from(channel), id);
-        Some(id)
-    }
-
-    fn send_begin(&mut self, id: SessionId, remote_channel: Option<u16>) {
-        let window = self.set.incoming_window;
-        let handle_max = self.set.limits.handle_max;
-        let Some(session) = self.sessions.get(id.index, id.generation) else { return };
-        let begin = Begin {
-            remote_channel,
-            next_outgoing_id: session.next_out.0,
-            incoming_window: window,
-            outgoing_window: OUTGOING_WINDOW,
-            handle_max,
-            ..Begin::default()
-        };
-        let channel = session.channel;
-        self.frame(channel, |out| begin.encode(out));
-    }
-
-    pub(crate) fn session(&self, id: SessionId) -> Option<&Session> {
-        self.sessions.get(id.index, id.generation)
-    }
-
-    pub(crate) fn session_mut(&mut self, id: SessionId) -> Option<&mut Session> {
-        self.sessions.get_mut(id.index, id.generation)
-    }
-
-    /// The session on a channel of the peer's.
-    pub(crate) fn session_on(&self, channel: u16, what: &str) -> Result<SessionId, Fault> {
-        self.channels_in.get(u32::from(channel)).ok_or_else(|| {
-            if channel > self.set.limits.channel_max {
-                return channel_too_high(channel, self.set.limits.channel_max);
-            }
-            Fault::new("amqp:not-allowed", format!("{what} on channel {channel}, which has no session"))
-        })
+        let session = self.sessions.insert(token, &self.set).ok_or(Misuse::Full)?;
+        session.send_begin(&self.set.limits, &mut self.out);
+        Ok(session.id)
     }
 
     /// Sets the caller's number for a session.
@@ -171,40 +241,37 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn set_session_token(&mut self, session: SessionId, token: u64) -> Result<(), Misuse> {
-        self.session_mut(session).ok_or(Misuse::NoSession)?.token = token;
+        self.sessions.get_mut(session).ok_or(Misuse::NoSession)?.token = token;
         Ok(())
     }
 
     /// The caller's number for a session; 0 if it began by the peer and none was set.
     #[must_use]
     pub fn session_token(&self, session: SessionId) -> Option<u64> {
-        self.session(session).map(|session| session.token)
+        self.sessions.get(session).map(|session| session.token)
     }
 
     /// Transfer frames that the session may send now. Its links share them by the turns that the caller gives them.
     #[must_use]
     pub fn session_window(&self, session: SessionId) -> u32 {
-        self.session(session).filter(|session| session.live()).map_or(0, |session| session.peer_window)
+        self.sessions.get(session).filter(|session| session.is_live()).map_or(0, |session| session.peer_window)
     }
 
     /// Changes a session's incoming window, in frames. Frames that were already allowed stay allowed, so 0 stops the
     /// peer once it has used those.
     pub fn set_incoming_window(&mut self, id: SessionId, frames: u32) {
-        if let Some(session) = self.session_mut(id)
+        if let Some(session) = self.sessions.get_mut(id)
             && core::mem::replace(&mut session.window, frames) < frames
         {
             session.flow_due = true;
-            self.mark_session(id);
+            self.sessions.mark_dirty(id);
         }
     }
 
     /// How many deliveries the peer has not settled: those that we sent (`Role::Sender`) or received.
     #[must_use]
     pub fn unsettled(&self, session: SessionId, role: Role) -> usize {
-        self.session(session).map_or(0, |session| match role {
-            Role::Sender => session.outgoing.len(),
-            Role::Receiver => session.incoming.len(),
-        })
+        self.sessions.get(session).map_or(0, |session| session.unsettled.len(role))
     }
 
     /// Asks the peer to answer at once with the state of the session: a sign of life.
@@ -213,67 +280,10 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn probe(&mut self, session: SessionId) -> Result<(), Misuse> {
-        if !self.usable() || !self.session(session).is_some_and(Session::live) {
-            return Err(Misuse::NoSession);
-        }
-        self.send_flow(session, None, true);
+        let usable = self.usable();
+        let session = self.sessions.get_mut(session).filter(|session| usable && session.is_live());
+        session.ok_or(Misuse::NoSession)?.send_flow(None, true, &mut self.out);
         Ok(())
-    }
-
-    //= amqp10 2.5.1
-    pub(crate) fn on_begin(
-        &mut self,
-        channel: u16,
-        begin: &Begin<'_>,
-        frame: &[u8],
-        body: &[u8],
-    ) -> Result<Option<Emit>, Fault> {
-        if channel > self.set.limits.channel_max {
-            return Err(channel_too_high(channel, self.set.limits.channel_max));
-        }
-        if let Some(old) = self.channels_in.get(u32::from(channel)).and_then(|id| self.session_mut(id)) {
-            if !old.end_seen {
-                return Err(Fault::new(
-                    "amqp:illegal-state",
-                    format!("begin on channel {channel}, which already has a session"),
-                ));
-            }
-            //= amqp10 2.5.2 (the peer may use its channel again before we answer its `end`)
-            old.peer_channel = None;
-            self.channels_in.remove(u32::from(channel));
-        }
-        if let Some(remote) = begin.remote_channel {
-            let id = self.channels_out.get(u32::from(remote));
-            let session = id.and_then(|id| self.session_mut(id)).filter(|session| session.next_in.is_none());
-            let Some(session) = session else {
-                return Err(Fault::new(
-                    "amqp:invalid-field",
-                    format!("begin names remote-channel {remote}, which has no pending begin"),
-                ));
-            };
-            session.peer_began(channel, begin);
-            let (id, ended) = (session.id, session.end_sent);
-            self.channels_in.insert(u32::from(channel), id);
-            if ended {
-                return Ok(None);
-            }
-            return Ok(Some(Emit::framed(Kind::SessionBegun { session: id, by_peer: false }, frame, body)));
-        }
-        let Some(id) = self.new_session(0) else {
-            return Err(Fault::new(
-                "amqp:resource-limit-exceeded",
-                format!(
-                    "begin on channel {channel}: the connection has reached its limit of {} sessions",
-                    self.sessions.len()
-                ),
-            ));
-        };
-        self.channels_in.insert(u32::from(channel), id);
-        if let Some(session) = self.session_mut(id) {
-            session.peer_began(channel, begin);
-        }
-        self.send_begin(id, Some(channel));
-        Ok(Some(Emit::framed(Kind::SessionBegun { session: id, by_peer: true }, frame, body)))
     }
 
     /// Ends a session with all its links, in answer to the peer's `end` or by our own wish; what was settled goes out
@@ -283,7 +293,7 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn end(&mut self, session: SessionId, error: Option<&Error<'_>>) -> Result<(), Misuse> {
-        if self.session(session).is_none_or(|session| session.end_sent) {
+        if self.sessions.get(session).is_none_or(|session| session.end_sent) {
             return Err(Misuse::NoSession);
         }
         if !self.usable() {
@@ -295,64 +305,23 @@ impl Connection {
 
     /// Sends our `end` and forgets the links.
     fn end_session(&mut self, id: SessionId, error: Option<&Error<'_>>) {
-        self.flush_session(id, false);
-        let Some(session) = self.session_mut(id) else { return };
-        let channel = session.channel;
+        let Some(session) = self.sessions.get_mut(id) else { return };
+        session.flush_dispositions(&self.set.limits, &mut self.out);
         session.end_sent = true;
-        session.outgoing = Deliveries::default();
-        session.incoming = Deliveries::default();
-        session.tags = Tags::default();
-        let over = session.end_seen;
-        if !self.try_frame(channel, |out| End { error: error.copied() }.encode(out)) {
-            let bare = error.map(|error| Error { condition: error.condition, description: None, info: None });
-            self.frame(channel, |out| End { error: bare }.encode(out));
-        }
-        self.forget_links(id);
-        if over {
-            self.forget_session(id);
+        session.unsettled = Unsettled::default();
+        self.out.frame_with_error(session.channel, error, |error, out| End { error }.encode(out));
+        self.links.remove_all(session);
+        if session.end_seen {
+            self.sessions.remove(id);
         }
     }
 
     /// Ends a session for a fault of the peer's.
     pub(crate) fn fail_session(&mut self, id: SessionId, fault: Fault) -> Option<Emit> {
-        let token = self.session(id)?.token;
+        let token = self.sessions.get(id)?.token;
         let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
         self.end_session(id, Some(&error));
         Some(Emit::bare(Kind::SessionFailed { session: id, token, fault }))
-    }
-
-    /// Both `end`s are out: channel and id are free.
-    fn forget_session(&mut self, id: SessionId) {
-        let Some(session) = self.sessions.remove(id.index, id.generation) else { return };
-        self.channels_out.remove(u32::from(session.channel));
-        if let Some(channel) = session.peer_channel {
-            self.channels_in.remove(u32::from(channel));
-        }
-    }
-
-    //= amqp10 2.5.2
-    pub(crate) fn on_end(
-        &mut self,
-        channel: u16,
-        _end: &End<'_>,
-        frame: &[u8],
-        body: &[u8],
-    ) -> Result<Option<Emit>, Fault> {
-        let id = self.session_on(channel, "end")?;
-        let Some(session) = self.session_mut(id) else { return Ok(None) };
-        if session.end_seen {
-            return Err(Fault::new(
-                "amqp:not-allowed",
-                format!("end on channel {channel}, whose session has already ended"),
-            ));
-        }
-        session.end_seen = true;
-        let (token, answered) = (session.token, session.end_sent);
-        if answered {
-            // The ends crossed, or this answers ours: no second one.
-            self.forget_session(id);
-        }
-        Ok(Some(Emit::framed(Kind::SessionEnded { session: id, token, answered }, frame, body)))
     }
 
     //= amqp10 2.7.4
@@ -363,151 +332,25 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let id = self.session_on(channel, "flow")?;
-        let Some(session) = self.session_mut(id) else { return Ok(None) };
-        if session.end_sent {
-            return Ok(None);
-        }
-        if session.end_seen {
-            return Err(after_end(channel, "flow"));
-        }
-        let link = match flow.handle {
-            None => None,
-            Some(handle) => match session.handles_in.get(handle) {
-                Some(link) => Some(link),
-                None => return Ok(self.fail_session(id, unattached(handle, "flow"))),
-            },
+        let Some(session) = self.sessions.recipient(channel, "flow", &self.set.limits)? else { return Ok(None) };
+        let (id, token) = (session.id, session.token);
+        let link = match flow.handle.map(|handle| session.link_on(handle, "flow")).transpose() {
+            Ok(link) => link,
+            Err(fault) => return Ok(self.fail_session(id, fault)),
         };
-        let was_shut = session.peer_window == 0;
-        //= amqp10 2.5.6 (null: our first id)
-        let seen = Serial(flow.next_incoming_id.unwrap_or(0));
-        session.peer_window = window(flow.incoming_window, seen, session.next_out);
-        let window_opened = was_shut && session.peer_window > 0;
-        let theirs = Serial(flow.next_outgoing_id);
-        if session.next_in != Some(theirs) {
-            // Copied, not checked; since their idea of our window moved with it, they get ours anew.
-            session.next_in = Some(theirs);
-            session.flow_due = true;
-        }
-        if flow.echo && link.is_none() {
-            session.flow_due = true;
-        }
-        let (due, token) = (session.flow_due, session.token);
-        if due {
-            self.mark_session(id);
-        }
+        let window_opened = session.on_flow(flow);
         if window_opened {
-            self.send_owed_aborts(id);
+            self.links.send_waiting_aborts(session, &mut self.out);
         }
-        match link {
-            Some(link) => self.on_link_flow(id, link, flow, window_opened, frame, body),
-            None => Ok(Some(Emit::framed(Kind::SessionFlow { session: id, token, window_opened }, frame, body))),
+        if session.flow_due {
+            self.sessions.mark_dirty(id);
         }
+        // A `flow` for a link that we have detached may still open the window.
+        let kind = link.and_then(|link| self.links.on_flow(link, flow, window_opened)).or_else(|| {
+            (link.is_none() || window_opened).then_some(Kind::SessionFlow { session: id, token, window_opened })
+        });
+        Ok(kind.map(|kind| Emit::framed(kind, frame, body)))
     }
-
-    /// Puts a session on the list of those that `flush` looks at.
-    pub(crate) fn mark_session(&mut self, id: SessionId) {
-        if let Some(session) = self.session_mut(id)
-            && !session.dirty
-        {
-            session.dirty = true;
-            self.dirty_sessions.push(id);
-        }
-    }
-
-    /// Writes a `flow`, with the state of a link or without.
-    pub(crate) fn send_flow(&mut self, id: SessionId, link: Option<LinkId>, echo: bool) {
-        let Some(session) = self.session_mut(id) else { return };
-        let window = session.window.max(session.window_left);
-        session.window_left = window;
-        session.flow_due = false;
-        let mut flow = Flow {
-            next_incoming_id: session.next_in.map(|id| id.0),
-            incoming_window: window,
-            next_outgoing_id: session.next_out.0,
-            outgoing_window: OUTGOING_WINDOW,
-            echo,
-            ..Flow::default()
-        };
-        let channel = session.channel;
-        if let Some(link) = link {
-            let Some(link) = self.link_mut(link) else { return };
-            link.describe(&mut flow);
-        }
-        self.frame(channel, |out| flow.encode(out));
-    }
-
-    /// Counts a transfer frame against our window.
-    ///
-    //= amqp10 2.5.6
-    pub(crate) fn count_incoming(&mut self, id: SessionId) -> Result<(), Fault> {
-        let Some(session) = self.session_mut(id) else { return Ok(()) };
-        let full = session.window;
-        if session.window_left == 0 {
-            return Err(Fault::new(
-                "amqp:session:window-violation",
-                format!("transfer exceeds the incoming-window of {full} frames"),
-            ));
-        }
-        session.window_left -= 1;
-        session.next_in = session.next_in.map(|id| id.plus(1));
-        //= ^ refreshed when half used, never withheld because of one link
-        if session.window_left <= full / 2 && !session.flow_due {
-            session.flow_due = true;
-            self.mark_session(id);
-        }
-        Ok(())
-    }
-
-    /// Writes everything that waits: dispositions first, then flows.
-    pub(crate) fn flush_pending(&mut self) {
-        let mut sessions = core::mem::take(&mut self.dirty_sessions);
-        let mut links = core::mem::take(&mut self.dirty_links);
-        for id in &sessions {
-            self.flush_ranges(*id);
-        }
-        for id in links.drain(..) {
-            self.flush_link(id);
-        }
-        for id in sessions.drain(..) {
-            self.flush_session(id, true);
-        }
-        // The lists keep their room; what was marked meanwhile stays marked.
-        if self.dirty_sessions.is_empty() {
-            self.dirty_sessions = sessions;
-        }
-        links.append(&mut self.dirty_links);
-        self.dirty_links = links;
-    }
-
-    /// Writes a session's dispositions, and its own `flow` if it is due and `flow` says so.
-    fn flush_session(&mut self, id: SessionId, flow: bool) {
-        self.flush_ranges(id);
-        let Some(session) = self.session_mut(id) else { return };
-        if flow {
-            session.dirty = false;
-            let due = session.flow_due && session.next_in.is_some() && !session.end_sent && !session.end_seen;
-            if due {
-                self.send_flow(id, None, false);
-            }
-        }
-    }
-}
-
-fn channel_too_high(channel: u16, max: u16) -> Fault {
-    Fault::new("amqp:connection:framing-error", format!("channel {channel} exceeds the channel-max of {max}"))
-}
-
-/// A frame on a session behind the peer's own `end`.
-pub(crate) fn after_end(channel: u16, what: &str) -> Fault {
-    Fault::new("amqp:not-allowed", format!("{what} on channel {channel}, whose session has already ended"))
-}
-
-/// A frame for a handle that names no link.
-///
-//= amqp10 2.8.17
-pub(crate) fn unattached(handle: u32, what: &str) -> Fault {
-    Fault::new("amqp:session:unattached-handle", format!("{what} on handle {handle}, which has no attached link"))
 }
 
 #[cfg(test)]

@@ -8,6 +8,32 @@ use alloc::vec::Vec;
 
 use super::serial::Serial;
 
+/// The maximum length of a delivery-tag.
+///
+//= amqp10 2.8.7
+pub(crate) const TAG_MAX: usize = 32;
+
+/// A delivery-tag.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tag {
+    bytes: [u8; TAG_MAX],
+    len: u8,
+}
+
+impl Tag {
+    /// Copies a tag of at most [`TAG_MAX`] bytes.
+    #[inline]
+    pub(crate) fn new(given: &[u8]) -> Self {
+        let mut bytes = [0; TAG_MAX];
+        bytes[..given.len()].copy_from_slice(given);
+        Self { bytes, len: given.len() as u8 }
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes[..usize::from(self.len)]
+    }
+}
+
 /// A set of (hash of link and tag → delivery-id), open addressing, linear probing, no tombstones.
 #[derive(Debug, Default)]
 pub(crate) struct Tags {

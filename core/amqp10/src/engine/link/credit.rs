@@ -4,100 +4,53 @@
 
 use super::{Link, LinkState};
 use crate::codec::{Flow, Role};
+use crate::engine::LinkId;
 use crate::engine::connection::Connection;
-use crate::engine::emit::{Emit, Kind};
-use crate::engine::event::Fault;
+use crate::engine::emit::Kind;
 use crate::engine::serial::Serial;
-use crate::engine::session::{Session, unattached};
 use crate::engine::terms::Misuse;
-use crate::engine::{LinkId, SessionId};
 
 /// The largest credit that is told: half the range of serial numbers would be ambiguous.
 const CREDIT_MAX: u32 = 0x7fff_ffff;
 
-impl Connection {
-    /// The link part of a `flow`.
-    pub(crate) fn on_link_flow(
-        &mut self,
-        session: SessionId,
-        id: LinkId,
-        flow: &Flow<'_>,
-        window_opened: bool,
-        frame: &[u8],
-        body: &[u8],
-    ) -> Result<Option<Emit>, Fault> {
-        let Some(link) = self.link_mut(id) else { return Ok(None) };
-        if link.detach_seen.is_some() {
-            let handle = flow.handle.unwrap_or_default();
-            return Ok(self.fail_session(session, unattached(handle, "flow")));
-        }
-        if link.detach_sent.is_some() {
-            // The window may have moved all the same.
-            let token = self.session(session).map_or(0, |session| session.token);
-            let told =
-                window_opened.then(|| Emit::framed(Kind::SessionFlow { session, token, window_opened }, frame, body));
-            return Ok(told);
-        }
-        let kind = match link.role {
+impl Link {
+    /// Applies the link fields of a `flow`.
+    pub(super) fn on_flow(&mut self, flow: &Flow<'_>, window_opened: bool) -> Kind {
+        match self.role {
             Role::Sender => {
                 if let Some(credit) = flow.link_credit {
                     //= amqp10 2.6.7 (null: our initial-delivery-count, which is 0)
                     let counted = Serial(flow.delivery_count.unwrap_or(0));
-                    link.credit = i64::from(credit) - i64::from(link.delivery_count.distance(counted));
+                    self.credit = i64::from(credit) - i64::from(self.delivery_count.distance(counted));
                 }
-                link.drain = flow.drain;
+                self.drain = flow.drain;
                 Kind::Credit {
-                    link: id,
-                    token: link.token,
-                    credit: link.credit_left(),
-                    drain: link.drain,
+                    link: self.id,
+                    token: self.token,
+                    credit: self.credit_left(),
+                    drain: self.drain,
                     window_opened,
                 }
             }
             Role::Receiver => {
                 // Only forwards: amid a delivery some senders have not counted it yet.
                 if let Some(count) = flow.delivery_count
-                    && Serial(count).after(link.delivery_count)
+                    && Serial(count).after(self.delivery_count)
                 {
-                    link.delivery_count = Serial(count);
-                    if link.delivery_count.after(link.limit) {
-                        link.limit = link.delivery_count;
+                    self.delivery_count = Serial(count);
+                    if self.delivery_count.after(self.limit) {
+                        self.limit = self.delivery_count;
                     }
                 }
-                let drained = link.drain_answered();
+                let drained = self.drain_answered();
                 let available = flow.available.unwrap_or(0);
-                Kind::SenderFlow { link: id, token: link.token, available, drained, window_opened }
+                Kind::SenderFlow { link: self.id, token: self.token, available, drained, window_opened }
             }
-        };
-        if flow.echo {
-            link.flow_due = true;
-            self.mark_link(id);
-        }
-        Ok(Some(Emit::framed(kind, frame, body)))
-    }
-
-    pub(crate) fn mark_link(&mut self, id: LinkId) {
-        if let Some(link) = self.links.get_mut(id.index, id.generation)
-            && !link.dirty
-        {
-            link.dirty = true;
-            self.dirty_links.push(id);
         }
     }
+}
 
-    /// Writes the `flow` of a link if it is due and no delivery is under way.
-    pub(crate) fn flush_link(&mut self, id: LinkId) {
-        let Some(link) = self.link_mut(id) else { return };
-        link.dirty = false;
-        // Amid a delivery it waits for the end: some peers count at the first frame, some at the last. That end marks
-        // the link again.
-        let due = link.flow_due && !link.midway() && link.detach_sent.is_none() && link.detach_seen.is_none();
-        let session = link.session;
-        if due && self.session(session).is_some_and(|session| !session.end_seen && !session.end_sent) {
-            self.send_flow(session, Some(id), false);
-        }
-    }
-
+impl Connection {
     /// Receiving link: lets the peer send `credit` deliveries from now on, in place of what it was given before. The
     /// `flow` goes out with `flush`, never amid a delivery of several frames.
     ///
@@ -109,8 +62,7 @@ impl Connection {
         ours.granted_to = ours.delivery_count.plus(credit.min(CREDIT_MAX));
         ours.drain = false;
         ours.drain_told = false;
-        ours.flow_due = true;
-        self.mark_link(link);
+        self.links.schedule_flow(link);
         Ok(())
     }
 
@@ -124,8 +76,7 @@ impl Connection {
         let ours = self.receiving(link)?;
         ours.drain = true;
         ours.drain_told = false;
-        ours.flow_due = true;
-        self.mark_link(link);
+        self.links.schedule_flow(link);
         Ok(())
     }
 
@@ -154,7 +105,7 @@ impl Connection {
         let ours = self.receiving(link)?;
         ours.delivery_count = ours.delivery_count.minus(1);
         let session = ours.session;
-        self.session_mut(session).ok_or(Misuse::NoLink)?.forget_incoming(Serial(delivery_id));
+        self.sessions.get_mut(session).ok_or(Misuse::NoLink)?.unsettled.remove_incoming(Serial(delivery_id));
         Ok(())
     }
 
@@ -192,7 +143,8 @@ impl Connection {
     ///
     //= amqp10 2.6.7
     pub fn drained(&mut self, link: LinkId) -> Result<(), Misuse> {
-        let ours = self.usable_link(link)?;
+        self.usable_link(link)?;
+        let ours = self.links.get_mut(link).ok_or(Misuse::NoLink)?;
         if ours.role != Role::Sender {
             return Err(Misuse::WrongRole);
         }
@@ -202,13 +154,10 @@ impl Connection {
         let rest = ours.credit_left();
         ours.delivery_count = ours.delivery_count.plus(rest);
         ours.credit -= i64::from(rest);
-        let session = ours.session;
-        if self.session(session).is_some_and(Session::live) {
-            self.send_flow(session, Some(link), false);
+        if let Some(session) = self.sessions.get_mut(ours.session).filter(|session| session.is_live()) {
+            session.send_flow(Some(ours), false, &mut self.out);
         }
-        if let Some(link) = self.link_mut(link) {
-            link.drain = false;
-        }
+        ours.drain = false;
         Ok(())
     }
 }

@@ -4,27 +4,20 @@
 
 use alloc::format;
 
-use super::{LinkState, shown};
+use super::{Link, LinkState, shown};
 use crate::codec::{ReceiverSettleMode, Role, SenderSettleMode, Transfer};
-use crate::engine::LinkId;
 use crate::engine::connection::Connection;
 use crate::engine::emit::{Emit, Kind, Part, TransferKind, TransferState};
 use crate::engine::event::Fault;
 use crate::engine::serial::Serial;
-use crate::engine::settle::InDelivery;
-use crate::engine::tags;
-
-/// The longest delivery-tag.
-///
-//= amqp10 2.8.7
-pub(crate) const TAG_MAX: usize = 32;
+use crate::engine::tags::{TAG_MAX, Tag};
+use crate::engine::unsettled::Unsettled;
 
 /// A delivery of which more frames come.
 #[derive(Debug)]
-pub(crate) struct Incoming {
-    pub(crate) id: Serial,
-    tag: [u8; TAG_MAX],
-    tag_len: u8,
+pub(super) struct Incoming {
+    pub(super) id: Serial,
+    tag: Tag,
     format: u32,
     settled: bool,
     settle_first: bool,
@@ -51,107 +44,90 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let session = self.session_on(channel, "transfer")?;
-        let Some(found) = self.link_on(session, channel, transfer.handle, "transfer")? else { return Ok(None) };
-        if let Err(fault) = self.count_incoming(session) {
-            return Ok(self.fail_session(session, fault));
-        }
-        let id = match found {
-            Ok(id) => id,
-            Err(fault) => return Ok(self.fail_session(session, fault)),
+        let Some(session) = self.sessions.recipient(channel, "transfer", &self.set.limits)? else { return Ok(None) };
+        let session_id = session.id();
+        let found = session.count_incoming().and_then(|due| Ok((due, session.link_on(transfer.handle, "transfer")?)));
+        let (flow_due, id) = match found {
+            Ok(found) => found,
+            Err(fault) => return Ok(self.fail_session(session_id, fault)),
         };
-        let Some(link) = self.link(id) else { return Ok(None) };
-        if link.detach_sent.is_some() {
-            //= ^ after our detach, what is in flight on the link is dropped
-            return Ok(None);
+        //= ^ after our detach, what is in flight on the link is dropped
+        let link = self.links.get_mut(id).filter(|link| link.detach_sent.is_none());
+        let received =
+            link.map(|link| (link.receive(&mut session.unsettled, self.set.seed, transfer, payload, frame), link));
+        if flow_due {
+            self.sessions.mark_dirty(session_id);
         }
-        match self.receive(id, transfer, payload, frame) {
-            Ok(Some(kind)) => Ok(Some(Emit::framed(Kind::Transfer(kind), frame, body))),
-            Ok(None) => Ok(None),
-            Err(fault) => Ok(self.fail_link(id, fault)),
+        let (kind, link) = match received {
+            Some((Ok(kind), link)) => (kind, link),
+            Some((Err(fault), _)) => return Ok(self.fail_link(id, fault)),
+            None => return Ok(None),
+        };
+        if link.incoming.is_none() {
+            if link.drain_answered() {
+                self.pending.push_back(Emit::bare(Kind::Drained { link: id, token: link.token }));
+            }
+            if link.flow_due {
+                self.links.schedule_flow(id);
+            }
         }
+        Ok(kind.map(|kind| Emit::framed(Kind::Transfer(kind), frame, body)))
     }
+}
 
+impl Link {
+    /// Checks and counts one frame. Returns `None` if the caller is not to see it.
+    #[inline]
     fn receive(
         &mut self,
-        id: LinkId,
+        unsettled: &mut Unsettled,
+        seed: u64,
         transfer: &Transfer<'_>,
         payload: &[u8],
         frame: &[u8],
     ) -> Checked<Option<TransferKind>> {
-        let seed = self.set.seed;
-        let link = self.links.get_mut(id.index, id.generation).expect("looked up by the caller");
-        let session =
-            self.sessions.get_mut(link.session.index, link.session.generation).expect("links die with their session");
-        if link.role == Role::Sender {
+        if self.role == Role::Sender {
             return Err(Fault::new("amqp:not-allowed", "received a transfer from the link's receiver"));
         }
         let last = transfer.aborted || !transfer.more;
-        let first = link.incoming.is_none();
-        let mut delivery = match link.incoming.take() {
+        let first = self.incoming.is_none();
+        let mut delivery = match self.incoming.take() {
             Some(mut delivery) => {
                 delivery.goes_on(transfer)?;
                 delivery
             }
             None => {
                 //= amqp10 2.6.7 (a fault only where the credit was never granted)
-                if link.state == LinkState::Asked || !link.delivery_count.before(link.limit) {
+                if self.state == LinkState::Asked || !self.delivery_count.before(self.limit) {
                     return Err(Fault::new(
                         "amqp:link:transfer-limit-exceeded",
-                        format!("delivery on link \"{}\" exceeds the link credit", shown(&link.name)),
+                        format!("delivery on link \"{}\" exceeds the link credit", shown(&self.name)),
                     ));
                 }
-                if link.peer_incomplete && !transfer.resume {
+                if self.peer_incomplete && !transfer.resume {
                     //= amqp10 2.7.3 (incomplete-unsettled: only resumes)
                     return Err(Fault::new(
                         "amqp:not-allowed",
                         "a link attached with incomplete-unsettled must not start a new delivery",
                     ));
                 }
-                let delivery = Incoming::begin(transfer, link.rcv_mode)?;
-                if session.incoming.get(delivery.id).is_some() {
-                    return Err(invalid(format!("delivery-id {} is in use", delivery.id.0)));
-                }
-                let hash = tags::hash(seed, id.index, delivery.tag());
-                let (incoming, tag) = (&session.incoming, delivery.tag());
-                let same = |held: Serial| {
-                    incoming
-                        .get(held)
-                        .is_some_and(|held| held.link == id && held.tag[..usize::from(held.tag_len)] == *tag)
-                };
-                if session.tags.find(hash, same).is_some() {
-                    return Err(Fault::new(
-                        "amqp:not-allowed",
-                        "delivery-tag is already in use by an unsettled delivery",
-                    ));
-                }
-                link.delivery_count = link.delivery_count.plus(1);
+                let delivery = Incoming::begin(transfer, self.rcv_mode)?;
+                let hash = unsettled.check_unique(delivery.id, self.id, &delivery.tag, seed)?;
+                self.delivery_count = self.delivery_count.plus(1);
                 let kept = !(last && delivery.settled);
                 if kept && !transfer.aborted && !delivery.ignored {
-                    debug_assert_eq!(session.tags.len(), session.incoming.len(), "a tag for each delivery");
-                    link.had_unsettled = true;
-                    session.tags.insert(hash, delivery.id);
-                    session.incoming.insert(
-                        delivery.id,
-                        InDelivery {
-                            link: id,
-                            link_token: link.token,
-                            token: 0,
-                            tag: delivery.tag,
-                            tag_len: delivery.tag_len,
-                            tag_hash: hash,
-                        },
-                    );
+                    self.had_unsettled = true;
+                    unsettled.add_incoming(delivery.id, self.id, self.token, delivery.tag, hash);
                 }
                 delivery
             }
         };
         // On a fault the link is closed, and its deliveries are forgotten with it.
-        delivery.check_frame(transfer, payload, last, link.snd_mode, link.our_max)?;
+        delivery.check_frame(transfer, payload, last, self.snd_mode, self.our_max)?;
         let ignored = delivery.ignored;
         let kind = TransferKind {
-            link: id,
-            token: link.token,
+            link: self.id,
+            token: self.token,
             delivery_id: delivery.id.0,
             tag: if first {
                 transfer.delivery_tag.map_or_else(Part::default, |tag| Part::of(frame, tag))
@@ -170,19 +146,10 @@ impl Connection {
             //= amqp10 2.7.5 (aborted beats more and payload)
             payload: if transfer.aborted { Part::default() } else { Part::of(frame, payload) },
         };
-        if last {
-            if delivery.settled || transfer.aborted {
-                session.forget_incoming(delivery.id);
-            }
-            let drained = link.drain_answered().then_some(link.token);
-            if link.flow_due {
-                self.mark_link(id);
-            }
-            if let Some(token) = drained {
-                self.pending.push_back(Emit::bare(Kind::Drained { link: id, token }));
-            }
-        } else {
-            link.incoming = Some(delivery);
+        if !last {
+            self.incoming = Some(delivery);
+        } else if delivery.settled || transfer.aborted {
+            unsettled.remove_incoming(delivery.id);
         }
         //= amqp10 2.7.5 (a resumed delivery that is not in our unsettled map, and we keep none, is ignored)
         Ok((!ignored).then_some(kind))
@@ -200,12 +167,9 @@ impl Incoming {
             let text = format!("delivery-tag must be at most {TAG_MAX} bytes, got {}", given.len());
             return Err(Fault::new("amqp:not-allowed", text));
         }
-        let mut tag = [0; TAG_MAX];
-        tag[..given.len()].copy_from_slice(given);
         let mut delivery = Self {
             id: Serial(id),
-            tag,
-            tag_len: given.len() as u8,
+            tag: Tag::new(given),
             //= ^ no message-format means 0
             format: transfer.message_format.unwrap_or(0),
             settled: false,
@@ -217,10 +181,6 @@ impl Incoming {
         Ok(delivery)
     }
 
-    fn tag(&self) -> &[u8] {
-        &self.tag[..usize::from(self.tag_len)]
-    }
-
     /// A further frame: it says the same as the first, or nothing.
     fn goes_on(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
         if let Some(id) = transfer.delivery_id
@@ -228,7 +188,7 @@ impl Incoming {
         {
             return Err(invalid(format!("delivery-id changed to {id} during delivery {}", self.id.0)));
         }
-        if transfer.delivery_tag.is_some_and(|tag| tag != self.tag()) {
+        if transfer.delivery_tag.is_some_and(|tag| tag != self.tag.bytes()) {
             return Err(invalid(format!("delivery-tag changed during delivery {}", self.id.0)));
         }
         if let Some(format) = transfer.message_format

@@ -1,0 +1,124 @@
+//! Merges a session's settlements of consecutive deliveries with equal states into one `disposition`.
+
+use alloc::vec::Vec;
+
+use super::connection::role_index;
+use super::frame::FrameWriter;
+use super::serial::Serial;
+use crate::codec::{DeliveryState, Disposition, Role, Value};
+use crate::limits::Limits;
+
+/// `accepted`, encoded.
+const ACCEPTED: [u8; 4] = [0x00, 0x53, 0x24, 0x45];
+
+/// Our disposition of one delivery.
+pub(crate) struct Settlement<'a> {
+    pub(crate) role: Role,
+    pub(crate) delivery: Serial,
+    pub(crate) state: Option<&'a DeliveryState<'a>>,
+    pub(crate) settled: bool,
+    /// The caller's key for the state, or 0. See [`super::Connection::settle_incoming_as`].
+    pub(crate) state_key: u64,
+}
+
+/// A `disposition` that may still grow.
+#[derive(Debug, Default)]
+struct Range {
+    open: bool,
+    first: Serial,
+    last: Serial,
+    settled: bool,
+    /// The encoded state. Empty means none.
+    state: Vec<u8>,
+    state_key: u64,
+}
+
+/// A session's unwritten dispositions, one for each role.
+#[derive(Debug, Default)]
+pub(crate) struct Ranges([Range; 2]);
+
+impl Ranges {
+    /// Adds a delivery to the open range if it continues that range. Returns whether it did.
+    #[inline]
+    pub(crate) fn try_extend(&mut self, next: &Settlement<'_>, scratch: &mut Vec<u8>) -> bool {
+        let range = &mut self.0[role_index(next.role)];
+        //= ^ never over 2^32: several clients lose a range across the wrap
+        let extends = range.open
+            && range.last.plus(1) == next.delivery
+            && next.delivery.0 != 0
+            && range.settled == next.settled
+            && match next.state {
+                Some(_) if next.state_key != 0 && range.state_key == next.state_key => true,
+                None => range.state.is_empty(),
+                Some(state) => state.is_encoded_as(&range.state, scratch),
+            };
+        if extends {
+            range.last = next.delivery;
+        }
+        extends
+    }
+
+    /// Writes the open range, if there is one, and starts a new one with `first`.
+    pub(crate) fn restart(&mut self, first: &Settlement<'_>, channel: u16, limits: &Limits, out: &mut FrameWriter) {
+        self.write(first.role, channel, limits, out);
+        let range = &mut self.0[role_index(first.role)];
+        (range.open, range.first, range.last) = (true, first.delivery, first.delivery);
+        (range.settled, range.state_key) = (first.settled, first.state_key);
+        range.state.clear();
+        first.state.into_iter().for_each(|state| state.encode(&mut range.state));
+    }
+
+    /// Writes both ranges.
+    pub(crate) fn flush(&mut self, channel: u16, limits: &Limits, out: &mut FrameWriter) {
+        self.write(Role::Receiver, channel, limits, out);
+        self.write(Role::Sender, channel, limits, out);
+    }
+
+    fn write(&mut self, role: Role, channel: u16, limits: &Limits, out: &mut FrameWriter) {
+        let range = &mut self.0[role_index(role)];
+        if !core::mem::take(&mut range.open) {
+            return;
+        }
+        let state = if range.state == ACCEPTED {
+            Some(DeliveryState::Accepted)
+        } else {
+            Value::from_encoded(&range.state, limits)
+                .ok()
+                .and_then(|value| DeliveryState::from_value(value, limits).ok())
+        };
+        // A range of one delivery omits `last`, because one client reads a `last` of 0 as absent.
+        let last = (range.last != range.first).then_some(range.last.0);
+        let disposition =
+            Disposition { role, first: range.first.0, last, settled: range.settled, state, batchable: false };
+        if !out.try_frame(channel, |out| disposition.encode(out)) {
+            // The state is too large for the peer's frames, so its long fields are dropped, and then all of it.
+            let bare = Disposition { state: state.map(|state| bare(&state)), ..disposition };
+            if !out.try_frame(channel, |out| bare.encode(out)) {
+                out.frame(channel, |out| Disposition { state: None, ..disposition }.encode(out));
+            }
+        }
+    }
+}
+
+/// A state without its long fields.
+fn bare<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
+    match *state {
+        DeliveryState::Rejected(mut rejected) => {
+            if let Some(error) = &mut rejected.error {
+                error.description = None;
+                error.info = None;
+            }
+            DeliveryState::Rejected(rejected)
+        }
+        DeliveryState::Modified(mut modified) => {
+            modified.message_annotations = None;
+            DeliveryState::Modified(modified)
+        }
+        DeliveryState::Transactional(mut state) => {
+            // An outcome is no transaction, so that this goes one level down and no further.
+            state.outcome = state.outcome.and_then(|outcome| bare(&outcome.into()).outcome());
+            DeliveryState::Transactional(state)
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,266 @@
+//! The unsettled deliveries of a session, and what the peer's dispositions do to them.
+//!
+//! The cost of a disposition depends on the number of unsettled deliveries, never on the width of its range.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::LinkId;
+use super::deliveries::Deliveries;
+use super::event::{Decision, DeliveryOutcome, Fault};
+use super::link::Links;
+use super::serial::Serial;
+use super::tags::{self, Tag, Tags};
+use crate::codec::{DeliveryState, Role, Source};
+
+/// An unsettled delivery that we sent.
+#[derive(Debug)]
+struct OutDelivery {
+    link: LinkId,
+    link_token: u64,
+    token: u64,
+    /// The first terminal state that the peer gave it, which is final.
+    decided: Option<Decision>,
+}
+
+/// An unsettled delivery that we received.
+#[derive(Debug)]
+struct InDelivery {
+    link: LinkId,
+    link_token: u64,
+    token: u64,
+    tag: Tag,
+    tag_hash: u32,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Unsettled {
+    outgoing: Deliveries<OutDelivery>,
+    incoming: Deliveries<InDelivery>,
+    /// The tags of `incoming`.
+    tags: Tags,
+}
+
+impl Unsettled {
+    /// Returns the number of deliveries for which we have this role.
+    pub(crate) fn len(&self, role: Role) -> usize {
+        match role {
+            Role::Sender => self.outgoing.len(),
+            Role::Receiver => self.incoming.len(),
+        }
+    }
+
+    pub(crate) fn add_outgoing(&mut self, id: Serial, link: LinkId, link_token: u64, token: u64) {
+        self.outgoing.insert(id, OutDelivery { link, link_token, token, decided: None });
+    }
+
+    /// Removes a delivery that we sent, and returns its link.
+    pub(crate) fn remove_outgoing(&mut self, id: Serial) -> Option<LinkId> {
+        self.outgoing.remove(id).map(|delivery| delivery.link)
+    }
+
+    /// Checks that no unsettled delivery has this id, or this tag on the same link. Returns the hash of the tag.
+    #[inline]
+    pub(crate) fn check_unique(&self, id: Serial, link: LinkId, tag: &Tag, seed: u64) -> Result<u32, Fault> {
+        if self.incoming.get(id).is_some() {
+            return Err(Fault::new("amqp:invalid-field", format!("delivery-id {} is in use", id.0)));
+        }
+        let hash = tags::hash(seed, link.index, tag.bytes());
+        let same =
+            |id| self.incoming.get(id).is_some_and(|other| other.link == link && other.tag.bytes() == tag.bytes());
+        if self.tags.find(hash, same).is_some() {
+            return Err(Fault::new("amqp:not-allowed", "delivery-tag is already in use by an unsettled delivery"));
+        }
+        Ok(hash)
+    }
+
+    /// Adds a delivery that has passed [`Self::check_unique`].
+    #[inline]
+    pub(crate) fn add_incoming(&mut self, id: Serial, link: LinkId, link_token: u64, tag: Tag, tag_hash: u32) {
+        debug_assert_eq!(self.tags.len(), self.incoming.len(), "a tag for each delivery");
+        self.tags.insert(tag_hash, id);
+        self.incoming.insert(id, InDelivery { link, link_token, token: 0, tag, tag_hash });
+    }
+
+    pub(crate) fn has_incoming(&self, link: LinkId, id: Serial) -> bool {
+        self.incoming.get(id).is_some_and(|delivery| delivery.link == link)
+    }
+
+    pub(crate) fn set_incoming_token(&mut self, link: LinkId, id: Serial, token: u64) {
+        if let Some(delivery) = self.incoming.get_mut(id).filter(|delivery| delivery.link == link) {
+            delivery.token = token;
+        }
+    }
+
+    pub(crate) fn remove_incoming(&mut self, id: Serial) {
+        if let Some(delivery) = self.incoming.remove(id) {
+            self.tags.remove(delivery.tag_hash, id);
+        }
+    }
+
+    /// Removes all deliveries of a link.
+    pub(crate) fn remove_link(&mut self, link: LinkId) {
+        self.outgoing.retain(|_, delivery| delivery.link != link);
+        self.incoming.retain(|id, delivery| {
+            if delivery.link == link {
+                self.tags.remove(delivery.tag_hash, id);
+            }
+            delivery.link != link
+        });
+    }
+
+    /// Applies the receiver's disposition to deliveries that we sent, and appends their outcomes.
+    ///
+    /// `inner` is `decision`, or the outcome inside a transactional state. Returns a link whose source forbids it.
+    pub(crate) fn on_outcome(
+        &mut self,
+        (first, last): (Serial, Serial),
+        settled: bool,
+        decision: Decision,
+        inner: Decision,
+        links: &Links,
+        outcomes: &mut Vec<DeliveryOutcome>,
+    ) -> Option<LinkId> {
+        let mut forbidden = None;
+        self.outgoing.visit(first, last, |delivery_id, delivery| {
+            let terms = links.get(delivery.link).map(|link| link.outcomes()).unwrap_or_default();
+            if !terms.allow(inner) {
+                // One link at a time: the next disposition finds the next.
+                forbidden = forbidden.or(Some(delivery.link));
+                return true;
+            }
+            let outcome = |state, repeated| DeliveryOutcome {
+                link: delivery.link,
+                link_token: delivery.link_token,
+                token: delivery.token,
+                delivery_id: delivery_id.0,
+                state,
+                settled,
+                repeated,
+            };
+            if settled {
+                //= amqp10 3.5.3 (settled without an outcome: the default outcome)
+                outcomes.push(match (delivery.decided, decision) {
+                    (Some(decided), _) => outcome(decided, true),
+                    (None, Decision::None | Decision::Received) => outcome(terms.default, false),
+                    (None, state) => outcome(state, false),
+                });
+                return false;
+            }
+            match decision {
+                // Provisional until the transaction ends.
+                Decision::Transactional => outcomes.push(outcome(decision, false)),
+                state if delivery.decided.is_none() => {
+                    outcomes.push(outcome(state, false));
+                    delivery.decided = Some(state);
+                }
+                // A terminal state is final.
+                _ => {}
+            }
+            true
+        });
+        forbidden
+    }
+
+    /// Removes received deliveries that their sender has settled, and appends their outcomes.
+    pub(crate) fn on_sender_settled(
+        &mut self,
+        (first, last): (Serial, Serial),
+        state: Decision,
+        outcomes: &mut Vec<DeliveryOutcome>,
+    ) {
+        self.incoming.visit(first, last, |id, &mut InDelivery { link, link_token, token, tag_hash, .. }| {
+            let delivery_id = id.0;
+            outcomes.push(DeliveryOutcome {
+                link,
+                link_token,
+                token,
+                delivery_id,
+                state,
+                settled: true,
+                repeated: false,
+            });
+            self.tags.remove(tag_hash, id);
+            false
+        });
+    }
+
+    pub(crate) fn shrink_to_fit(&mut self) {
+        if self.outgoing.len() == 0 {
+            self.outgoing = Deliveries::default();
+        }
+        if self.incoming.len() == 0 {
+            (self.incoming, self.tags) = Default::default();
+        }
+    }
+}
+
+/// What the source of a sending link says about outcomes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outcomes {
+    /// For deliveries settled without a state.
+    default: Decision,
+    /// Bits of those that are allowed; 0 = all.
+    allowed: u8,
+}
+
+impl Default for Outcomes {
+    fn default() -> Self {
+        Self { default: Decision::Released, allowed: 0 }
+    }
+}
+
+impl Outcomes {
+    pub(crate) fn of(source: &Source<'_>) -> Self {
+        let default = source.default_outcome.map_or(Decision::Released, |outcome| decision_of(Some(&outcome.into())));
+        let mut allowed = 0;
+        for symbol in source.outcomes.iter() {
+            allowed |= match symbol {
+                "amqp:accepted:list" => bit(Decision::Accepted),
+                "amqp:rejected:list" => bit(Decision::Rejected),
+                "amqp:released:list" => bit(Decision::Released),
+                "amqp:modified:list" => bit(MODIFIED),
+                "amqp:declared:list" => bit(Decision::Declared),
+                // An outcome we do not know restricts the others all the same.
+                _ => 1 << 7,
+            };
+        }
+        Self { default, allowed }
+    }
+
+    fn allow(self, decision: Decision) -> bool {
+        let bit = bit(decision);
+        self.allowed == 0 || bit == 0 || self.allowed & bit != 0
+    }
+}
+
+const MODIFIED: Decision = Decision::Modified { delivery_failed: false, undeliverable_here: false };
+
+fn bit(decision: Decision) -> u8 {
+    match decision {
+        Decision::Accepted => 1,
+        Decision::Rejected => 2,
+        Decision::Released => 4,
+        Decision::Modified { .. } => 8,
+        Decision::Declared => 16,
+        Decision::None | Decision::Received | Decision::Transactional | Decision::Other => 0,
+    }
+}
+
+/// A state without its fields.
+pub(crate) fn decision_of(state: Option<&DeliveryState<'_>>) -> Decision {
+    match state {
+        None => Decision::None,
+        Some(DeliveryState::Received(_)) => Decision::Received,
+        Some(DeliveryState::Accepted) => Decision::Accepted,
+        Some(DeliveryState::Rejected(_)) => Decision::Rejected,
+        Some(DeliveryState::Released) => Decision::Released,
+        Some(DeliveryState::Modified(modified)) => Decision::Modified {
+            delivery_failed: modified.delivery_failed,
+            undeliverable_here: modified.undeliverable_here,
+        },
+        Some(DeliveryState::Declared(_)) => Decision::Declared,
+        Some(DeliveryState::Transactional(_)) => Decision::Transactional,
+        Some(DeliveryState::Other(_)) => Decision::Other,
+    }
+}
