@@ -1,4 +1,4 @@
-//! The connection: protocol headers, `open`, `close`, the dispatch of frames, and what happens when a rule is broken.
+//! The connection: protocol headers, `open`, `close`, frame dispatch and connection errors.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -19,41 +19,41 @@ use crate::codec::{
 };
 use crate::limits::Limits;
 
-/// How far a connection has come.
+/// The stage of a connection's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// Protocol headers and login.
     Handshake,
-    /// Logged in; not both `open`s are out.
+    /// The login is complete, but at least one side has not sent its `open`.
     Opening,
     /// Open in both directions.
     Open,
-    /// A `close` is out in one direction, or in both and not yet written.
+    /// One side has sent its `close`, or both have and ours is not written yet.
     Closing,
-    /// Over: only what is left of the output may be written.
+    /// The connection has ended. Only the remaining output may be written.
     Over,
 }
 
-/// Room for outcomes that is kept from one disposition to the next.
+/// Maximum capacity that the outcome buffer keeps between dispositions.
 const OUTCOMES_KEPT: usize = 4096;
 
-/// The code of `transfer`, as it stands in a frame.
+/// The descriptor code of `transfer`, as encoded in a frame.
 const TRANSFER: u8 = Transfer::CODE as u8;
 
-/// What the next bytes of the peer must be.
+/// What the peer must send next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expect {
-    /// Its first eight bytes.
+    /// Its first protocol header.
     FirstHeader,
     /// SASL frames.
     Sasl,
-    /// The header behind SASL.
+    /// The AMQP protocol header that follows the SASL exchange.
     AmqpHeader,
     /// AMQP frames.
     Frames,
 }
 
-/// Settings of a connection, alike for both roles.
+/// The settings of a client or server connection.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) server: bool,
@@ -69,16 +69,16 @@ pub(crate) struct Settings {
     pub(crate) close_ms: u32,
 }
 
-/// One AMQP 1.0 connection, of either role. See the module for how it is driven.
+/// One AMQP 1.0 connection, as client or server. The [module documentation](super) shows how to drive it.
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) set: Settings,
     pub(crate) expect: Expect,
-    /// Input waits for a command: a decision on login or `open`.
+    /// Input is paused until the caller answers a SASL frame or the peer's `open`.
     pub(crate) waiting: bool,
-    /// Nothing more is read or said.
+    /// The connection has ended: nothing more is read or queued.
     pub(crate) over: bool,
-    /// Where the peer's frames end is not known any more: what it sends is dropped unread.
+    /// Frame boundaries are lost, so all further input is discarded.
     deaf: bool,
     pub(crate) sasl: super::sasl::Sasl,
     open_sent: bool,
@@ -103,8 +103,8 @@ pub(crate) fn role_index(role: Role) -> usize {
 }
 
 impl Connection {
-    /// The server's side of a fresh connection. Call [`Self::sasl_mechanisms`] before the first [`Self::next`], unless only
-    /// bare connections are allowed.
+    /// Creates the server side of a connection. Call [`Self::sasl_mechanisms`] before the first [`Self::next`], unless
+    /// only connections without SASL are allowed.
     #[must_use]
     pub fn server(config: ServerConfig, now_ms: u64) -> Self {
         let timer = Timer::new(now_ms, config.idle_timeout_ms, Wait::Header, config.header_ms);
@@ -126,9 +126,9 @@ impl Connection {
         )
     }
 
-    /// The client's side of a fresh connection: the first protocol header is queued. With SASL, answer
-    /// [`Event::SaslMechanisms`] by `sasl_init` (or call it at once, not to wait a round trip). Call `open` when the login is
-    /// done (or at once).
+    /// Creates the client side of a connection and queues its first protocol header. With SASL, answer
+    /// [`Event::SaslMechanisms`] with `sasl_init`, or call that at once to save a round trip. Call `open` after the
+    /// login, or pipeline it.
     #[must_use]
     pub fn client(config: ClientConfig, now_ms: u64) -> Self {
         let timer = Timer::new(now_ms, config.idle_timeout_ms, Wait::Header, config.handshake_ms);
@@ -178,15 +178,16 @@ impl Connection {
         }
     }
 
-    /// Reads on. `None`: all input is used up (or waits for a decision on login or `open`; then call again after giving it,
-    /// with or without fresh bytes). Call it until `None` each time bytes were read.
+    /// Returns the next event. After each read, call it until it returns `None`. That means that the input is used up,
+    /// or that the caller must answer a SASL frame or the peer's `open`. After answering, call it again, even without
+    /// new bytes.
     ///
-    /// `now_ms` is monotonic time in milliseconds, from any start, the same in all calls.
+    /// `now_ms` is monotonic time in milliseconds. Its origin is arbitrary, but must be the same in all calls.
     ///
     /// # Errors
     ///
-    /// The peer broke a rule of the connection: what it is owed (a `close`, a header, nothing) is queued, and from now on
-    /// its input is dropped until its `close`. Go on calling `next` until [`Self::wants_close`].
+    /// The peer caused a connection error. The response (a `close`, a protocol header or nothing) is queued, and
+    /// further input is discarded until the peer's `close`. Keep calling `next` until [`Self::wants_close`].
     pub fn next<'i>(&mut self, input: &'i mut Input<'_>, now_ms: u64) -> Result<Option<Event<'i>>, Fault> {
         self.outcomes.clear();
         if self.outcomes.capacity() > OUTCOMES_KEPT {
@@ -258,15 +259,15 @@ impl Connection {
         }
     }
 
-    /// A fault in the outer form of the input: where frames end is not known any more, nothing further can be read.
+    /// Handles a framing error. Frame boundaries are lost, so no further input can be parsed.
     fn fault<'i>(&mut self, fault: Fault, input: &mut Input<'_>, now_ms: u64) -> Result<Option<Event<'i>>, Fault> {
-        // The socket stays open for a while, so that our `close` is read before the end of the stream is seen.
+        // The socket stays open for a while, so that the peer reads our `close` before it sees the end of the stream.
         self.deaf = true;
         input.drop_all(&mut self.taken);
         if self.close_sent { Ok(None) } else { Err(self.fail(fault, now_ms)) }
     }
 
-    /// Answers a fault of the connection and says it again.
+    /// Queues the response to a connection error, and returns the error.
     fn fail(&mut self, fault: Fault, now_ms: u64) -> Fault {
         match fault.told {
             Told::Silence => self.over = true,
@@ -287,7 +288,7 @@ impl Connection {
         fault
     }
 
-    /// Ends with `close`, once; what is pending goes out before it.
+    /// Queues the pending frames and then our `close`, unless that has been sent.
     fn send_close(&mut self, error: Option<&Error<'_>>) {
         if self.close_sent {
             return;
@@ -330,7 +331,7 @@ impl Connection {
             if self.set.open_ms > 0 {
                 self.timer.wait(now_ms, Wait::Open, self.set.open_ms);
             } else if !self.sasl.has_succeeded() {
-                // Only a login earns an unlimited wait.
+                // Only a peer that has logged in may wait without a limit.
                 self.timer.wait(now_ms, Wait::Open, self.set.sasl_ms);
             }
             return Ok(());
@@ -354,7 +355,7 @@ impl Connection {
             Err(error) => return Err(decode_fault(&error)),
         };
         let body = header.body(bytes);
-        // Nearly all frames are transfers: decoded by themselves they are spared the moves of the largest performative.
+        // Nearly all frames are transfers. Decoding them directly avoids copying the much larger `Performative`.
         if let [0x00, 0x53, TRANSFER, ..] = body
             && self.open_seen
             && !self.close_sent
@@ -374,12 +375,12 @@ impl Connection {
             });
         }
         if self.close_seen {
-            // Nothing may follow their close.
+            // No frame may follow the peer's `close`.
             return Ok(None);
         }
         let (performative, payload) = match decoded {
             Ok(Some(decoded)) => decoded,
-            //= amqp10 2.4.5 (an empty frame only shows that the peer lives)
+            //= amqp10 2.4.5 (an empty frame is only a heartbeat)
             Ok(None) => return Ok(None),
             Err(error) => return Err(decode_fault(&error)),
         };
@@ -463,12 +464,12 @@ impl Connection {
 
     /// Sends our `open`. A server calls it after [`Event::Opened`]; a client any time after `sasl_init`.
     ///
-    /// `max_frame_size`, `channel_max` and `idle_time_out` are the engine's own, whatever stands in `open`.
+    /// The engine overrides `max_frame_size`, `channel_max` and `idle_time_out` with its own settings.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] (sent already, or too early), [`Misuse::FrameTooSmall`] (more than 512 bytes: the peer need not
-    /// take more; amqp10 2.4.1).
+    /// [`Misuse::WrongState`] if it has been sent or is too early. [`Misuse::FrameTooSmall`] if it exceeds 512 bytes,
+    /// which is all that the peer must accept (amqp10 2.4.1).
     pub fn open(&mut self, open: &Open<'_>, now_ms: u64) -> Result<(), Misuse> {
         self.open_within(open, MIN_MAX_FRAME_SIZE, now_ms)
     }
@@ -517,13 +518,14 @@ impl Connection {
         }
     }
 
-    /// Closes the connection, in answer to the peer's `close` or by our own wish; what was settled goes out before. If our
-    /// `open` is not out yet, one goes out before it. Nothing is sent after it, and the peer's input is dropped until its
-    /// `close`; [`Self::wants_close`] tells when the socket can go.
+    /// Closes the connection, or answers the peer's `close`. Pending dispositions are sent first, and so is our `open`
+    /// if it has not been sent. No frame follows the `close`, and input is discarded until the peer's `close`.
+    /// [`Self::wants_close`] tells when to close the socket.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`]: closed already, or no protocol header was exchanged (then just drop the connection).
+    /// [`Misuse::WrongState`] if the connection is already closed, or if no protocol header was exchanged. In the
+    /// latter case, drop the connection.
     pub fn close(&mut self, error: Option<&Error<'_>>, now_ms: u64) -> Result<(), Misuse> {
         if self.close_sent || self.over || !self.out.has_sent_amqp_header() {
             return Err(Misuse::WrongState);
@@ -535,33 +537,35 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends an empty frame, if the connection is open. A host that has forgotten the connection resets it then.
+    /// Sends an empty frame, if the connection is open. A host that has forgotten the connection responds with a reset.
     pub fn heartbeat(&mut self) {
         if self.usable() {
             self.out.frame(0, |_| {});
         }
     }
 
-    /// Whether the socket should be closed once the output is written. (If the peer closes it before: drop the connection.)
+    /// Returns whether to close the socket once the output is written. If the peer closes it first, drop the
+    /// connection.
     #[must_use]
     pub fn wants_close(&self) -> bool {
         self.over
     }
 
-    /// Whether to read from the socket now: not while a decision on login or `open` is awaited, nor when all is over, nor
-    /// while twice `Limits::output_bytes` wait to be written: a peer that does not read would only collect answers.
+    /// Returns whether to read from the socket. That is false while the caller must answer a SASL frame or `open`, and
+    /// after the connection has ended. It is also false while the output holds twice `Limits::output_bytes`, because
+    /// replies to a peer that does not read would accumulate.
     #[must_use]
     pub fn wants_read(&self) -> bool {
         !self.waiting && !self.over && self.out.len() < 2 * self.set.limits.output_bytes
     }
 
-    /// Whether the peer (a client) came without SASL.
+    /// Returns whether the peer, a client, connected without SASL.
     #[must_use]
     pub fn login_skipped(&self) -> bool {
         self.expect == Expect::Frames && !self.sasl.has_succeeded()
     }
 
-    /// How far the connection has come.
+    /// Returns the stage of the connection's life cycle.
     #[must_use]
     pub fn phase(&self) -> Phase {
         if self.over {
@@ -577,18 +581,18 @@ impl Connection {
         }
     }
 
-    /// Whether commands about sessions and links are taken.
+    /// Returns whether session and link commands are accepted.
     pub(crate) fn usable(&self) -> bool {
         self.open_sent && !self.close_sent && !self.over
     }
 
-    /// The largest frame that the peer takes, in bytes; 512 before its `open`.
+    /// Returns the peer's `max-frame-size` in bytes, or 512 before its `open`.
     #[must_use]
     pub fn peer_max_frame_size(&self) -> u32 {
         self.out.max_frame()
     }
 
-    /// Writes what waits for the end of the turn (dispositions, flows) to the output. Call it before writing.
+    /// Moves pending dispositions and flows to the output. Call it before writing.
     pub fn flush(&mut self, now_ms: u64) {
         if self.usable() {
             self.flush_pending();
@@ -598,8 +602,8 @@ impl Connection {
         }
     }
 
-    /// Writes the dispositions and flows that wait, so that what is sent next stands behind them. [`Self::flush`] is still to be
-    /// called before writing.
+    /// Moves pending dispositions and flows to the output, so that they precede whatever is sent next. [`Self::flush`]
+    /// must still be called before writing.
     pub fn settle_now(&mut self) {
         if self.usable() {
             self.flush_pending();
@@ -621,7 +625,8 @@ impl Connection {
         self.sessions.shrink_to_fit();
     }
 
-    /// Whether [`Self::flush`] has anything to do: bytes written since the last one, dispositions or flows waiting.
+    /// Returns whether [`Self::flush`] is due: bytes were queued since the last call, or dispositions or flows are
+    /// pending.
     #[must_use]
     pub fn needs_flush(&self) -> bool {
         self.out.wrote() || self.sessions.is_dirty() || self.links.is_dirty()
@@ -633,40 +638,40 @@ impl Connection {
         self.out.chunks()
     }
 
-    /// How many bytes are to be written.
+    /// Returns the number of bytes to write.
     #[must_use]
     pub fn output_len(&self) -> usize {
         self.out.len()
     }
 
-    /// Says that the first `n` bytes of the output were written.
+    /// Removes the first `n` bytes from the output, after they were written.
     ///
     /// # Panics
     ///
-    /// If there are fewer.
+    /// If the output has fewer than `n` bytes.
     pub fn advance_output(&mut self, n: usize) {
         self.out.advance(n);
     }
 
-    /// Moves the outcomes of the [`Event::Disposition`] just seen to the end of `to`, in order of delivery.
+    /// Moves the outcomes of the latest [`Event::Disposition`] to the end of `to`, in delivery order.
     pub fn take_outcomes(&mut self, to: &mut Vec<DeliveryOutcome>) {
         to.append(&mut self.outcomes);
     }
 
-    /// The outcomes of the [`Event::Disposition`] just seen.
+    /// Returns the outcomes of the latest [`Event::Disposition`].
     #[must_use]
     pub fn outcomes(&self) -> &[DeliveryOutcome] {
         &self.outcomes
     }
 
-    /// Says whether the caller reads from the socket. While it does not, the peer cannot be found idle.
+    /// Sets whether the caller is reading from the socket. While it is not, the idle timeout is suspended.
     ///
     //= amqp10 2.4.5
     pub fn set_reading(&mut self, reading: bool, now_ms: u64) {
         self.timer.set_reading(reading, now_ms);
     }
 
-    /// When [`Self::on_tick`] has something to do, if nothing else happens before; in the time of `now_ms`.
+    /// Returns when [`Self::on_tick`] is due, on the clock of `now_ms`. Any activity may change the deadline.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         if self.over {
@@ -675,18 +680,18 @@ impl Connection {
         self.timer.deadline(self.open_sent && !self.close_sent, self.close_sent)
     }
 
-    /// Time has passed: keeps the connection alive, or finds the peer too slow or gone.
+    /// Sends a heartbeat if one is due, and enforces the handshake and idle timeouts.
     ///
     /// # Errors
     ///
-    /// As [`Self::next`]: what the peer is owed is queued.
+    /// A timeout has expired. As with [`Self::next`], the response is queued.
     pub fn on_tick(&mut self, now_ms: u64) -> Result<(), Fault> {
         if self.over {
             return Ok(());
         }
         if let Some(fault) = self.timer.expired(now_ms, self.close_sent) {
             if self.close_sent {
-                // It was told already; it does not answer.
+                // The peer has not answered our `close`, so there is nothing more to send.
                 self.over = true;
                 return Ok(());
             }
@@ -700,7 +705,7 @@ impl Connection {
     }
 }
 
-/// The size of a protocol header; wrong first bytes are told before eight are there.
+/// Returns the size of a complete protocol header. A wrong prefix fails before all eight bytes have arrived.
 fn header_size(bytes: &[u8], expect: Expect, sasl: bool) -> Result<Option<usize>, Fault> {
     let known = bytes.len().min(4);
     if bytes[..known] != PROTOCOL_HEADER[..known] {
@@ -736,13 +741,13 @@ fn wrong_header(bytes: &[u8], wanted: &str) -> Fault {
     }
 }
 
-/// A fault in a SASL frame: the layer has no way to tell it.
+/// Converts an error in a SASL frame. The SASL layer has no frame that could report it to the peer.
 #[cold]
 pub(crate) fn sasl_fault(error: &DecodeError) -> Fault {
     Fault::told("amqp:decode-error", alloc::format!("SASL: {error}"), Told::Silence)
 }
 
-/// A fault in an AMQP frame.
+/// Converts an error in an AMQP frame.
 #[cold]
 pub(crate) fn decode_fault(error: &DecodeError) -> Fault {
     let condition = match error.condition() {

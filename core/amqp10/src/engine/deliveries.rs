@@ -1,25 +1,25 @@
-//! The unsettled deliveries of one session and direction, found by delivery-id.
+//! A map by delivery-id, for the unsettled deliveries of one session and direction.
 //!
-//! Owns the memory rule: what is held is proportional to what is unsettled, whatever ids the peer chooses and however
-//! long one delivery stays. Must not know what a delivery is.
+//! Its memory is proportional to the number of entries, whatever ids the peer chooses and however long one delivery
+//! stays unsettled. It does not interpret its values.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::serial::Serial;
 
-/// Ids that follow each other stand in a ring and are found by subtraction; the others (odd ids from the peer, old
-/// deliveries that stay while thousands pass) in a tree.
+/// Consecutive ids are stored in a ring and indexed by their offset from `base`. Outliers are stored in a tree:
+/// irregular ids from the peer, and old deliveries that stay unsettled while thousands of newer ones are settled.
 #[derive(Debug)]
 pub(crate) struct Deliveries<T> {
     /// The id at the front of the ring.
     base: Serial,
     ring: VecDeque<Option<T>>,
-    /// How many places of the ring are taken.
+    /// The number of occupied slots in the ring.
     in_ring: usize,
     strays: BTreeMap<u32, T>,
 }
 
-/// Empty places that the ring may always have.
+/// The number of empty slots that the ring may always have.
 const SLACK: usize = 64;
 
 impl<T> Default for Deliveries<T> {
@@ -29,7 +29,7 @@ impl<T> Default for Deliveries<T> {
 }
 
 impl<T> Deliveries<T> {
-    /// How many deliveries are held.
+    /// Returns the number of deliveries.
     pub(crate) fn len(&self) -> usize {
         self.in_ring + self.strays.len()
     }
@@ -39,7 +39,7 @@ impl<T> Deliveries<T> {
         (place < self.ring.len()).then_some(place)
     }
 
-    /// The delivery with this id.
+    /// Returns the delivery with this id.
     pub(crate) fn get(&self, id: Serial) -> Option<&T> {
         match self.place(id) {
             Some(place) if self.ring[place].is_some() => self.ring[place].as_ref(),
@@ -47,7 +47,7 @@ impl<T> Deliveries<T> {
         }
     }
 
-    /// The delivery with this id, to change.
+    /// Returns the delivery with this id for modification.
     pub(crate) fn get_mut(&mut self, id: Serial) -> Option<&mut T> {
         match self.place(id) {
             Some(place) if self.ring[place].is_some() => self.ring[place].as_mut(),
@@ -69,8 +69,8 @@ impl<T> Deliveries<T> {
             return;
         }
         if gap > SLACK {
-            // Pre-settled deliveries passed in between, or the peer jumps: the ring starts again here. Each delivery
-            // moves to the tree at most once.
+            // Pre-settled deliveries have used the ids in between, or the peer has skipped them, so the ring restarts
+            // here. Each delivery moves to the tree at most once.
             self.ring_to_strays(0);
             self.base = id;
         } else {
@@ -81,7 +81,7 @@ impl<T> Deliveries<T> {
         self.tighten();
     }
 
-    /// Takes a delivery out.
+    /// Removes a delivery and returns it.
     pub(crate) fn remove(&mut self, id: Serial) -> Option<T> {
         let from_ring = self.place(id).and_then(|place| self.ring[place].take());
         match from_ring {
@@ -94,10 +94,11 @@ impl<T> Deliveries<T> {
         }
     }
 
-    /// Visits what is held from `first` to `last`, both included and not before each other, in order of id except that
-    /// strays come first; drops those for which `keep` says no. Costs what is held, not what the range spans.
+    /// Visits the deliveries in `first..=last`, and removes those for which `keep` returns false. `last` must not
+    /// precede `first`. Outliers come first, then the ring, each in id order. The cost depends on the number of
+    /// deliveries, not on the width of the range.
     pub(crate) fn visit(&mut self, first: Serial, last: Serial, mut keep: impl FnMut(Serial, &mut T) -> bool) {
-        // Strays before the ring: tightening that makes new ones of what was visited.
+        // Outliers go first, because compacting the ring turns visited deliveries into outliers.
         if !self.strays.is_empty() {
             if first.0 <= last.0 {
                 self.visit_strays(first.0, last.0, &mut keep);
@@ -140,7 +141,7 @@ impl<T> Deliveries<T> {
         }
     }
 
-    /// Visits everything held and drops that for which `keep` says no.
+    /// Removes the deliveries for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(Serial, &mut T) -> bool) {
         for place in 0..self.ring.len() {
             let id = self.base.plus(u32::try_from(place).unwrap_or(0));
@@ -169,7 +170,7 @@ impl<T> Deliveries<T> {
         }
     }
 
-    /// Drops empty places at the front; where a few old deliveries hold many empty places, they move to the tree.
+    /// Drops empty slots at the front of the ring. Old deliveries that keep many empty slots alive move to the tree.
     fn tighten(&mut self) {
         while let Some(None) = self.ring.front() {
             self.pop_front();

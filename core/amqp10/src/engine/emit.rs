@@ -1,7 +1,7 @@
-//! An event before it borrows: numbers only. It becomes an [`Event`] when its frame is at hand.
+//! Events that hold offsets in place of references. Each becomes an [`Event`] when it is combined with its frame.
 //!
-//! Owns the step between the two. It exists because the engine may change while frames are looked at, but not while an
-//! event is out.
+//! An [`Event`] borrows the input, which the engine still modifies while it parses frames. So the borrow begins only
+//! when the event is returned.
 
 use super::event::{
     AttachEvent, AttachFrame, BeginFrame, Event, Fault, FlowFrame, MechanismsFrame, OpenFrame, TransferEvent,
@@ -13,7 +13,7 @@ use crate::codec::{
 };
 use crate::limits::Limits;
 
-/// A part of a frame: where it starts and ends.
+/// A byte range of a frame.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Part {
     from: u32,
@@ -21,7 +21,7 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Where `part` stands in `frame`, of which it must be a part.
+    /// Returns the range of `part`, which must be a subslice of `frame`.
     pub(crate) fn of(frame: &[u8], part: &[u8]) -> Self {
         if part.is_empty() {
             return Self::default();
@@ -36,7 +36,7 @@ impl Part {
     }
 }
 
-/// What happened, with the place of the performative it came in.
+/// An event, and the range of the performative that caused it.
 #[derive(Debug)]
 pub(crate) struct Emit {
     kind: Kind,
@@ -119,7 +119,7 @@ pub(crate) enum Kind {
     },
 }
 
-/// See [`TransferEvent`].
+/// The fields of a [`TransferEvent`], with ranges in place of slices.
 #[derive(Debug)]
 pub(crate) struct TransferKind {
     pub(crate) link: LinkId,
@@ -138,18 +138,18 @@ pub(crate) struct TransferKind {
     pub(crate) payload: Part,
 }
 
-/// What a transfer says of the delivery's state.
+/// The delivery state in a `transfer`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum TransferState {
     None,
-    /// It is in the transaction of this id, and no more is said: as with each message of one.
+    /// A `transactional-state` with this `txn-id` and no outcome, as every message in a transaction has.
     InTransaction(Part),
-    /// Something else, to be decoded a second time: rare.
+    /// Any other state. This is rare, so the frame is decoded a second time.
     Other,
 }
 
 impl TransferState {
-    /// Of a transfer in `frame`.
+    /// Classifies the state of a `transfer` that was decoded from `frame`.
     #[inline]
     pub(crate) fn of(transfer: &Transfer<'_>, frame: &[u8]) -> Self {
         match &transfer.state {
@@ -163,7 +163,7 @@ impl TransferState {
 }
 
 impl Emit {
-    /// An event that came in this frame, whose body is `body`.
+    /// Creates an event caused by `frame`, whose body is `body`.
     pub(crate) fn framed(kind: Kind, frame: &[u8], body: &[u8]) -> Self {
         Self { kind, body: Part::of(frame, body) }
     }
@@ -173,9 +173,9 @@ impl Emit {
         Self { kind, body: Part::default() }
     }
 
-    /// The event. `frame` is the one it was made with.
+    /// Builds the event. `frame` must be the frame that caused it.
     pub(crate) fn event<'i>(self, frame: &'i [u8], limits: &Limits) -> Event<'i> {
-        /// Decodes again what was decoded before.
+        /// Decodes a performative that has already been decoded successfully.
         macro_rules! again {
             ($of:ident, $body:expr) => {
                 $of::decode($body, limits).expect("decoded before the event was made").0

@@ -1,7 +1,7 @@
-//! What the engine tells its caller: events that borrow from the input, outcomes of deliveries, faults.
+//! The engine's results: events that borrow from the input, delivery outcomes and protocol errors.
 //!
-//! Owns these shapes only. An event never borrows from the connection, so that the caller may command the connection
-//! while it looks at one; it never owns bytes of a peer, so that nothing pins a read buffer.
+//! An event never borrows from the connection, so the caller can issue commands while it handles one. It never owns a
+//! peer's bytes either, so nothing pins a read buffer.
 
 use alloc::borrow::Cow;
 use core::fmt;
@@ -10,7 +10,7 @@ use super::{LinkId, SessionId};
 use crate::codec::{Attach, Begin, DeliveryState, Error, Flow, Open, Role, SaslCode, SaslMechanisms};
 use crate::limits::Limits;
 
-/// One thing that happened. At most one per frame, in the order of the bytes.
+/// A protocol event. Each frame yields at most one, in the order of the input.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<'i> {
@@ -33,15 +33,15 @@ pub enum Event<'i> {
     /// Client: the outcome. After [`SaslCode::Ok`] call `open` (if not yet called); after any other the connection is
     /// over and [`super::Connection::wants_close`] says so.
     SaslOutcome {
-        /// How it went.
+        /// The result of the login.
         code: SaslCode,
-        /// The mechanism's last word.
+        /// The mechanism's final data.
         additional_data: Option<&'i [u8]>,
     },
 
     /// The peer's `open`. A server answers with `open` (or `open` and `close`); until then nothing further is read.
     Opened(OpenFrame<'i>),
-    /// A session stands: the peer began it (answered already), or it answered our `begin`.
+    /// A session has begun. Either the peer began it and the engine has replied, or the peer answered our `begin`.
     SessionBegun {
         /// The session.
         session: SessionId,
@@ -50,57 +50,57 @@ pub enum Event<'i> {
         /// The peer's `begin`.
         frame: BeginFrame<'i>,
     },
-    /// The session is over for the peer, with all its links: all frames before this one have taken effect. Unless
-    /// `answered`, the caller settles what it still can, then calls `end`. The id dies with that call; when answered, it is
-    /// dead already.
+    /// The peer has ended the session and all its links. All earlier frames have taken effect. Unless `answered`, the
+    /// caller sends its remaining settlements and then calls `end`, which invalidates the id. With `answered`, the id
+    /// is already invalid.
     SessionEnded {
         /// The session.
         session: SessionId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
         /// The peer's reason.
         error: Option<Error<'i>>,
-        /// Whether our `end` is out already.
+        /// Whether we have already sent our `end`.
         answered: bool,
     },
-    /// The peer broke a rule of the session: our `end` with this error is queued, what the peer still sends on it is
-    /// dropped. Its links are gone. [`Event::SessionEnded`] with `answered` follows when the peer answers.
+    /// The peer caused a session error. Our `end` with this error is queued, the session's links are removed, and
+    /// further frames on it are discarded. [`Event::SessionEnded`] with `answered` follows when the peer replies.
     SessionFailed {
         /// The session.
         session: SessionId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
-        /// What rule.
+        /// The violation.
         fault: Fault,
     },
 
     /// The peer's `attach`.
     Attach(AttachEvent<'i>),
-    /// The link is over (`closed`) or suspended for the peer; all frames before this one have taken effect. Unless
-    /// `answered`, the caller settles what it still can, then calls `detach` with the same `closed`. The id dies with that
-    /// call; when answered, it is dead already.
+    /// The peer has closed (`closed`) or suspended the link. All earlier frames have taken effect. Unless `answered`,
+    /// the caller sends its remaining settlements and then calls `detach` with the same `closed`, which invalidates the
+    /// id. With `answered`, the id is already invalid.
     Detached {
         /// The link.
         link: LinkId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
         /// Whether the terminus ends too, not only the link's attachment.
         closed: bool,
         /// The peer's reason.
         error: Option<Error<'i>>,
-        /// Whether our `detach` is out already.
+        /// Whether we have already sent our `detach`.
         answered: bool,
-        /// Whether a delivery of the peer's was under way: it counts as aborted.
+        /// Whether an incoming delivery was incomplete. It counts as aborted.
         midway: bool,
     },
-    /// The peer broke a rule of the link: our `detach` (closing, with this error) is queued, what the peer still
-    /// sends on it is dropped. [`Event::Detached`] with `answered` follows when the peer answers.
+    /// The peer caused a link error. Our closing `detach` with this error is queued, and further frames on the link are
+    /// discarded. [`Event::Detached`] with `answered` follows when the peer replies.
     LinkFailed {
         /// The link.
         link: LinkId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
-        /// What rule.
+        /// The violation.
         fault: Fault,
     },
 
@@ -108,13 +108,13 @@ pub enum Event<'i> {
     Credit {
         /// The link.
         link: LinkId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
-        /// Deliveries that may be sent now, as the counts of both sides say.
+        /// Deliveries that may be sent now, computed from the delivery-counts of both sides.
         credit: u32,
-        /// Whether the peer wants the credit used up: send what is ready, then call `drained`, with credit 0 too.
+        /// Whether the peer has set `drain`. Send what is ready and then call `drained`, even if the credit is 0.
         drain: bool,
-        /// Whether the session could send no frame before and can now: other links of it may go on.
+        /// Whether the session's window was closed and has opened, so that its other links may resume too.
         window_opened: bool,
         /// The frame, for its properties.
         frame: FlowFrame<'i>,
@@ -123,31 +123,32 @@ pub enum Event<'i> {
     SenderFlow {
         /// The link.
         link: LinkId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
-        /// What the peer says it could send; a hint.
+        /// How many deliveries the peer could send. This is only a hint.
         available: u32,
         /// Whether our `drain` is answered: no credit is left.
         drained: bool,
-        /// Whether the session could send no frame before and can now.
+        /// Whether the session's window was closed and has opened.
         window_opened: bool,
         /// The frame, for its properties.
         frame: FlowFrame<'i>,
     },
-    /// Our `drain` is answered by deliveries alone: they used up the credit. (Otherwise [`Event::SenderFlow`] says so.)
+    /// The peer's deliveries have used up the credit, which completes our `drain`. If the peer returns credit instead,
+    /// [`Event::SenderFlow`] reports that.
     Drained {
         /// The link.
         link: LinkId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
     },
-    /// The peer's `flow` for the session alone.
+    /// The peer's `flow` without a link.
     SessionFlow {
         /// The session.
         session: SessionId,
-        /// The caller's number for it.
+        /// The caller's token for it.
         token: u64,
-        /// Whether the session could send no frame before and can now: its links may go on.
+        /// Whether the session's window was closed and has opened, so that its links may resume.
         window_opened: bool,
         /// The frame, for its properties.
         frame: FlowFrame<'i>,
@@ -155,25 +156,25 @@ pub enum Event<'i> {
 
     /// One `transfer` frame.
     Transfer(TransferEvent<'i>),
-    /// The peer settled, or gave states to, deliveries: take them with `take_outcomes` before the next `next`.
+    /// The peer has settled deliveries or changed their state. Call `take_outcomes` before the next call of `next`.
     Disposition {
         /// The session.
         session: SessionId,
         /// Whether they are deliveries that *we* sent; otherwise the peer settles what it sent to us.
         ours: bool,
-        /// The state as sent, for its error and annotations. For what it means to each delivery see [`DeliveryOutcome`].
+        /// The state as sent, with its error and annotations. [`DeliveryOutcome`] has its meaning for each delivery.
         state: Option<DeliveryState<'i>>,
-        /// How many outcomes wait. 0 only with a transactional state on deliveries of ours none of which is unsettled: in its
-        /// transaction that is no harmless repetition.
+        /// The number of outcomes. It is 0 only if a transactional state names deliveries of ours of which none is
+        /// unsettled. In a transaction, that is not a harmless repetition.
         count: u32,
     },
 
-    /// The peer's `close`: all frames before it have taken effect. Unless `answered`, the caller settles what it still can,
-    /// then calls `close(None)`.
+    /// The peer's `close`. All earlier frames have taken effect. Unless `answered`, the caller sends its remaining
+    /// settlements and then calls `close(None)`.
     Closed {
         /// The peer's reason.
         error: Option<Error<'i>>,
-        /// Whether our `close` is out already.
+        /// Whether we have already sent our `close`.
         answered: bool,
     },
 }
@@ -185,16 +186,17 @@ pub struct AttachEvent<'i> {
     pub session: SessionId,
     /// The link.
     pub link: LinkId,
-    /// The caller's number for the link (0 for a new one).
+    /// The caller's token for the link (0 for a new one).
     pub token: u64,
-    /// What *we* are on this link.
+    /// Our role on this link.
     pub role: Role,
     /// Whether this answers our own `attach`. Otherwise the caller must accept or refuse.
     pub answer: bool,
-    /// Only with `answer`: the peer's terminus is null although we sent one, so it refuses; its `detach` follows.
+    /// Whether the peer refuses our link: its terminus is null although we sent one, and its `detach` follows. Only set
+    /// with `answer`.
     pub refused: bool,
-    /// An older link of this connection with the same name and role, which this one took over: `detach` with
-    /// `amqp:link:stolen` is queued for it. Its deliveries go back before the new link gets any.
+    /// An older link of this connection with the same name and role, which this link has stolen. A `detach` with
+    /// `amqp:link:stolen` is queued for it. Return its deliveries before the new link gets any.
     pub stolen: Option<LinkId>,
     /// The peer's `attach`.
     pub frame: AttachFrame<'i>,
@@ -205,13 +207,13 @@ pub struct AttachEvent<'i> {
 pub struct TransferEvent<'i> {
     /// The link.
     pub link: LinkId,
-    /// The caller's number for the link.
+    /// The caller's token for the link.
     pub token: u64,
-    /// The delivery, unique in its session while unsettled.
+    /// The delivery-id, which is unique in its session while the delivery is unsettled.
     pub delivery_id: u32,
     /// The delivery-tag, at most 32 bytes; only with `first`, otherwise empty.
     pub tag: &'i [u8],
-    /// The message-format of the delivery; 0 is the standard's own.
+    /// The message-format of the delivery. 0 is the standard AMQP format.
     pub format: u32,
     /// Whether the sender has settled the delivery, in this frame or before.
     pub settled: bool,
@@ -219,41 +221,41 @@ pub struct TransferEvent<'i> {
     pub first: bool,
     /// Whether this is the last frame of the delivery (true too if `aborted`).
     pub last: bool,
-    /// Whether the sender takes the delivery back: nothing of it counts, it gets no outcome.
+    /// Whether the sender has aborted the delivery. Discard all of it; it gets no outcome.
     pub aborted: bool,
-    /// Whether it resumes an earlier delivery. The engine keeps no unsettled map, so that a resumed delivery is always
-    /// unknown and passed over, as the standard says: never true at present.
+    /// Whether it resumes an earlier delivery. This is never true at present: the engine keeps no unsettled map, so a
+    /// resumed delivery is always unknown and is ignored, as the standard requires.
     pub resume: bool,
-    /// Whether the sender does not mind delayed dispositions.
+    /// Whether the sender allows its disposition to be delayed.
     pub batchable: bool,
-    /// Whether the receiver settles first for this delivery although the link says second.
+    /// Whether `rcv-settle-mode` is `first` for this delivery, even if the link's mode is `second`.
     pub settle_first: bool,
-    /// The state of the delivery at the sender (a transaction, for one), if this frame has one.
+    /// The delivery's state at the sender, such as a transaction, if this frame has one.
     pub state: Option<DeliveryState<'i>>,
     /// The bytes of this frame; empty if `aborted`.
     pub payload: &'i [u8],
 }
 
-/// What became of one delivery, told by the peer. Filled by `take_outcomes`.
+/// The peer's disposition of one delivery, as returned by `take_outcomes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeliveryOutcome {
     /// The link of the delivery; it may be suspended by now.
     pub link: LinkId,
-    /// The caller's number for the link at the time of the delivery.
+    /// The caller's token for the link at the time of the delivery.
     pub link_token: u64,
-    /// The caller's number for the delivery.
+    /// The caller's token for the delivery.
     pub token: u64,
     /// The delivery.
     pub delivery_id: u32,
-    /// What the peer decided, with the source's default outcome put in where it settled without a state.
+    /// The peer's decision, or the source's default outcome if the peer settled without a state.
     pub state: Decision,
     /// Whether the peer has settled: the engine has forgotten the delivery. Otherwise the caller settles it.
     pub settled: bool,
-    /// Whether the decision was told by an earlier outcome already (which then holds) and only `settled` is new.
+    /// Whether an earlier outcome has already reported the decision. That decision stands, and only `settled` is new.
     pub repeated: bool,
 }
 
-/// A state of a delivery without its fields, which stand in [`Event::Disposition`].
+/// A delivery state without its fields, which are in [`Event::Disposition`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// No state: only when the peer settles what *it* sent.
@@ -268,7 +270,7 @@ pub enum Decision {
     Released,
     /// Modified; the annotations are in the event.
     Modified {
-        /// Whether the attempt counts.
+        /// Whether this counts as a failed delivery attempt.
         delivery_failed: bool,
         /// Whether this link must not get it again.
         undeliverable_here: bool,
@@ -281,27 +283,28 @@ pub enum Decision {
     Other,
 }
 
-/// A rule that the peer broke: the standard's condition and one sentence that names thing, limit and value.
+/// A protocol violation by the peer: the standard's error condition and a description.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// The standard's error condition.
     pub condition: &'static str,
-    /// The sentence.
+    /// The description, which names the subject, the limit and the actual value.
     pub sentence: Cow<'static, str>,
-    /// What the peer gets to see of it.
+    /// How the violation is reported to the peer.
     pub told: Told,
 }
 
-/// How a peer learns of its fault.
+/// How a protocol violation is reported to the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
     /// By a frame that carries the condition.
     Frame,
-    /// By the protocol header that we want: it spoke something else.
+    /// By our protocol header, because the peer sent a different one.
     Header,
-    /// By a header, and it spoke TLS to a port without TLS.
+    /// By our protocol header, because the peer began a TLS handshake on a port without TLS.
     TlsHello,
-    /// By nothing but the end of the connection (SASL has no other way; a deadline; bytes past the limit of what is held).
+    /// Only by closing the connection. This applies during SASL, which has no error frame, after a handshake timeout,
+    /// and when pipelined input exceeds its limit.
     Silence,
 }
 
@@ -323,7 +326,7 @@ impl fmt::Display for Fault {
 
 impl core::error::Error for Fault {}
 
-/// Makes the type of a peer's performative that is decoded on demand: events stay small, and most callers look once.
+/// Defines types that decode a peer's performative on demand. That keeps events small, and most callers decode once.
 macro_rules! frames {
     ($($(#[$doc:meta])* $name:ident => $of:ident;)*) => {$(
         $(#[$doc])*
@@ -338,7 +341,7 @@ macro_rules! frames {
                 Self { bytes, limits: *limits }
             }
 
-            /// The fields.
+            /// Decodes the performative.
             ///
             /// # Panics
             ///

@@ -1,7 +1,7 @@
-//! A fuzz target for the engine: any bytes from a peer, in any pieces, with a caller that commands at random. No input may
-//! make it panic, hold more than it may, or write what a decoder does not take.
+//! A fuzz target for the engine: arbitrary bytes from a peer, split arbitrarily, with random commands from the caller.
+//! No input may cause a panic, exceed a memory limit, or produce output that the decoder rejects.
 //!
-//! The first byte chooses role and pieces, the rest is the peer's stream.
+//! The first byte selects the role and how the input is split. The rest is the peer's stream.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -13,13 +13,13 @@ use crate::codec::{
 };
 use crate::limits::Limits;
 
-/// The caller's side: what it knows, and dice.
+/// The simulated caller: the ids that it has seen, and its random state.
 struct Caller {
     dice: u64,
     links: Vec<LinkId>,
     sessions: Vec<SessionId>,
     deliveries: Vec<(LinkId, u32)>,
-    /// What we wrote and did not check yet.
+    /// Output that has not been validated yet.
     written: Vec<u8>,
 }
 
@@ -29,7 +29,7 @@ impl Caller {
         (self.dice >> 33) % sides
     }
 
-    /// Answers an event, or leaves it.
+    /// Answers an event, or ignores it.
     fn handle(&mut self, conn: &mut Connection, event: &Event<'_>) {
         let error = Error { condition: "amqp:not-found", description: Some("no"), info: None };
         let error = Some(&error).filter(|_| self.roll(2) == 0);
@@ -131,7 +131,7 @@ impl Caller {
         }
     }
 
-    /// A command that nothing asked for.
+    /// Issues a random command that answers no event.
     fn command(&mut self, conn: &mut Connection) {
         let pick = self.roll(1 << 20) as usize;
         let link = (!self.links.is_empty()).then(|| self.links[pick % self.links.len()]);
@@ -154,7 +154,7 @@ impl Caller {
         }
     }
 
-    /// Takes what was written and checks it.
+    /// Takes the output and validates it.
     fn take(&mut self, conn: &mut Connection) {
         conn.flush(0);
         let n = conn.output_len();
@@ -184,7 +184,7 @@ impl Caller {
     }
 }
 
-/// Gives a peer's stream to a fresh connection.
+/// Feeds a peer's stream to a new connection.
 pub fn connection(data: &[u8]) {
     let Some((&first, mut stream)) = data.split_first() else { return };
     let limits = Limits { sessions: 8, links: 16, channel_max: 20, handle_max: 40, unsettled: 64, ..Limits::default() };

@@ -1,24 +1,23 @@
-//! Bytes on their way in, and where the next frame among them is.
+//! Splits incoming bytes into frames, without interpreting them.
 //!
-//! Owns the rule that fresh bytes are copied only where a frame is unfinished at their end. Must not know what a frame means.
+//! Newly read bytes are copied only if they end in an incomplete frame.
 
 use alloc::vec::Vec;
 
-/// The bytes of one connection that are there to be read. Belongs to the caller, so that one read buffer serves many
-/// connections.
+/// The unparsed input of one connection. The caller owns it, so that one read buffer can serve many connections.
 #[derive(Debug)]
 pub struct Input<'b> {
-    /// What earlier turns left over: the connection's own, empty in the beginning, kept between turns. Only the engine
-    /// changes it.
+    /// Bytes left over from earlier reads. Keep one such buffer per connection, initially empty. Only the engine
+    /// modifies it.
     pub partial: &'b mut Vec<u8>,
-    /// What was just read. The engine takes from the front; when `next` returns `None`, nothing is left.
+    /// The bytes just read. The engine consumes them from the front, and none are left when `next` returns `None`.
     pub fresh: &'b [u8],
 }
 
 /// The capacity that an empty `partial` may keep.
 const KEEP_BYTES: usize = 4096;
 
-/// Where one frame stands. `taken` bytes at the front of `partial` are consumed already.
+/// The location of one frame. Offsets into `partial` include the `taken` bytes at its front that are already consumed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cut<'b> {
     Fresh(&'b [u8]),
@@ -36,9 +35,9 @@ impl<'b> Cut<'b> {
 }
 
 impl<'b> Input<'b> {
-    /// Finds the next whole unit; `size_of` tells its size from its first bytes, or that it cannot tell yet. Without one,
-    /// what is there is kept in `partial`. An error of `size_of` is handed on at once: nothing is held for a unit that
-    /// will not be taken.
+    /// Returns the next complete unit, or buffers an incomplete one in `partial`. `size_of` reads the size from the
+    /// unit's first bytes, and returns `None` if it needs more. Its error is returned at once, so an invalid unit is
+    /// never buffered.
     pub(crate) fn cut<E>(
         &mut self,
         taken: &mut usize,
@@ -72,7 +71,7 @@ impl<'b> Input<'b> {
                     return Ok(Some(Cut::Partial { from, to: *taken }));
                 }
                 Some(size) => size - held,
-                // Eight bytes always tell.
+                // Eight bytes are always enough to know the size.
                 None => 8usize.saturating_sub(held).max(1),
             };
             if *taken > 0 {
@@ -88,7 +87,7 @@ impl<'b> Input<'b> {
         }
     }
 
-    /// Copies all that is fresh to `partial`, for later. Returns how many bytes that makes.
+    /// Moves `fresh` to `partial` for later, and returns the number of buffered bytes.
     pub(crate) fn hold(&mut self, taken: &mut usize) -> usize {
         if *taken > 0 {
             self.partial.drain(..*taken);
@@ -99,7 +98,7 @@ impl<'b> Input<'b> {
         self.partial.len()
     }
 
-    /// Forgets everything: nothing more is read on this connection.
+    /// Discards all input, because the connection reads no more.
     pub(crate) fn drop_all(&mut self, taken: &mut usize) {
         *taken = 0;
         *self.partial = Vec::new();

@@ -1,6 +1,6 @@
-//! Links: attach, its answer and refusal, detach.
+//! Links: the state of one endpoint, and `attach` and `detach` in both directions.
 //!
-//! Owns names, handles and the state of one link endpoint. What travels over a link is in `transfer` and `sending`.
+//! `table` has the names, `credit` the flow control, and `transfer` and `sending` the deliveries.
 
 mod credit;
 mod sending;
@@ -22,14 +22,14 @@ use super::unsettled::Outcomes;
 use super::{LinkId, SessionId};
 use crate::codec::{Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, SenderSettleMode, Source};
 
-/// How far a link has come.
+/// The progress of the `attach` exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkState {
-    /// Our `attach` is out, the peer's is awaited.
+    /// We have sent our `attach` and await the peer's.
     Asking,
-    /// The peer's `attach` came, ours is awaited from the caller.
+    /// The peer's `attach` has arrived, and the caller has not answered it yet.
     Asked,
-    /// Both are out.
+    /// Both sides have sent their `attach`.
     Attached,
 }
 
@@ -39,49 +39,49 @@ pub(crate) struct Link {
     id: LinkId,
     token: u64,
     session: SessionId,
-    /// What we are.
+    /// Our role.
     role: Role,
     name: Arc<str>,
     state: LinkState,
     handle: u32,
     peer_handle: Option<u32>,
-    /// Our `detach`, and whether it closed.
+    /// The `closed` flag of our `detach`, once that is sent.
     detach_sent: Option<bool>,
-    /// The peer's `detach`, and whether it closed.
+    /// The `closed` flag of the peer's `detach`, once that has arrived.
     detach_seen: Option<bool>,
-    /// Whether our `attach` had our terminus: then a null one in the answer is a refusal.
+    /// Whether our `attach` named the peer's terminus. If so, a null terminus in the reply is a refusal.
     had_terminus: bool,
     /// Whether the peer's `attach` had an unsettled map.
     peer_unsettled: bool,
-    /// Receiver: the peer's map was not all of it: before it attaches again, it may only resume.
+    /// Receiver: the peer set `incomplete-unsettled`, so it may only resume deliveries until it attaches again.
     peer_incomplete: bool,
     snd_mode: SenderSettleMode,
     rcv_mode: ReceiverSettleMode,
-    /// The largest message the peer takes; 0 = no limit.
+    /// The peer's `max-message-size`. 0 means no limit.
     peer_max: u64,
-    /// The largest message we take; 0 = no limit.
+    /// Our `max-message-size`. 0 means no limit.
     our_max: u64,
-    /// Of the deliveries on this link so far, the peer's word included.
+    /// The delivery-count, including advances that the peer has announced by `flow`.
     delivery_count: Serial,
-    /// Sender: deliveries we may send; below 0 where the peer lowered it beneath what was sent already.
+    /// Sender: deliveries that we may send. Negative if the peer has lowered the credit below what was already sent.
     credit: i64,
-    /// Sender: the peer wants the credit used up. Receiver: we do.
+    /// Whether a drain is in progress: the peer's if we send, ours if we receive.
     drain: bool,
-    /// Receiver: whether the peer was told so.
+    /// Receiver: whether a `flow` with `drain` has been sent.
     drain_told: bool,
     /// Sender: deliveries that could be sent, a hint for the peer.
     available: u32,
-    /// Receiver: the delivery-count at which the credit given last ends.
+    /// Receiver: the delivery-count at which the latest credit ends.
     granted_to: Serial,
-    /// Receiver: the furthest that any credit told ever went.
+    /// Receiver: the highest delivery-count that any credit sent to the peer has allowed.
     limit: Serial,
     flow_due: bool,
     dirty: bool,
-    /// Whether anything unsettled ever went over it: without, its end needs no search.
+    /// Whether the link has ever had an unsettled delivery. If not, closing it needs no search of the session.
     had_unsettled: bool,
     incoming: Option<Incoming>,
     outgoing: Option<Outgoing>,
-    /// Sender: what the source's outcomes are.
+    /// Sender: the source's default and allowed outcomes.
     outcomes: Outcomes,
 }
 
@@ -121,7 +121,7 @@ impl Link {
         }
     }
 
-    /// Takes over what the peer's `attach` says.
+    /// Applies the fields of the peer's `attach`.
     fn peer_attached(&mut self, attach: &Attach<'_>) {
         self.peer_handle = Some(attach.handle);
         self.peer_unsettled = attach.unsettled.is_some();
@@ -133,7 +133,7 @@ impl Link {
             Role::Receiver => {
                 self.snd_mode = attach.snd_settle_mode;
                 let count = Serial(attach.initial_delivery_count.unwrap_or(0));
-                // Credit may have been told before the count was known: it counts from here.
+                // Credit may have been issued before the initial delivery-count was known, so it is rebased.
                 self.granted_to = count.plus(self.granted_to.since(self.delivery_count));
                 self.limit = count.plus(self.limit.since(self.delivery_count));
                 self.delivery_count = count;
@@ -161,7 +161,7 @@ impl Link {
         self.state == LinkState::Attached && self.detach_sent.is_none() && self.detach_seen.is_none()
     }
 
-    /// Receiver: credit that the peer has not used.
+    /// Returns the unused link-credit.
     fn credit_left(&self) -> u32 {
         match self.role {
             Role::Sender => u32::try_from(self.credit.max(0)).unwrap_or(u32::MAX),
@@ -169,7 +169,7 @@ impl Link {
         }
     }
 
-    /// Receiver: whether a drain that was told has left no credit; tells so once.
+    /// Receiver: returns true once per drain, when the peer has been asked to drain and no credit is left.
     fn drain_answered(&mut self) -> bool {
         let answered = self.drain && self.drain_told && self.credit_left() == 0;
         if answered {
@@ -179,12 +179,12 @@ impl Link {
         answered
     }
 
-    /// Whether a delivery is under way, in the midst of which we send no `flow` for the link.
+    /// Returns whether a multi-frame delivery is in progress. The link's `flow` must wait for its end.
     fn midway(&self) -> bool {
         self.incoming.is_some() || self.outgoing.as_ref().is_some_and(Outgoing::begun)
     }
 
-    /// Fills the link fields of a `flow` that goes out now.
+    /// Fills in the link fields of a `flow` that is about to be sent.
     ///
     //= amqp10 2.7.4
     pub(crate) fn describe(&mut self, flow: &mut Flow<'_>) {
@@ -196,11 +196,11 @@ impl Link {
             Role::Sender => {
                 flow.delivery_count = Some(self.delivery_count.0);
                 flow.available = Some(self.available);
-                // Never drain with credit left: one client fails on it.
+                // One client fails on a `flow` that has both `drain` and credit.
                 flow.drain = self.drain && credit == 0;
             }
             Role::Receiver => {
-                // Before the peer's attach its count is unknown (2.7.4: null then).
+                // The delivery-count is unknown before the peer's `attach`, and must then be null (2.7.4).
                 flow.delivery_count = self.peer_handle.map(|_| self.delivery_count.0);
                 flow.drain = self.drain;
                 self.drain_told = self.drain;
@@ -213,7 +213,7 @@ impl Link {
 }
 
 impl Connection {
-    /// A link that commands may change, and its session.
+    /// Returns a link that still accepts commands.
     fn usable_link(&mut self, id: LinkId) -> Result<&mut Link, Misuse> {
         if !self.usable() {
             return Err(Misuse::NotOpen);
@@ -222,7 +222,7 @@ impl Connection {
         if link.detach_sent.is_some() { Err(Misuse::NoLink) } else { Ok(link) }
     }
 
-    /// Sets the caller's number for a link.
+    /// Sets the caller's token for a link.
     ///
     /// # Errors
     ///
@@ -232,7 +232,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The caller's number for a link.
+    /// The caller's token for a link.
     #[must_use]
     pub fn link_token(&self, link: LinkId) -> Option<u64> {
         self.links.get(link).map(|link| link.token)
@@ -244,7 +244,7 @@ impl Connection {
         self.links.get(link).map(|link| link.session)
     }
 
-    /// What we are on a link.
+    /// Returns our role on a link.
     #[must_use]
     pub fn link_role(&self, link: LinkId) -> Option<Role> {
         self.links.get(link).map(|link| link.role)
@@ -256,19 +256,20 @@ impl Connection {
         self.links.get(link).map(|link| &*link.name)
     }
 
-    /// The settle modes of a link, as both sides agreed (each states its own).
+    /// Returns the negotiated settle modes of a link. Each side determines the mode of its own role.
     #[must_use]
     pub fn settle_modes(&self, link: LinkId) -> Option<(SenderSettleMode, ReceiverSettleMode)> {
         self.links.get(link).map(|link| (link.snd_mode, link.rcv_mode))
     }
 
-    /// The largest message that the peer takes on a link, in bytes; 0 = no limit.
+    /// Returns the peer's `max-message-size` for a link, in bytes. 0 means no limit.
     #[must_use]
     pub fn peer_max_message_size(&self, link: LinkId) -> Option<u64> {
         self.links.get(link).map(|link| link.peer_max)
     }
 
-    /// Credit not used up: on a sending link what we may send, on a receiving one what the peer may.
+    /// Returns the unused credit: deliveries that we may send on a sending link, or that the peer may send on a
+    /// receiving link.
     #[must_use]
     pub fn credit(&self, link: LinkId) -> u32 {
         self.links.get(link).map_or(0, Link::credit_left)
@@ -280,15 +281,16 @@ impl Connection {
         self.links.get(link).map(|link| link.delivery_count.0)
     }
 
-    /// Whether a drain is not answered: on a sending link the peer's, until `drained`; on a receiving one ours.
+    /// Returns whether a drain is in progress: the peer's on a sending link, until `drained`, or ours on a receiving
+    /// link.
     #[must_use]
     pub fn draining(&self, link: LinkId) -> bool {
         self.links.get(link).is_some_and(|link| link.drain)
     }
 
-    /// Attaches a link. Name, role, termini, settle modes and all else stand in `attach`; handle and (for a sender)
-    /// `initial-delivery-count` 0 are added. The peer answers by [`super::Event::Attach`]. On a receiving link credit may be
-    /// granted at once. `token` is the caller's number for the link.
+    /// Attaches a link. `attach` has its name, role, termini, settle modes and other fields. The engine sets the handle
+    /// and, for a sender, an `initial-delivery-count` of 0. The peer's reply arrives as [`super::Event::Attach`]. A
+    /// receiving link may be granted credit at once. `token` is the caller's token for the link.
     ///
     /// # Errors
     ///
@@ -334,7 +336,7 @@ impl Connection {
         Err(Misuse::FrameTooSmall)
     }
 
-    /// Accepts the link of [`super::Event::Attach`]. On a receiving link `grant` credit then.
+    /// Accepts the link of an [`super::Event::Attach`]. For a receiving link, call `grant` next.
     ///
     /// # Errors
     ///
@@ -360,7 +362,7 @@ impl Connection {
             rcv_settle_mode: ours.rcv_mode,
             source: reply.source,
             target: reply.target,
-            //= amqp10 2.6.13 ^ (none kept: an empty map, which is honest)
+            //= amqp10 2.6.13 ^ (we keep no unsettled state, so the map is empty)
             unsettled: (reply.empty_unsettled && ours.peer_unsettled).then(Map::default),
             incomplete_unsettled: false,
             initial_delivery_count: (ours.role == Role::Sender).then_some(0),
@@ -372,8 +374,8 @@ impl Connection {
         self.send_attach(session, &attach)
     }
 
-    /// Refuses the link of [`super::Event::Attach`]: an `attach` without our terminus, at once a closing `detach` with the
-    /// error. What the peer has sent on it meanwhile is dropped.
+    /// Refuses the link of an [`super::Event::Attach`] by sending an `attach` without our terminus, followed by a
+    /// closing `detach` with the error. Whatever the peer has sent on the link meanwhile is discarded.
     ///
     /// # Errors
     ///
@@ -388,11 +390,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Detaches a link, in answer to the peer's `detach` (with the same `closed`) or by our own wish; what was settled goes
-    /// out before. `closed` ends the terminus too, otherwise the link is only suspended. A delivery of ours under way counts
-    /// as aborted. What the peer still sends on the link is dropped.
+    /// Detaches a link, or answers the peer's `detach`, which needs the same `closed`. Pending dispositions are sent
+    /// first. With `closed` the terminus ends too; otherwise the link is only suspended. An incomplete outgoing
+    /// delivery counts as aborted, and further frames from the peer on this link are discarded.
     ///
-    /// The id takes no more commands; with `closed` its deliveries are forgotten.
+    /// The id accepts no more commands. With `closed`, the link's deliveries are forgotten.
     ///
     /// # Errors
     ///
@@ -405,7 +407,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Detaches a link whose name the same container attached again: a closing `detach` with `amqp:link:stolen`.
+    /// Closes a link with `amqp:link:stolen`, because the same container has attached another link with its name.
     ///
     /// # Errors
     ///
@@ -420,7 +422,7 @@ impl Connection {
         let Some(link) = self.links.get_mut(id) else { return };
         let (session, handle, role) = (link.session, link.handle, link.role);
         if link.state == LinkState::Asked {
-            // The sender's count is told here too (2.7.3).
+            // Even a refusal must state the sender's initial delivery-count (2.7.3).
             let name = Arc::clone(&link.name);
             link.state = LinkState::Attached;
             let attach = Attach {
@@ -457,7 +459,7 @@ impl Connection {
         }
     }
 
-    /// Detaches a link for a fault of the peer's.
+    /// Detaches a link because of a protocol violation by the peer.
     pub(crate) fn fail_link(&mut self, id: LinkId, fault: Fault) -> Option<Emit> {
         let link = self.links.get(id)?;
         if link.detach_sent.is_some() {
@@ -469,8 +471,8 @@ impl Connection {
         Some(Emit::bare(Kind::LinkFailed { link: id, token, fault }))
     }
 
-    /// Forgets the deliveries of a link that was detached without being closed; until then the peer's dispositions for
-    /// them are still told. (Those of a closed link are forgotten anyway.)
+    /// Forgets the deliveries of a link that was detached without being closed. Until this call, the peer's
+    /// dispositions for them are still reported. The deliveries of a closed link are forgotten automatically.
     pub fn forget_deliveries(&mut self, session: SessionId, link: LinkId) {
         if let Some(session) = self.sessions.get_mut(session) {
             session.unsettled.remove_link(link);
@@ -527,7 +529,7 @@ impl Connection {
         link.rcv_mode = attach.rcv_settle_mode;
         link.peer_attached(attach);
         if role == Role::Receiver && attach.initial_delivery_count.is_none() {
-            // Refused before the caller heard of it.
+            // The link is refused without an event for the caller.
             let text = format!("attach of sender \"{}\" must set initial-delivery-count", shown(attach.name));
             self.fail_link(id, Fault::new("amqp:invalid-field", text));
             return Ok(None);
@@ -537,7 +539,7 @@ impl Connection {
             let text = format!("link name must be at most {limit} bytes, got {len}");
             self.fail_link(id, Fault::new("amqp:resource-limit-exceeded", text));
             if let Some(link) = self.links.get_mut(id) {
-                // Until the peer detaches, the place is taken, but not the name's memory.
+                // The link keeps its slot until the peer detaches, but the oversized name is freed now.
                 link.name = Arc::from("");
             }
             return Ok(None);
@@ -557,7 +559,7 @@ impl Connection {
                 Role::Receiver => attach.source.is_none(),
             };
         if role == Role::Receiver && link.granted_to != link.delivery_count {
-            // Credit told before the count was known is told again with it.
+            // Credit that was issued before the delivery-count was known is restated with that count.
             link.flow_due = true;
         }
         let (due, gone) = (link.flow_due, link.detach_sent.is_some());
@@ -595,7 +597,7 @@ impl Connection {
         //= amqp10 2.6.2 (the peer may use its handle again before we answer)
         session.peer_handles.remove(detach.handle);
         if let Some(partial) = link.incoming.take() {
-            //= ^ detach midway = aborted
+            //= ^ a detach aborts an incomplete delivery
             session.unsettled.remove_incoming(partial.id);
         }
         if answered {
@@ -613,7 +615,7 @@ const STOLEN: Error<'static> = Error {
     info: None,
 };
 
-/// A peer's name in one of our sentences: not more of it than a line takes.
+/// Shortens a peer's link name for an error description.
 fn shown(name: &str) -> &str {
     match name.char_indices().nth(64) {
         Some((end, _)) => &name[..end],

@@ -1,9 +1,9 @@
 //! The protocol engine of AMQP 1.0 without I/O, for both roles: connection, SASL framing, sessions, links, flow,
 //! deliveries and their settlement.
 //!
-//! Owns the protocol's state and its rules; must not know sockets, clocks, SASL mechanisms, queues or messages.
-//! Bytes go in by [`Connection::next`], which hands out [`Event`]s that borrow from those bytes only; bytes come out by
-//! [`Connection::output`]. Commands may be given while an event is held.
+//! The engine keeps the protocol state and enforces its rules. It knows nothing of sockets, clocks, SASL mechanisms,
+//! queues or messages. [`Connection::next`] parses input and returns [`Event`]s, which borrow only from that input.
+//! [`Connection::output`] has the bytes to write. Commands may be issued while an event is held.
 //!
 //! ```text
 //! let mut input = Input { partial: &mut held, fresh: bytes_just_read };
@@ -29,21 +29,23 @@
 //! | receiving | `grant`, `drain`, `credit`, `settle_incoming`, `set_incoming_token` |
 //! | sending | `sendable`, `fits`, `send`; `begin_delivery`, `send_chunk`, `abort_delivery`; `drained`, `set_available`, `settle_outgoing` |
 //!
-//! Answers that the caller owes: `open` to [`Event::Opened`] (server), `accept_link` or `refuse_link` to [`Event::Attach`] that is
-//! no answer, `detach` to [`Event::Detached`], `end` to [`Event::SessionEnded`], `close` to [`Event::Closed`], each unless it says
-//! `answered`; `drained` to [`Event::Credit`] with `drain`, once all that is ready was sent. A peer's `begin` is answered by the engine.
+//! The caller must answer [`Event::Opened`] with `open` (as a server), and an [`Event::Attach`] that is not itself an
+//! answer with `accept_link` or `refuse_link`. Unless the event has `answered`, it must answer [`Event::Detached`] with
+//! `detach`, [`Event::SessionEnded`] with `end`, and [`Event::Closed`] with `close`. It must answer an
+//! [`Event::Credit`] that has `drain` with `drained`, once everything available is sent. The engine answers a peer's
+//! `begin` itself.
 //!
 //! # Order
 //!
-//! Everything the peer sent before a `detach`, `end`, `close` or the end of the stream takes effect before it. What we
-//! settle goes out before our own `detach`, `end` or `close`.
+//! Everything that the peer sent before a `detach`, `end`, `close` or the end of the stream takes effect first. Our
+//! dispositions are sent before our own `detach`, `end` or `close`.
 //!
-//! # Faults
+//! # Errors
 //!
-//! The narrowest scope answers. A fault of a link or session is an event ([`Event::LinkFailed`],
-//! [`Event::SessionFailed`]) and the connection goes on; a fault of the connection is the `Err` of [`Connection::next`]:
-//! the right `close` is queued, and what the peer still sends is dropped until its own `close`. Nothing else comes out of
-//! `next` after that but [`Event::Closed`]. A command that does not fit the state is [`Misuse`] and changes nothing.
+//! An error ends the narrowest possible scope. A link or session error is an event ([`Event::LinkFailed`],
+//! [`Event::SessionFailed`]), and the connection continues. A connection error is the `Err` of [`Connection::next`]:
+//! the matching `close` is queued, and input is discarded until the peer's `close`. The only event after that is
+//! [`Event::Closed`]. A command that is invalid in the current state returns [`Misuse`] and changes nothing.
 //!
 //! # Structure
 //!
@@ -60,8 +62,8 @@
 //!
 //! # Memory
 //!
-//! Every table has a cap in [`crate::limits::Limits`]. Once tables have grown to the traffic, a message costs no
-//! allocation.
+//! Every table is bounded by [`crate::limits::Limits`]. Once the tables have grown to fit the traffic, a message needs
+//! no allocation.
 
 mod connection;
 mod deliveries;
@@ -94,14 +96,14 @@ pub use output::{Chunks, SHARE_FROM_BYTES};
 pub use serial::Serial;
 pub use terms::{ClientConfig, LinkReply, Misuse, Piece, SendParams, Sent, ServerConfig};
 
-/// A session of one connection. Ids of sessions that are gone never name a new one.
+/// Identifies a session of one connection. The id of an ended session is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
     pub(crate) index: u32,
     pub(crate) generation: u32,
 }
 
-/// A link of one connection. Ids of links that are gone never name a new one.
+/// Identifies a link of one connection. The id of a detached link is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId {
     pub(crate) index: u32,

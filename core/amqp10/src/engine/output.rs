@@ -1,6 +1,6 @@
-//! Bytes on their way to the socket: small ones copied together, large ones kept by reference.
+//! The output queue. Small pieces are copied into one buffer, and large ones are kept by reference.
 //!
-//! Owns the order of bytes and what has been written of them. Must not know frames: [`super::frame`] builds those in here.
+//! It keeps the bytes in order and tracks how many are written. [`super::frame`] builds the frames in it.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -16,10 +16,10 @@ const KEEP_BYTES: usize = 16 * 1024;
 /// A queue of bytes with one write end and one read end.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    /// Copied bytes; those before `head` are written.
+    /// Copied bytes. Those before `head` have been written to the socket.
     copied: Vec<u8>,
     head: usize,
-    /// Shared pieces, each with the position in `copied` before which it goes out.
+    /// Shared pieces, each with the position in `copied` at which it is inserted.
     shared: VecDeque<(usize, Bytes)>,
     /// Sum of the lengths in `shared`.
     shared_len: usize,
@@ -31,7 +31,7 @@ impl Output {
         self.copied.len() - self.head + self.shared_len
     }
 
-    /// Where the next copied byte will stand; only meaningful for [`Self::patch_u32`] until the next [`Self::advance`].
+    /// Returns the position of the next copied byte, for [`Self::patch_u32`]. [`Self::advance`] invalidates it.
     pub(crate) fn position(&self) -> usize {
         self.copied.len()
     }
@@ -41,12 +41,12 @@ impl Output {
         &mut self.copied
     }
 
-    /// Overwrites four bytes at `position` with `value`, big end first.
+    /// Overwrites four bytes at `position` with `value`, in big-endian order.
     pub(crate) fn patch_u32(&mut self, position: usize, value: u32) {
         self.copied[position..position + 4].copy_from_slice(&value.to_be_bytes());
     }
 
-    /// Forgets the copied bytes from `position` on: a frame that was begun and cannot be finished.
+    /// Discards the copied bytes from `position` on, to undo a frame that cannot be completed.
     pub(crate) fn truncate(&mut self, position: usize) {
         debug_assert!(self.shared.back().is_none_or(|(at, _)| *at <= position));
         self.copied.truncate(position);
@@ -57,7 +57,7 @@ impl Output {
         self.copied.extend_from_slice(bytes);
     }
 
-    /// Appends bytes by reference if that pays, by copy otherwise.
+    /// Appends bytes by reference if they are large, and by copy otherwise.
     pub(crate) fn share(&mut self, bytes: Bytes) {
         if bytes.len() < SHARE_FROM_BYTES {
             self.copy(&bytes);
@@ -72,7 +72,7 @@ impl Output {
         Chunks { out: self, at: self.head, next_shared: 0 }
     }
 
-    /// Forgets the first `n` bytes: they were written.
+    /// Removes the first `n` bytes, after they were written.
     ///
     /// # Panics
     ///
@@ -95,7 +95,7 @@ impl Output {
             if step == bytes.len() {
                 self.shared.pop_front();
             } else {
-                // `split_off` keeps the reference count, no byte moves.
+                // `split_off` shares the allocation and copies nothing.
                 *bytes = bytes.split_off(step);
             }
         }
@@ -106,7 +106,7 @@ impl Output {
                 self.copied.shrink_to(KEEP_BYTES);
             }
         } else if self.head >= KEEP_BYTES && self.head * 2 >= self.copied.len() {
-            // Each byte is moved at most once per byte written: a reader that never quite catches up costs no growth.
+            // Compaction moves at most one byte per byte written, and bounds the buffer even if it never empties.
             self.copied.drain(..self.head);
             for (at, _) in &mut self.shared {
                 *at -= self.head;
@@ -116,7 +116,7 @@ impl Output {
     }
 }
 
-/// The waiting bytes in order. Made by [`super::Connection::output`].
+/// Iterates over the unwritten output in order. Returned by [`super::Connection::output`].
 #[derive(Clone, Debug)]
 pub struct Chunks<'a> {
     out: &'a Output,

@@ -100,7 +100,7 @@ impl Ranges {
     }
 }
 
-/// A state without its long fields.
+/// Returns a state without its fields of unbounded size.
 fn bare<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
     match *state {
         DeliveryState::Rejected(mut rejected) => {
@@ -115,7 +115,7 @@ fn bare<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
             DeliveryState::Modified(modified)
         }
         DeliveryState::Transactional(mut state) => {
-            // An outcome is no transaction, so that this goes one level down and no further.
+            // An outcome cannot be a transactional state, so this recurses only once.
             state.outcome = state.outcome.and_then(|outcome| bare(&outcome.into()).outcome());
             DeliveryState::Transactional(state)
         }

@@ -1,6 +1,6 @@
-//! SASL framing: whose turn it is, and the bytes of mechanisms, which mean nothing here.
+//! SASL framing: enforces the order of the frames.
 //!
-//! Owns the order of SASL frames. Must not know a mechanism or a password.
+//! Mechanisms, their data and passwords are opaque here.
 
 use alloc::vec::Vec;
 
@@ -15,14 +15,14 @@ use crate::codec::{
     SaslResponse, Symbols,
 };
 
-/// How far the login is.
+/// The progress of the SASL exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Sasl {
     /// Server: the encoded `sasl-mechanisms`, until they are sent.
     mechanisms: Vec<u8>,
-    /// Client: whether `sasl-init` is out.
+    /// Client: whether `sasl-init` has been sent.
     init_sent: bool,
-    /// Whether `sasl-init` (server) or the mechanisms (client) came.
+    /// Whether `sasl-init` (server) or `sasl-mechanisms` (client) has arrived.
     begun: bool,
     /// Challenges so far.
     rounds: u8,
@@ -116,11 +116,12 @@ impl Connection {
         Ok(Some(Emit::framed(kind, frame, body)))
     }
 
-    /// Server: asks the client for more. Answers [`super::Event::SaslInit`] or [`super::Event::SaslResponse`].
+    /// Server: sends a challenge, in answer to [`super::Event::SaslInit`] or [`super::Event::SaslResponse`].
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`]: it is not our turn. [`Misuse::Full`]: more rounds than `Limits::sasl_rounds`; give the outcome.
+    /// [`Misuse::WrongState`] if it is not our turn. [`Misuse::Full`] if this would exceed `Limits::sasl_rounds`; send
+    /// the outcome instead.
     pub fn sasl_challenge(&mut self, challenge: &[u8]) -> Result<(), Misuse> {
         self.sasl_turn(true)?;
         if self.sasl.rounds >= self.set.limits.sasl_rounds {
@@ -153,7 +154,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Client: chooses a mechanism. Answers [`super::Event::SaslMechanisms`], or goes out before it.
+    /// Client: chooses a mechanism, in answer to [`super::Event::SaslMechanisms`] or pipelined before it.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Serial numbers: 32-bit counters that wrap (RFC 1982).
 //!
-//! Owns the one comparison and the one difference that the engine uses for delivery-ids, transfer-ids and
-//! delivery-counts. Must not be mixed with plain `u32` comparison: that is the failure it exists to prevent.
+//! Delivery-ids, transfer-ids and delivery-counts must be compared and subtracted with this type, because plain `u32`
+//! comparison is wrong across the wrap.
 
 use core::fmt;
 
@@ -9,7 +9,7 @@ use core::fmt;
 ///
 /// //= amqp10 2.8.10
 ///
-/// It has no `Ord`: the order of serial numbers is not transitive, so every comparison says what it means.
+/// It does not implement `Ord`, because the order of serial numbers is not transitive. Use the named comparisons.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Serial(pub u32);
 
@@ -50,7 +50,7 @@ impl Serial {
         self.distance(other) > 0
     }
 
-    /// Returns the present value and steps on by one.
+    /// Returns the current value and increments it.
     pub const fn take(&mut self) -> Self {
         let now = *self;
         self.0 = self.0.wrapping_add(1);

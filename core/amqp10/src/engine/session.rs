@@ -1,6 +1,6 @@
-//! Sessions: channels, the two windows, `begin`, `end`, and `flow` (whose link part is in `link`).
+//! Sessions: the two windows, `begin`, `end` and the session fields of `flow`. `table` has the channels.
 //!
-//! Owns transfer-ids and windows. The window counts transfer frames, not deliveries.
+//! A session counts transfer-ids and windows. A window counts transfer frames, not deliveries.
 
 mod table;
 
@@ -21,7 +21,7 @@ use super::{LinkId, SessionId};
 use crate::codec::{Begin, End, Error, Flow, Role, Transfer};
 use crate::limits::Limits;
 
-/// What we say of our own outgoing window: advice without weight (amqp10 2.5.6), large so that nobody waits for it.
+/// The `outgoing-window` that we announce. It is only advisory (amqp10 2.5.6), and so large that no peer waits for it.
 const OUTGOING_WINDOW: u32 = 0x7fff_ffff;
 
 /// One session, from the first `begin` to the second `end`.
@@ -211,8 +211,8 @@ impl Session {
     }
 }
 
-/// Frames that may be sent: their next-incoming-id + their incoming-window − our next-outgoing-id, where a negative
-/// number counts as 0.
+/// Returns how many frames we may send: the peer's next-incoming-id + its incoming-window − our next-outgoing-id, but
+/// at least 0.
 ///
 //= amqp10 2.5.6
 fn window(incoming_window: u32, next_incoming: Serial, next_outgoing: Serial) -> u32 {
@@ -221,11 +221,12 @@ fn window(incoming_window: u32, next_incoming: Serial, next_outgoing: Serial) ->
 }
 
 impl Connection {
-    /// Begins a session; its links may be attached at once. `token` is the caller's number for it.
+    /// Begins a session; its links may be attached at once. `token` is the caller's token for it.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NotOpen`], [`Misuse::Full`] (no channel that both sides take, or `Limits::sessions` reached).
+    /// [`Misuse::NotOpen`], [`Misuse::Full`] (no free channel within both sides' `channel-max`, or `Limits::sessions`
+    /// is reached).
     pub fn begin(&mut self, token: u64) -> Result<SessionId, Misuse> {
         if !self.usable() {
             return Err(Misuse::NotOpen);
@@ -235,7 +236,7 @@ impl Connection {
         Ok(session.id)
     }
 
-    /// Sets the caller's number for a session.
+    /// Sets the caller's token for a session.
     ///
     /// # Errors
     ///
@@ -245,13 +246,13 @@ impl Connection {
         Ok(())
     }
 
-    /// The caller's number for a session; 0 if it began by the peer and none was set.
+    /// Returns the caller's token for a session. It is 0 if the peer began the session and no token was set.
     #[must_use]
     pub fn session_token(&self, session: SessionId) -> Option<u64> {
         self.sessions.get(session).map(|session| session.token)
     }
 
-    /// Transfer frames that the session may send now. Its links share them by the turns that the caller gives them.
+    /// Returns how many transfer frames the session may send now. The caller decides how its links share them.
     #[must_use]
     pub fn session_window(&self, session: SessionId) -> u32 {
         self.sessions.get(session).filter(|session| session.is_live()).map_or(0, |session| session.peer_window)
@@ -274,7 +275,7 @@ impl Connection {
         self.sessions.get(session).map_or(0, |session| session.unsettled.len(role))
     }
 
-    /// Asks the peer to answer at once with the state of the session: a sign of life.
+    /// Sends a `flow` with `echo`, to test whether the peer is alive. The peer should answer with its session state.
     ///
     /// # Errors
     ///
@@ -286,8 +287,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends a session with all its links, in answer to the peer's `end` or by our own wish; what was settled goes out
-    /// before. The id is dead afterwards.
+    /// Ends a session and all its links, or answers the peer's `end`. Pending dispositions are sent first. The id is
+    /// invalid afterwards.
     ///
     /// # Errors
     ///
@@ -316,7 +317,7 @@ impl Connection {
         }
     }
 
-    /// Ends a session for a fault of the peer's.
+    /// Ends a session because of a protocol violation by the peer.
     pub(crate) fn fail_session(&mut self, id: SessionId, fault: Fault) -> Option<Emit> {
         let token = self.sessions.get(id)?.token;
         let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };

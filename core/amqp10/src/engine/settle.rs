@@ -36,7 +36,7 @@ impl Connection {
         }
         let ours = disposition.role == Role::Receiver;
         if ours {
-            // The outcome inside a transaction is bound by the source as well.
+            // The source's list of outcomes also restricts the outcome inside a transactional state.
             let inner = match &disposition.state {
                 Some(DeliveryState::Transactional(state)) => {
                     state.outcome.map_or(Decision::None, |outcome| decision_of(Some(&outcome.into())))
@@ -55,7 +55,7 @@ impl Connection {
             session.unsettled.on_sender_settled((first, last), decision, &mut self.outcomes);
         }
         let count = self.outcomes.len() as u32;
-        // In a transaction it matters that nothing was found: what its work assumes does not hold.
+        // A transactional disposition that matches no delivery is reported, because the transaction relies on it.
         let stale = ours && decision == Decision::Transactional && self.pending.is_empty();
         if count == 0 && !stale {
             return Ok(self.pending.pop_front());
@@ -63,7 +63,7 @@ impl Connection {
         Ok(Some(Emit::framed(Kind::Disposition { session: id, ours, count }, frame, body)))
     }
 
-    /// Sets the caller's number for a delivery that came, for the outcome in which the peer settles it.
+    /// Sets the caller's token for an incoming delivery. It is returned in the outcome when the peer settles.
     ///
     /// # Errors
     ///
@@ -75,14 +75,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Gives a state to a delivery that came, and settles it if `settled`. Goes out with `flush`, in a range with its
-    /// neighbors where those are alike.
+    /// Sets the state of an incoming delivery, and settles it if `settled`. `flush` sends the disposition, merged with
+    /// those of consecutive deliveries that have the same state.
     ///
-    /// Tells whether the delivery was still unsettled; if not, nothing happens.
+    /// Returns whether the delivery was still unsettled. If not, nothing happens.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NotOpen`], [`Misuse::NoLink`] (our `detach` is out: nothing may follow it).
+    /// [`Misuse::NotOpen`], [`Misuse::NoLink`] (we have sent our `detach`, which no disposition may follow).
     ///
     //= amqp10 2.8.3
     pub fn settle_incoming(
@@ -95,8 +95,8 @@ impl Connection {
         self.settle_incoming_as(link, delivery_id, state, settled, 0)
     }
 
-    /// The same, with a number for the state: on this connection one number always stands for one state, so that neighbors with the
-    /// same number are alike, and are not compared. 0: it has none.
+    /// Like [`Connection::settle_incoming`], but `number` identifies the state, so that states with the same number are
+    /// merged without comparing them. A number must always mean the same state on one connection. 0 means no number.
     ///
     /// # Errors
     ///
@@ -126,10 +126,10 @@ impl Connection {
         Ok(true)
     }
 
-    /// Settles a delivery of ours after the peer told its outcome ([`DeliveryOutcome`] not settled). Goes out with `flush`,
-    /// in a range with its neighbors.
+    /// Settles an outgoing delivery after a [`crate::engine::DeliveryOutcome`] that is not `settled`. `flush` sends the
+    /// disposition, merged with those of consecutive deliveries.
     ///
-    /// Tells whether the delivery was still unsettled; if not, nothing happens.
+    /// Returns whether the delivery was still unsettled. If not, nothing happens.
     ///
     /// # Errors
     ///

@@ -1,11 +1,11 @@
-//! A slab with generations, and a map from a peer's small numbers to slots of ours.
+//! Generic containers: a generational slab, and a map for keys that are usually small.
 //!
-//! Owns the rule that an id of something gone never names something new. Must not know what it holds.
+//! Generations ensure that the id of a removed value never refers to a new one.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// Values under (index, generation); a freed index comes back with the next generation.
+/// Stores values by index and generation. A freed index is reused with the next generation.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     slots: Vec<Slot<T>>,
@@ -25,12 +25,12 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    /// How many values are held.
+    /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    /// Stores what `make` makes of its own (index, generation).
+    /// Stores the value that `make` builds from its index and generation, and returns those.
     pub(crate) fn insert_with(&mut self, make: impl FnOnce(u32, u32) -> T) -> (u32, u32) {
         let index = match self.free.pop() {
             Some(index) => index,
@@ -49,19 +49,19 @@ impl<T> Slab<T> {
         (index, slot.generation)
     }
 
-    /// The value under this index and generation.
+    /// Returns the value with this index and generation.
     pub(crate) fn get(&self, index: u32, generation: u32) -> Option<&T> {
         let slot = self.slots.get(index as usize)?;
         if slot.generation == generation { slot.value.as_ref() } else { None }
     }
 
-    /// The value under this index and generation, to change.
+    /// Returns the value with this index and generation for modification.
     pub(crate) fn get_mut(&mut self, index: u32, generation: u32) -> Option<&mut T> {
         let slot = self.slots.get_mut(index as usize)?;
         if slot.generation == generation { slot.value.as_mut() } else { None }
     }
 
-    /// Takes the value out; its id is dead from now on.
+    /// Removes and returns the value. Its id becomes invalid.
     pub(crate) fn remove(&mut self, index: u32, generation: u32) -> Option<T> {
         let slot = self.slots.get_mut(index as usize)?;
         if slot.generation != generation {
@@ -83,8 +83,8 @@ impl<T> Slab<T> {
     }
 }
 
-/// A map from numbers that are mostly small: channels and handles. A peer that uses large ones costs itself a tree
-/// search, and us no memory beyond what it holds.
+/// A map for keys that are usually small, such as channels and handles. A large key costs a tree search, but memory
+/// stays proportional to the number of entries.
 #[derive(Debug)]
 pub(crate) struct SmallMap<V> {
     low: Vec<Option<V>>,

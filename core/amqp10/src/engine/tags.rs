@@ -1,7 +1,7 @@
-//! The delivery-tags that a peer has in use, to catch one used twice.
+//! Delivery-tags, and an index of those in use that detects duplicates.
 //!
-//! Owns a small hash set keyed by a seed, so that a peer cannot choose tags that collide. Must not hold the tags
-//! themselves: they stand beside the deliveries, and the caller compares.
+//! The index is a hash set with a secret seed, so that a peer cannot choose tags that collide. It stores only hashes:
+//! the tags are stored with their deliveries, and the caller compares them.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -34,7 +34,7 @@ impl Tag {
     }
 }
 
-/// A set of (hash of link and tag → delivery-id), open addressing, linear probing, no tombstones.
+/// Maps the hash of a link and tag to delivery-ids. Uses open addressing with linear probing and no tombstones.
 #[derive(Debug, Default)]
 pub(crate) struct Tags {
     slots: Vec<Slot>,
@@ -47,15 +47,15 @@ enum Slot {
     Used { hash: u32, id: u32 },
 }
 
-/// Spreads a number over all its bits (the finalizer of splitmix64): low bits of the result depend on every bit.
+/// The finalizer of splitmix64. The low bits of the result depend on every bit of `z`.
 fn spread(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
 }
 
-/// Hashes a tag on a link under `seed`: folded multiplication, enough against a peer that does not know the seed. Tags are
-/// counters mostly, so that what differs between two of them may be a single bit anywhere.
+/// Hashes a link and tag by folded multiplication, which resists a peer that does not know `seed`. Most tags are
+/// counters, so two tags may differ in only one bit, at any position.
 pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
     const K: u64 = 0x9e37_79b9_7f4a_7c15;
     let factor = spread(seed ^ K) | 1;
@@ -77,12 +77,12 @@ impl Tags {
         self.slots.len() - 1
     }
 
-    /// How many tags are held.
+    /// Returns the number of tags.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// The id of a held tag with this hash for which `same` says yes.
+    /// Returns a delivery-id with this hash for which `same` returns true.
     pub(crate) fn find(&self, hash: u32, mut same: impl FnMut(Serial) -> bool) -> Option<Serial> {
         if self.len == 0 {
             return None;
@@ -134,7 +134,7 @@ impl Tags {
             }
         }
         self.len -= 1;
-        // Those behind move up, so that searches end at the first free slot.
+        // Later entries shift back into the hole, so that a search can stop at the first free slot.
         let mut hole = at;
         loop {
             at = (at + 1) & mask;

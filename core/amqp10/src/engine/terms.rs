@@ -1,5 +1,4 @@
-//! What the caller tells the engine: configuration, terms of a link, parameters of a send, and what is wrong with a
-//! command. Shapes only.
+//! The engine's inputs: configuration, link replies and send parameters, and the error for an invalid command.
 
 use alloc::sync::Arc;
 use core::fmt;
@@ -9,29 +8,31 @@ use bytes::Bytes;
 use crate::codec::{AttachTarget, DeliveryState, Map, ReceiverSettleMode, SenderSettleMode, Source, Symbols};
 use crate::limits::Limits;
 
-/// How a server's connection behaves.
+/// The configuration of a server connection.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// The `container-id` of an `open` that the engine must send by itself, when the peer fails before the caller's.
+    /// The `container-id` for an `open` that the engine must send itself, if the peer fails before the caller's `open`.
     pub container_id: Arc<str>,
-    /// Limits on what the peer can make us hold; `frame_bytes`, `channel_max` and `handle_max` are told to it.
+    /// Limits on the resources that the peer can use. `frame_bytes`, `channel_max` and `handle_max` are announced to
+    /// it.
     pub limits: Limits,
-    /// The `idle-time-out` we tell, in ms; 0 = none. The peer is cut after twice as long without a byte.
+    /// The `idle-time-out` that we announce, in ms, or 0 for none. The connection is closed after twice as long without
+    /// input.
     pub idle_timeout_ms: u32,
-    /// Whether a client may leave SASL out: only where ANONYMOUS is allowed.
+    /// Whether a client may skip SASL. Set this only if ANONYMOUS is allowed.
     pub allow_bare: bool,
-    /// Transfer frames that the peer may send per session before we say more: our `incoming-window`.
+    /// Our `incoming-window`: the transfer frames that the peer may send per session before our next `flow`.
     pub incoming_window: u32,
-    /// How long the first eight bytes may take, in ms.
+    /// The timeout for the first protocol header, in ms.
     pub header_ms: u32,
-    /// How long the login may take after that, in ms (rounds of ours included).
+    /// The timeout for the whole SASL exchange after that, including our own turns, in ms.
     pub sasl_ms: u32,
     /// How long the `open` may take after that, in ms. With 0, a peer that has logged in may wait without limit, and
     /// one that skipped SASL has `sasl_ms`.
     pub open_ms: u32,
     /// How long the peer may take to answer our `close`, in ms.
     pub close_ms: u32,
-    /// A secret of this process: peers cannot build tags that collide.
+    /// A secret of this process, which prevents peers from choosing delivery-tags whose hashes collide.
     pub seed: u64,
 }
 
@@ -52,24 +53,26 @@ impl Default for ServerConfig {
     }
 }
 
-/// How a client's connection behaves.
+/// The configuration of a client connection.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// The `container-id` of an `open` that the engine must send by itself, when the peer fails before the caller's.
+    /// The `container-id` for an `open` that the engine must send itself, if the peer fails before the caller's `open`.
     pub container_id: Arc<str>,
-    /// Limits on what the peer can make us hold; `frame_bytes`, `channel_max` and `handle_max` are told to it.
+    /// Limits on the resources that the peer can use. `frame_bytes`, `channel_max` and `handle_max` are announced to
+    /// it.
     pub limits: Limits,
-    /// The `idle-time-out` we tell, in ms; 0 = none. The peer is cut after twice as long without a byte.
+    /// The `idle-time-out` that we announce, in ms, or 0 for none. The connection is closed after twice as long without
+    /// input.
     pub idle_timeout_ms: u32,
     /// Whether to log in by SASL before `open`.
     pub sasl: bool,
-    /// Transfer frames that the peer may send per session before we say more: our `incoming-window`.
+    /// Our `incoming-window`: the transfer frames that the peer may send per session before our next `flow`.
     pub incoming_window: u32,
     /// How long the server may take for its header, for each step of the login and for its `open`, in ms.
     pub handshake_ms: u32,
     /// How long the peer may take to answer our `close`, in ms.
     pub close_ms: u32,
-    /// A secret of this process: peers cannot build tags that collide.
+    /// A secret of this process, which prevents peers from choosing delivery-tags whose hashes collide.
     pub seed: u64,
 }
 
@@ -91,32 +94,33 @@ impl Default for ClientConfig {
 /// Our answer to a peer's `attach`. Name, handle, role and (if we send) `initial-delivery-count` 0 are added.
 #[derive(Clone, Debug, Default)]
 pub struct LinkReply<'a> {
-    /// The source as it really is; none only to answer a look-up that has none.
+    /// The actual source. `None` only in the reply to a look-up that found none.
     pub source: Option<Source<'a>>,
-    /// The target as it really is.
+    /// The actual target.
     pub target: Option<AttachTarget<'a>>,
-    /// None: what the peer asked for.
+    /// `None` accepts the mode that the peer requested.
     pub snd_settle_mode: Option<SenderSettleMode>,
-    /// None: what the peer asked for.
+    /// `None` accepts the mode that the peer requested.
     pub rcv_settle_mode: Option<ReceiverSettleMode>,
-    /// The largest message we take, in bytes; 0 = no limit.
+    /// Our `max-message-size` in bytes. 0 means no limit.
     pub max_message_size: u64,
-    /// What we offer on this link.
+    /// The capabilities that we offer on this link.
     pub offered_capabilities: Symbols<'a>,
-    /// What we wish on this link.
+    /// The capabilities that we desire on this link.
     pub desired_capabilities: Symbols<'a>,
     /// Properties of the link.
     pub properties: Option<Map<'a>>,
-    /// Whether to say that we kept no unsettled delivery (an empty map), where the peer sent its own map.
+    /// Whether to answer the peer's unsettled map with an empty one, which states that we kept no unsettled deliveries.
     pub empty_unsettled: bool,
 }
 
 /// How one delivery is sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SendParams<'a> {
-    /// The caller's number for the delivery; comes back in its [`super::DeliveryOutcome`].
+    /// The caller's token for the delivery; comes back in its [`super::DeliveryOutcome`].
     pub token: u64,
-    /// The delivery-tag, 1 to 32 bytes, unique on the link while unsettled. None: four bytes of the engine's choice.
+    /// The delivery-tag: 1 to 32 bytes, unique among the link's unsettled deliveries. With `None`, the engine chooses
+    /// four bytes.
     pub tag: Option<&'a [u8]>,
     /// Whether it is settled at once: no outcome follows.
     pub settled: bool,
@@ -140,7 +144,7 @@ pub enum Piece<'a> {
 }
 
 impl Piece<'_> {
-    /// How many bytes it has.
+    /// Returns its length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -149,14 +153,14 @@ impl Piece<'_> {
         }
     }
 
-    /// Whether it has none.
+    /// Returns whether it is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// How far a chunk of a streamed delivery went.
+/// The result of sending a chunk of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
     /// Bytes taken from the front of the chunk.
@@ -165,21 +169,21 @@ pub struct Sent {
     pub done: bool,
 }
 
-/// A command that does not fit the state. It changed nothing, except where a variant says so.
+/// A command that is invalid in the current state. It has no effect, unless its variant says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Misuse {
     /// The connection is not open, or closing.
     NotOpen,
-    /// The id names no session that can still be used so.
+    /// The session does not exist or no longer accepts this command.
     NoSession,
-    /// The id names no link that can still be used so.
+    /// The link does not exist or no longer accepts this command.
     NoLink,
     /// The command is for the other role, or the other side of SASL.
     WrongRole,
-    /// The command comes at the wrong moment (accepting what is accepted, a second delivery amid a first one).
+    /// The command is out of order, such as accepting a link twice or beginning a delivery during another one.
     WrongState,
-    /// No channel, handle or place in a table is free.
+    /// No channel, handle or table slot is free.
     Full,
     /// A link of this name and role exists.
     NameInUse,
@@ -187,7 +191,7 @@ pub enum Misuse {
     NotSendable,
     /// The message exceeds the peer's `max-message-size`, or its state the peer's `max-frame-size`.
     TooLarge,
-    /// A settled delivery on a link whose sender leaves all unsettled, or the other way round (amqp10 2.7.5).
+    /// The delivery is settled although the link's `snd-settle-mode` is `unsettled`, or the reverse (amqp10 2.7.5).
     SettleMode,
     /// A delivery-tag longer than 32 bytes, or empty.
     BadTag,

@@ -1,6 +1,6 @@
-//! Deadlines of one connection, as numbers in the caller's milliseconds.
+//! The deadlines of one connection, in the caller's milliseconds.
 //!
-//! Owns what is awaited until when and who was heard when. Must not read a clock.
+//! It tracks the handshake timeouts and the times of the last input and output. It reads no clock.
 
 use super::event::{Fault, Told};
 
@@ -15,11 +15,11 @@ pub(crate) enum Wait {
 
 #[derive(Debug)]
 pub(crate) struct Timer {
-    /// The step that is awaited, and until when.
+    /// The awaited step, its deadline and its timeout.
     wait: Option<(Wait, u64, u32)>,
-    /// Twice the `idle-time-out` that we tell; 0 = none.
+    /// Our idle timeout: twice the `idle-time-out` that we announce. 0 means none.
     expire_ms: u64,
-    /// Half the peer's `idle-time-out`; 0 = none.
+    /// The heartbeat interval: half the peer's `idle-time-out`. 0 means none.
     speak_ms: u64,
     heard: u64,
     said: u64,
@@ -45,12 +45,12 @@ impl Timer {
         self.wait = Some((wait, now + u64::from(ms), ms));
     }
 
-    /// The peer has logged in: waits `ms` for its `open`, from its last bytes on, or without limit if `ms` is 0.
+    /// Starts the timeout for the peer's `open` after its login, counted from its last input. 0 means no timeout.
     pub(crate) fn logged_in(&mut self, ms: u32) {
         self.wait = (ms > 0).then_some((Wait::Open, self.heard + u64::from(ms), ms));
     }
 
-    /// Both `open`s are out: from now on idle times count.
+    /// Starts the idle timeout and heartbeats, after both sides have sent their `open`.
     pub(crate) fn opened(&mut self, now: u64) {
         self.wait = None;
         self.open = true;
@@ -85,7 +85,7 @@ impl Timer {
         (self.open && self.speak_ms > 0).then_some(self.said + self.speak_ms)
     }
 
-    /// When [`Timer::expired`] or [`Timer::must_speak`] has something to say.
+    /// Returns the earliest time at which [`Timer::expired`] or [`Timer::must_speak`] fires.
     pub(crate) fn deadline(&self, may_speak: bool, closing: bool) -> Option<u64> {
         let wait = self.wait.map(|(_, at, _)| at);
         let idle = self.idle_at().filter(|_| !closing);
@@ -97,7 +97,8 @@ impl Timer {
         self.speak_at().is_some_and(|at| now >= at)
     }
 
-    /// What has taken too long. Before a protocol header and in SASL there is no way to say so.
+    /// Returns the timeout that has expired, if any. Before the protocol header and during SASL, no frame can report
+    /// it.
     pub(crate) fn expired(&self, now: u64, closing: bool) -> Option<Fault> {
         if let Some((wait, at, ms)) = self.wait
             && now >= at

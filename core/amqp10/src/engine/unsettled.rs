@@ -125,7 +125,7 @@ impl Unsettled {
         self.outgoing.visit(first, last, |delivery_id, delivery| {
             let terms = links.get(delivery.link).map(|link| link.outcomes()).unwrap_or_default();
             if !terms.allow(inner) {
-                // One link at a time: the next disposition finds the next.
+                // Only one link is reported per disposition. A later disposition reports the next.
                 forbidden = forbidden.or(Some(delivery.link));
                 return true;
             }
@@ -195,12 +195,12 @@ impl Unsettled {
     }
 }
 
-/// What the source of a sending link says about outcomes.
+/// The default and allowed outcomes of a sending link's source.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outcomes {
-    /// For deliveries settled without a state.
+    /// The outcome of deliveries that are settled without a state.
     default: Decision,
-    /// Bits of those that are allowed; 0 = all.
+    /// One bit for each allowed outcome. 0 allows all.
     allowed: u8,
 }
 
@@ -221,7 +221,7 @@ impl Outcomes {
                 "amqp:released:list" => bit(Decision::Released),
                 "amqp:modified:list" => bit(MODIFIED),
                 "amqp:declared:list" => bit(Decision::Declared),
-                // An outcome we do not know restricts the others all the same.
+                // A list with only unknown outcomes must still forbid the known ones.
                 _ => 1 << 7,
             };
         }
@@ -247,7 +247,7 @@ fn bit(decision: Decision) -> u8 {
     }
 }
 
-/// A state without its fields.
+/// Returns the kind of a delivery state, without its fields.
 pub(crate) fn decision_of(state: Option<&DeliveryState<'_>>) -> Decision {
     match state {
         None => Decision::None,

@@ -1,6 +1,6 @@
-//! Credit of links in both directions, and the `flow` that tells it.
+//! Link credit and drains, for both roles.
 //!
-//! Must not know: names, termini, what is sent for the credit.
+//! This module does not deal with names, termini or deliveries.
 
 use super::{Link, LinkState};
 use crate::codec::{Flow, Role};
@@ -10,7 +10,7 @@ use crate::engine::emit::Kind;
 use crate::engine::serial::Serial;
 use crate::engine::terms::Misuse;
 
-/// The largest credit that is told: half the range of serial numbers would be ambiguous.
+/// The maximum credit that we issue. Half the range of serial numbers or more would be ambiguous.
 const CREDIT_MAX: u32 = 0x7fff_ffff;
 
 impl Link {
@@ -33,7 +33,7 @@ impl Link {
                 }
             }
             Role::Receiver => {
-                // Only forwards: amid a delivery some senders have not counted it yet.
+                // The count only moves forward, because some senders have not yet counted a delivery in progress.
                 if let Some(count) = flow.delivery_count
                     && Serial(count).after(self.delivery_count)
                 {
@@ -51,8 +51,8 @@ impl Link {
 }
 
 impl Connection {
-    /// Receiving link: lets the peer send `credit` deliveries from now on, in place of what it was given before. The
-    /// `flow` goes out with `flush`, never amid a delivery of several frames.
+    /// Receiving link: lets the peer send `credit` more deliveries, replacing any earlier credit. `flush` sends the
+    /// `flow`, but never in the middle of a multi-frame delivery.
     ///
     /// # Errors
     ///
@@ -66,8 +66,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Receiving link: asks the peer to use up the credit it has with what is ready, and to give back the rest. The
-    /// answer is [`crate::engine::Event::SenderFlow`] with `drained`, or [`crate::engine::Event::Drained`].
+    /// Receiving link: asks the peer to send what it has available and to return the rest of its credit. The answer is
+    /// [`crate::engine::Event::SenderFlow`] with `drained`, or [`crate::engine::Event::Drained`].
     ///
     /// # Errors
     ///
@@ -120,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// Sending link: how many deliveries are ready, a hint told with the next `flow`.
+    /// Sending link: sets the number of available deliveries, a hint that is sent with the next `flow`.
     ///
     /// # Errors
     ///
@@ -134,12 +134,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Sending link: everything ready was sent, the rest of the credit is given back, and the `flow` that says so is queued
-    /// at once. Call it when [`crate::engine::Event::Credit`] had `drain`, with credit 0 too.
+    /// Sending link: completes a drain by returning the unused credit, and queues the `flow` at once. Call it after a
+    /// [`crate::engine::Event::Credit`] with `drain`, once everything available is sent, even if the credit is 0.
     ///
     /// # Errors
     ///
-    /// [`Misuse::NoLink`], [`Misuse::WrongRole`], [`Misuse::WrongState`] (not attached, or amid a delivery).
+    /// [`Misuse::NoLink`], [`Misuse::WrongRole`], [`Misuse::WrongState`] (not attached, or a delivery is in progress).
     ///
     //= amqp10 2.6.7
     pub fn drained(&mut self, link: LinkId) -> Result<(), Misuse> {

@@ -1,6 +1,6 @@
-//! Deliveries that go: whole messages in one call, large ones in chunks, split to the peer's frames and window.
+//! Outgoing deliveries: whole messages in one call, or large ones in chunks, within the peer's frame size and window.
 //!
-//! Owns delivery-ids, tags of our choice, and the count against credit and window. Which link goes next is the caller's turn.
+//! This module assigns delivery-ids and default tags, and uses up credit. The caller decides which link sends next.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -16,13 +16,13 @@ use crate::engine::tags::{TAG_MAX, Tag};
 use crate::engine::terms::{Misuse, Piece, SendParams, Sent};
 use crate::limits::Limits;
 
-/// The largest frame of a streamed delivery: other links get their turn in between.
+/// The maximum payload of a frame in a chunked delivery, so that other links can send in between.
 const STREAM_FRAME: usize = 256 * 1024;
 
-/// A delivery under way in chunks.
+/// A delivery that is being sent in chunks.
 #[derive(Debug)]
 pub(super) struct Outgoing {
-    /// Drawn with its first frame, so that ids follow each other on the wire.
+    /// Assigned with the first frame, so that delivery-ids are consecutive on the wire.
     pub(super) id: Option<Serial>,
     token: u64,
     /// `None` if the engine chooses the tag.
@@ -34,19 +34,19 @@ pub(super) struct Outgoing {
     /// The encoded state, until the first frame.
     state: Vec<u8>,
     size: u64,
-    /// Given up; the frame that says so waits for the window.
+    /// The delivery is aborted, and the frame that says so waits for the session window.
     aborted: bool,
 }
 
 impl Outgoing {
-    /// Whether a frame is out.
+    /// Returns whether its first frame has been queued.
     pub(super) fn begun(&self) -> bool {
         self.id.is_some()
     }
 }
 
 impl Link {
-    /// Whether these parameters may be used on the link.
+    /// Checks that these parameters are valid for the link.
     fn check_params(&self, params: &SendParams<'_>, max_frame: u32) -> Result<(), Misuse> {
         if params.tag.is_some_and(|tag| tag.is_empty() || tag.len() > TAG_MAX) {
             return Err(Misuse::BadTag);
@@ -155,29 +155,30 @@ impl Connection {
         Ok((link, self.sessions.get_mut(session).ok_or(Misuse::NoSession)?, &mut self.out, &self.set.limits))
     }
 
-    /// Whether a delivery can be begun on a sending link now: attached, credit, no other delivery under way on it, window
-    /// of the session, room in the output and among the unsettled.
+    /// Returns whether a delivery can begin on a sending link now. The link must be attached, have credit and have no
+    /// delivery in progress. The session's window must be open, and the output and the unsettled deliveries must be
+    /// below their limits.
     #[must_use]
     pub fn sendable(&self, link: LinkId) -> bool {
         self.sending(link).is_ok_and(|(link, session)| link.is_sendable(session, &self.out, &self.set.limits))
     }
 
-    /// Whether the output is below its limit: above, nothing is sendable on any link.
+    /// Returns whether the output is below its limit. If not, no link is sendable.
     #[must_use]
     pub fn output_room(&self) -> bool {
         self.out.len() < self.set.limits.output_bytes
     }
 
-    /// Whether the frames of a message of `len` bytes fit the session's window now, so that `send` takes it. Otherwise send
-    /// it in chunks.
+    /// Returns whether a message of `len` bytes fits the session's window now, as `send` requires. If not, send it in
+    /// chunks.
     #[must_use]
     pub fn fits(&self, link: LinkId, len: usize) -> bool {
         self.sending(link)
             .is_ok_and(|(_, session)| self.out.frames_for(len, FIRST_OVERHEAD) <= session.peer_window() as usize)
     }
 
-    /// Sends a whole message: its bytes are the pieces one after the other. Returns the delivery-id. Unless settled, its
-    /// [`crate::engine::DeliveryOutcome`] follows.
+    /// Sends a whole message, which is the concatenation of `pieces`, and returns its delivery-id. Unless it is
+    /// pre-settled, a [`crate::engine::DeliveryOutcome`] follows.
     ///
     /// # Errors
     ///
@@ -197,7 +198,7 @@ impl Connection {
         let overhead = match params.state {
             None => FIRST_OVERHEAD,
             Some(state) if state.is_short() => FIRST_OVERHEAD + DeliveryState::SHORT_BYTES,
-            // Bounded by the peer's smallest frame, not by a constant.
+            // The size of such a state is bounded only by the peer's frame size.
             Some(_) => out.max_frame() as usize,
         };
         let single = pieces.len() + overhead <= out.max_frame() as usize;
@@ -223,7 +224,7 @@ impl Connection {
             if sent != Some(false) {
                 break;
             }
-            // Not needed there, but some receivers look at it.
+            // Continuation frames may omit the delivery-id, but some receivers read it.
             transfer = Transfer { handle, delivery_id: Some(id.0), ..Transfer::default() };
         }
         ours.use_credit();
@@ -234,8 +235,8 @@ impl Connection {
         Ok(id.0)
     }
 
-    /// Begins a delivery whose bytes come by [`Self::send_chunk`]: a large message, or one that does not fit the window.
-    /// It takes its credit now, its delivery-id with its first frame.
+    /// Begins a delivery whose bytes are passed to [`Self::send_chunk`], for a large message or one that does not fit
+    /// the window. It uses its credit now, and gets its delivery-id with its first frame.
     ///
     /// # Errors
     ///
@@ -266,13 +267,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends bytes of the delivery begun on the link, as far as window and output allow; `last`: nothing follows them.
-    /// Give the rest again when there is room. Full frames use the window best: prefer chunks of many frames.
+    /// Sends as much of `chunk` as the window and the output allow, as part of the link's delivery in progress. `last`
+    /// means that no bytes follow the chunk. Pass the unsent rest again when there is capacity. Full frames use the
+    /// window best, so prefer chunks that span many frames.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] (no delivery begun), [`Misuse::TooLarge`] (past the peer's `max-message-size`: abort it), and as
-    /// [`Self::send`] for the link.
+    /// [`Misuse::WrongState`] (no delivery in progress), [`Misuse::TooLarge`] (the delivery exceeds the peer's
+    /// `max-message-size` and must be aborted), and the link errors of [`Self::send`].
     pub fn send_chunk(&mut self, link: LinkId, chunk: Piece<'_>, last: bool) -> Result<Sent, Misuse> {
         let (ours, session, out, limits) = self.sending_mut(link)?;
         let Some(outgoing) = ours.outgoing.as_ref().filter(|outgoing| !outgoing.aborted) else {
@@ -300,12 +302,12 @@ impl Connection {
         Ok(Sent { consumed, done })
     }
 
-    /// Gives up the delivery begun on the link: it counts as settled and gets no outcome. If a frame of it is out, the peer
-    /// is told, as soon as the window allows.
+    /// Aborts the link's delivery in progress. It counts as settled and gets no outcome. If part of it has been sent,
+    /// the peer is notified as soon as the window allows.
     ///
     /// # Errors
     ///
-    /// [`Misuse::WrongState`] (no delivery begun), and as [`Self::send`] for the link.
+    /// [`Misuse::WrongState`] (no delivery in progress), and the link errors of [`Self::send`].
     pub fn abort_delivery(&mut self, link: LinkId) -> Result<(), Misuse> {
         let session = self.sending(link)?.0.session;
         let ours = self.links.get_mut(link).ok_or(Misuse::NoLink)?;
@@ -313,7 +315,7 @@ impl Connection {
             return Err(Misuse::WrongState);
         };
         let Some(delivery) = outgoing.id else {
-            // The peer never heard of it.
+            // No frame has been sent, so the peer needs no notice.
             ours.outgoing = None;
             ours.credit += 1;
             ours.delivery_count = ours.delivery_count.minus(1);

@@ -1,6 +1,6 @@
-//! Deliveries that come: one event per `transfer` frame, payload never joined.
+//! Incoming deliveries. Each `transfer` frame is one event, and payloads are never concatenated.
 //!
-//! Owns the rules between the frames of one delivery, and the count against the credit we gave.
+//! This module checks that the frames of a delivery agree, and counts the delivery against our credit.
 
 use alloc::format;
 
@@ -13,7 +13,7 @@ use crate::engine::serial::Serial;
 use crate::engine::tags::{TAG_MAX, Tag};
 use crate::engine::unsettled::Unsettled;
 
-/// A delivery of which more frames come.
+/// An incoming delivery that is not complete yet.
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) id: Serial,
@@ -21,13 +21,13 @@ pub(super) struct Incoming {
     format: u32,
     settled: bool,
     settle_first: bool,
-    /// It resumes what we do not know: passed over.
+    /// The delivery resumes one that we do not know, so it is ignored.
     ignored: bool,
-    /// Payload so far.
+    /// Payload bytes received so far.
     size: u64,
 }
 
-/// What is wrong with a transfer; the link pays for it.
+/// The result of checking a transfer. An error detaches the link.
 type Checked<T> = Result<T, Fault>;
 
 fn invalid(text: impl Into<alloc::borrow::Cow<'static, str>>) -> Fault {
@@ -143,7 +143,7 @@ impl Link {
             batchable: transfer.batchable,
             settle_first: delivery.settle_first,
             state: TransferState::of(transfer, frame),
-            //= amqp10 2.7.5 (aborted beats more and payload)
+            //= amqp10 2.7.5 (`aborted` takes precedence over `more` and the payload)
             payload: if transfer.aborted { Part::default() } else { Part::of(frame, payload) },
         };
         if !last {
@@ -181,7 +181,7 @@ impl Incoming {
         Ok(delivery)
     }
 
-    /// A further frame: it says the same as the first, or nothing.
+    /// Checks a continuation frame. Each field must be absent or equal to that of the first frame.
     fn goes_on(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
         if let Some(id) = transfer.delivery_id
             && Serial(id) != self.id
