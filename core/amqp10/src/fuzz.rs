@@ -1,6 +1,6 @@
-//! Fuzz targets of the codec as plain functions: no input may make one panic. The fuzzer in `testing/fuzz` calls them, the
-//! tests replay its corpus and mutate frames with them. They check more than the absence of panics: what was decoded is
-//! encoded and decoded again, and a message is the same in whatever pieces it comes.
+//! Fuzz targets of the codec as plain functions. No input may make one panic. The fuzzer in `testing/fuzz` calls them,
+//! and the tests use them to replay its corpus and to mutate frames. They also check that decoded values survive being
+//! encoded and decoded again, and that a message parses the same however it is split.
 
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use crate::codec::{Data, FrameHeader, FrameKind, Performative, SaslPerformative,
 use crate::limits::Limits;
 use crate::message::{BodySection, MessageView, merge_annotations};
 
-/// A value of any type: each view of what is inside it.
+/// Decodes a value of any type, and visits everything nested in it.
 pub fn value(bytes: &[u8]) {
     let limits = Limits::default();
     if let Ok((value, rest)) = Value::first(bytes, &limits) {
@@ -20,7 +20,7 @@ pub fn value(bytes: &[u8]) {
     }
 }
 
-/// Visits all that is nested in `data`; returns how many leaves there are. `levels` more levels can be there at most.
+/// Visits everything nested in `data`, to at most `levels` further levels. Returns the number of leaves.
 fn look_into(data: Data<'_>, levels: u8) -> u64 {
     let inside = |data| {
         assert!(levels > 0, "deeper than what was validated");
@@ -79,7 +79,7 @@ pub fn message(bytes: &[u8]) {
     let limits = Limits::default();
     let total = bytes.len() as u64;
     let Ok(view) = MessageView::parse(bytes, &limits) else {
-        // A prefix of nonsense may look fine as far as it goes, but nothing more.
+        // A prefix of an invalid message may parse, but must not cause a panic.
         let _ = MessageView::parse_prefix(bytes, None, &limits).map(|view| {
             view.map(|view| view.body_scan(&limits).push(bytes.get(view.layout().body_start()..).unwrap_or_default()))
         });
@@ -105,7 +105,7 @@ pub fn message(bytes: &[u8]) {
     let properties = view.properties();
     assert_eq!(view.properties(), properties);
     if let Some(map) = view.message_annotations() {
-        // Merging what is there already changes nothing.
+        // Merging annotations into themselves changes nothing.
         let mut merged = Vec::new();
         merge_annotations(&mut merged, Some(map), &map);
         let merged = MessageView::parse(&merged, &limits).map(|view| view.message_annotations() == Some(map));

@@ -1,6 +1,6 @@
 //! AMQP 1.0: codec and protocol engine without I/O, for both roles. Bytes in, borrowed structs and events out.
 //!
-//! It knows no socket, no clock and nothing of ours: neither queues nor SASL mechanisms.
+//! It has no sockets and no clock, and knows nothing of the broker: neither queues nor SASL mechanisms.
 #![no_std]
 
 extern crate alloc;

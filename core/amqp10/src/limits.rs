@@ -1,50 +1,50 @@
-//! Every limit of the codec and the engine in one struct. It only holds numbers; who enforces one says so at the place.
+//! All limits of the codec and the engine. This module holds only the numbers; each is enforced where it applies.
 
-/// Limits on what a peer can make us hold or walk through.
+/// Limits on the memory and the parsing work that a peer can cause.
 ///
-/// The defaults are the broker's; a client or a test changes the fields it wants to.
+/// The defaults are the broker's. A client or a test overrides individual fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest frame before both `open`s were exchanged, `open` included, in bytes.
+    /// Maximum frame size until both sides have sent their `open`, in bytes. It applies to the `open` too.
     ///
-    //= amqp10 2.4.1 (the standard says 512 for what is sent; we take more, since real `open`s are larger)
+    //= amqp10 2.4.1 (the standard allows senders 512; we accept more, because real `open` frames are larger)
     pub open_frame_bytes: u32,
-    /// Largest frame afterwards, in bytes: what our `open` tells as `max-frame-size`.
+    /// Maximum frame size after that, in bytes. Our `open` announces it as `max-frame-size`.
     pub frame_bytes: u32,
     /// Largest SASL frame, in bytes (bearer tokens are long).
     //= amqp10 5.3.1 (512 in the standard)
     pub sasl_frame_bytes: u32,
-    /// SASL challenges of one login.
+    /// Maximum SASL challenges in one login.
     pub sasl_rounds: u8,
-    /// Nesting of a value that the broker looks into; at most [`Limits::MAX_DEPTH`].
+    /// Maximum nesting of a value that the broker interprets, up to [`Limits::MAX_DEPTH`].
     pub parsed_depth: u8,
-    /// Nesting of a value that is only passed on; at most [`Limits::MAX_DEPTH`].
+    /// Maximum nesting of a value that is only forwarded, up to [`Limits::MAX_DEPTH`].
     pub skipped_depth: u8,
-    /// Elements of an array whose elements take no bytes: the only count that costs the sender nothing.
+    /// Maximum elements of an array whose elements take no bytes. No other count is free for the sender to raise.
     pub zero_width_elements: u32,
-    /// Bytes of a message before its body (header to application-properties).
+    /// Maximum bytes of a message before its body, from the header to the application-properties.
     pub message_head_bytes: u32,
-    /// Highest channel number we take: what our `open` tells as `channel-max`.
+    /// The highest channel number that we accept. Our `open` announces it as `channel-max`.
     pub channel_max: u16,
-    /// Highest handle we take: what our `begin` tells as `handle-max`.
+    /// The highest handle that we accept. Our `begin` announces it as `handle-max`.
     pub handle_max: u32,
-    /// Sessions of one connection, those of both sides and those not yet ended by both included.
+    /// Maximum sessions per connection, whichever side began them. A session counts until both sides have ended it.
     pub sessions: u32,
-    /// Links of one connection, those not yet detached by both sides included.
+    /// Maximum links per connection. A link counts until both sides have detached it.
     pub links: u32,
     /// Length of a link's name, in bytes; a longer one is refused.
     pub link_name_bytes: usize,
-    /// Deliveries of ours that the peer has not settled, per session: past it nothing is sendable. (What the peer
-    /// sends is bounded by the credit we give.)
+    /// Maximum unsettled outgoing deliveries per session. At this limit, no link of the session is sendable. Incoming
+    /// deliveries are bounded by the credit that we issue.
     pub unsettled: u32,
-    /// Bytes of output not yet written, past which nothing is sendable.
+    /// Unwritten output, in bytes, at which no link is sendable.
     pub output_bytes: usize,
-    /// Bytes held unread while a login or an `open` is being decided.
+    /// Maximum bytes of pipelined input that are buffered while the caller decides on a login or an `open`.
     pub held_bytes: usize,
 }
 
 impl Limits {
-    /// The deepest nesting that any setting allows; the size of the walk's stack.
+    /// The maximum of the depth settings, and the size of the validator's stack.
     pub const MAX_DEPTH: u8 = 32;
 }
 

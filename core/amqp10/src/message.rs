@@ -1,8 +1,8 @@
-//! A message as it lies in a delivery: where its sections are, and a look into those before the body.
+//! A view of a delivery's message: the locations of its sections, and access to those before the body.
 //!
-//! One pass, nothing copied, nothing rebuilt: the bare message and the footer leave as the bytes they came as. It works on
-//! a prefix too, since a large message is routed long before its last byte is here; [`BodyScan`] checks the rest as it
-//! passes. Which value means what to a queue is not decided here.
+//! Parsing takes one pass and copies nothing, so the bare message and the footer are forwarded byte for byte. It also
+//! works on a prefix, because a large message is routed long before its last byte arrives; [`BodyScan`] checks the rest
+//! as it streams in. This module does not decide what a value means to a queue.
 
 mod annotations;
 mod body;
@@ -26,13 +26,13 @@ use keys::Keys;
 //= amqp10 3.2
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Section {
-    /// What those who carry the message shall do.
+    /// Delivery instructions for intermediaries.
     Header,
-    /// For the next hop only.
+    /// Annotations for the next hop only.
     DeliveryAnnotations,
-    /// For the way to the receiver.
+    /// Annotations that travel all the way to the receiver.
     MessageAnnotations,
-    /// The standard's properties: the bare message begins.
+    /// The standard properties, with which the bare message begins.
     Properties,
     /// The application's properties.
     ApplicationProperties,
@@ -42,7 +42,7 @@ pub enum Section {
     Sequence,
     /// A body of one value.
     Value,
-    /// What can only be known once the bare message is complete.
+    /// Data that can be computed only from the complete bare message.
     Footer,
 }
 
@@ -79,7 +79,7 @@ impl Section {
         }
     }
 
-    /// The section of a numeric descriptor as nearly everyone writes it: `0x00 0x53 code`.
+    /// Recognizes the usual encoding of a section's descriptor: `0x00 0x53 code`.
     #[inline]
     fn of_short(bytes: &[u8]) -> Option<Self> {
         let &[cursor::DESCRIBED, cursor::ULONG8, code, ..] = bytes else { return None };
@@ -132,12 +132,12 @@ impl Section {
     }
 }
 
-/// Where a section lies: from its descriptor to its last byte.
+/// The byte range of a section, including its descriptor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Span {
     start: u32,
     end: u32,
-    /// Start of the list or map behind the descriptor.
+    /// The start of the list or map that follows the descriptor.
     value: u32,
 }
 
@@ -151,8 +151,8 @@ impl Span {
     }
 }
 
-/// Where the sections of a message are, and what its header says: all of a [`MessageView`] but the bytes. It can be kept
-/// and put back on the same bytes.
+/// The section offsets and the header of a message: a [`MessageView`] without the bytes. It can be stored and later
+/// combined with the same bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     /// The header, every field as sent; all `None` without a header section.
@@ -169,7 +169,7 @@ pub struct Layout {
     bare: u32,
     /// Where the body, or the footer, begins.
     body: u32,
-    /// The kind of the first body section, once its first bytes are here.
+    /// The kind of the first body section, once its first bytes have arrived.
     body_kind: Option<Section>,
     /// Where a trailing footer begins (the end, if there is none), once all bytes were seen.
     footer: Option<u64>,
@@ -182,8 +182,8 @@ impl Layout {
         MessageView { bytes, layout: *self }
     }
 
-    /// Where what travels on begins, the message-annotations or what follows them: header and delivery-annotations live one
-    /// hop. Offset from the start of the message.
+    /// Returns the offset at which the forwarded part begins: the message-annotations, or whatever follows them. The
+    /// header and the delivery-annotations apply to one hop only.
     #[must_use]
     pub fn content_start(&self) -> usize {
         let annotations = self.message_annotations();
@@ -202,13 +202,13 @@ impl Layout {
         self.body as usize
     }
 
-    /// Where the message-annotations section lies, its descriptor included; empty if there is none.
+    /// Returns the range of the message-annotations section with its descriptor, which is empty if there is none.
     #[must_use]
     pub fn message_annotations(&self) -> Range<usize> {
         self.message_annotations.range()
     }
 
-    /// Where the application-properties section lies, its descriptor included; empty if there is none.
+    /// Returns the range of the application-properties section with its descriptor, which is empty if there is none.
     #[must_use]
     pub fn application_properties(&self) -> Range<usize> {
         self.application_properties.range()
@@ -220,7 +220,7 @@ impl Layout {
         self.has_group
     }
 
-    /// The kind of the body. `None`: there is none, or its first bytes are not here yet.
+    /// Returns the kind of the body, or `None` if there is no body or its first bytes have not arrived.
     #[must_use]
     pub fn body_kind(&self) -> Option<Section> {
         self.body_kind
@@ -246,10 +246,10 @@ pub struct MessageView<'a> {
     layout: Layout,
 }
 
-/// What comes next in a message.
+/// The next section of a message.
 struct Next {
     section: Section,
-    /// Offset of the value behind the descriptor.
+    /// The offset of the value that follows the descriptor.
     value: usize,
 }
 
@@ -263,14 +263,14 @@ impl<'a> MessageView<'a> {
     pub fn parse(bytes: &'a [u8], limits: &Limits) -> Result<Self, DecodeError> {
         match Self::parse_prefix(bytes, Some(bytes.len() as u64), limits)? {
             Some(view) => Ok(view),
-            // With the length known to be here, what is cut short is an error, not a reason to wait.
+            // The message is complete, so truncation is an error and not a reason to wait.
             None => Err(DecodeError::Value { what: "message", fault: Fault::Truncated { needed: 1, left: 0 } }),
         }
     }
 
-    /// Reads the start of a message. `total` is its length where that is known (the last frame of a delivery is here).
-    /// `None`: sections before the body are not complete yet, call again with more bytes. The body is checked only when all
-    /// of the message is here; otherwise give all bytes from [`Layout::body_start`] on to [`MessageView::body_scan`].
+    /// Parses the start of a message. `total` is its length, if the delivery's last frame has arrived. Returns `None`
+    /// if the sections before the body are incomplete; call it again with more bytes. The body is checked only if the
+    /// whole message is present. Otherwise pass all bytes from [`Layout::body_start`] on to [`MessageView::body_scan`].
     ///
     /// # Errors
     /// As [`MessageView::parse`].
@@ -347,7 +347,7 @@ impl<'a> MessageView<'a> {
         Self { bytes, layout }
     }
 
-    /// More bytes are needed, unless there are as many already as may stand before a body.
+    /// Asks for more bytes, or fails if the size limit for the sections before the body is already reached.
     fn wait(bytes: &[u8], limits: &Limits) -> Result<Option<Self>, DecodeError> {
         if bytes.len() > limits.message_head_bytes as usize {
             return Err(DecodeError::HeadTooLarge { limit: limits.message_head_bytes });
@@ -355,7 +355,7 @@ impl<'a> MessageView<'a> {
         Ok(None)
     }
 
-    /// Reads a section's descriptor. `None`: it is not complete.
+    /// Reads a section's descriptor. Returns `None` if it is incomplete.
     fn next_section(bytes: &[u8], at: usize, whole: bool) -> Result<Option<Next>, DecodeError> {
         let of = |fault| DecodeError::Value { what: "message section", fault };
         let rest = bytes.get(at..).unwrap_or_default();
@@ -371,7 +371,7 @@ impl<'a> MessageView<'a> {
         Ok(Some(Next { section: Section::of(descriptor)?, value: bytes.len() - cursor.rest().len() }))
     }
 
-    /// Where a list or map section ends, by its size alone. `None`: its end is not here yet.
+    /// Returns the end of a list or map section, from its size field alone, or `None` if that end has not arrived.
     fn section_end(bytes: &[u8], next: &Next, whole: bool, limits: &Limits) -> Result<Option<usize>, DecodeError> {
         let of = |fault| DecodeError::Value { what: next.section.name(), fault };
         let mut cursor = Cursor::new(bytes.get(next.value..).unwrap_or_default());
@@ -447,7 +447,7 @@ impl<'a> MessageView<'a> {
         })
     }
 
-    /// The properties, read anew at each call; all `None` without such a section.
+    /// Decodes the properties, again on each call. All fields are `None` if there is no such section.
     #[must_use]
     pub fn properties(&self) -> Properties<'a> {
         self.bytes
@@ -469,32 +469,32 @@ impl<'a> MessageView<'a> {
         self.application_properties()?.get(key)
     }
 
-    /// The message-annotations section as it lies there, its descriptor included; empty if there is none.
+    /// Returns the encoded message-annotations section with its descriptor, which is empty if there is none.
     #[must_use]
     pub fn message_annotations_bytes(&self) -> &'a [u8] {
         self.bytes.get(self.layout.message_annotations.range()).unwrap_or_default()
     }
 
-    /// The bare message: properties to body. Of a prefix: what is here of it, and perhaps of the footer.
-    /// A footer that was sent before the body is included.
+    /// Returns the bare message, from the properties to the body. For a prefix, that is the part which has arrived, and
+    /// may include part of the footer. A footer that was sent before the body is included.
     #[must_use]
     pub fn bare(&self) -> &'a [u8] {
         let end = self.layout.footer.map_or(self.bytes.len(), |footer| footer as usize);
         self.bytes.get(self.layout.bare as usize..end).unwrap_or_default()
     }
 
-    /// The bare message and the footer: what leaves as the bytes it came as.
+    /// Returns the bare message and the footer, which are forwarded unchanged.
     #[must_use]
     pub fn bare_and_footer(&self) -> &'a [u8] {
         self.bytes.get(self.layout.bare as usize..).unwrap_or_default()
     }
 
-    /// The sections of the body in order. Of a prefix: those that are complete.
+    /// Returns the body sections in order. For a prefix, these are the complete ones.
     pub fn body(&self) -> impl Iterator<Item = BodySection<'a>> + use<'a> {
         body::sections(self.bytes.get(self.layout.body as usize..).unwrap_or_default())
     }
 
-    /// What checks the body of a message that is not whole here, as its bytes pass.
+    /// Returns a scanner that checks the body of an incomplete message as it streams in.
     #[must_use]
     pub fn body_scan(&self, limits: &Limits) -> BodyScan {
         let last = [
@@ -516,7 +516,7 @@ impl<'a> MessageView<'a> {
 }
 
 impl Layout {
-    /// Checks one section before the body and takes note of it.
+    /// Checks one section before the body, and records its location.
     fn check_head_section(
         &mut self,
         section: Section,

@@ -1,6 +1,6 @@
 //! Producers that number their messages (`docs/formats/amqp-dedup.md`): properties of their links, and delivery-tags.
 //!
-//! Must not know: what becomes of a number.
+//! The broker's use of the numbers is not defined here.
 
 use alloc::format;
 use alloc::string::String;
@@ -8,41 +8,42 @@ use alloc::vec::Vec;
 
 use crate::codec::{Data, Map, ValueWriter, put_symbol, put_ulong, put_uuid};
 
-/// The property of a sender's `attach`, and of the answer, that names the producer.
+/// The property that identifies the producer, in a sender's `attach` and in the reply.
 pub const PRODUCER_PROPERTY: &str = "packhorse:producer";
 
-/// The property of a sender's `attach` with its lowest number that is not confirmed.
+/// The property of a sender's `attach` that holds its lowest unconfirmed number.
 pub const LOWEST_PROPERTY: &str = "packhorse:lowest-unconfirmed";
 
 /// The property of a sender's `attach` with the lowest number that it has never sent.
 pub const NEXT_PROPERTY: &str = "packhorse:next-number";
 
-/// The property of the answer with the number below which nothing is known.
+/// The property of the reply that holds the floor: the broker remembers no number below it.
 pub const FLOOR_PROPERTY: &str = "packhorse:floor";
 
-/// The condition of a message that may have been stored, which nobody knows any more.
+/// The error condition for a message that may have been stored, if the broker no longer knows whether it was.
 pub const DEDUP_LOST: &str = "packhorse:dedup-lost";
 
-/// The condition of a message that is in a transaction which is not decided: it was not stored again, and may be sent again later.
+/// The error condition for a message that is part of an undecided transaction. It was not stored again, and may be
+/// resent later.
 pub const DEDUP_UNDECIDED: &str = "packhorse:dedup-undecided";
 
-/// A producer, as it attaches.
+/// What a numbering producer states in its `attach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opening {
-    /// Its name, a UUID.
+    /// Its id, a UUID.
     pub producer: [u8; 16],
-    /// Its lowest number that is not confirmed.
+    /// Its lowest unconfirmed number.
     pub lowest: u64,
     /// The lowest number that it has never sent.
     pub next: u64,
 }
 
 impl Opening {
-    /// Reads the properties of an `attach`. `None`: it is no such producer.
+    /// Reads the properties of an `attach`. Returns `None` if the producer does not number its messages.
     ///
     /// # Errors
     ///
-    /// One sentence: it says that it is one, and then says nonsense.
+    /// A description of the problem, if the properties name a producer but are malformed.
     pub fn read(properties: Option<Map<'_>>) -> Result<Option<Opening>, String> {
         let Some(properties) = properties else { return Ok(None) };
         let Some(producer) = properties.get(PRODUCER_PROPERTY) else { return Ok(None) };
@@ -88,23 +89,23 @@ pub fn answer(producer: [u8; 16], floor: u64) -> Vec<u8> {
     out
 }
 
-/// Reads the properties of the answer: the floor. `None`: the broker does not know of numbers.
+/// Reads the floor from the properties of the reply. Returns `None` if the broker does not support numbering.
 #[must_use]
 pub fn floor(properties: Option<Map<'_>>) -> Option<u64> {
     properties?.get(FLOOR_PROPERTY)?.as_u64()
 }
 
-/// What a delivery-tag says.
+/// The contents of a numbered message's delivery-tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag {
     /// The message's number.
     pub number: u64,
-    /// The producer's lowest number that is not confirmed.
+    /// The producer's lowest unconfirmed number.
     pub lowest: u64,
 }
 
 impl Tag {
-    /// Reads a delivery-tag; `None`: it is none of a message with a number.
+    /// Decodes a delivery-tag. Returns `None` if it is not that of a numbered message.
     #[must_use]
     pub fn read(tag: &[u8]) -> Option<Tag> {
         let (number, lowest) = tag.split_first_chunk::<8>()?;
@@ -150,7 +151,8 @@ mod tests {
             (floor(None), floor(map(&Opening { producer: [7; 16], lowest: 1, next: 1 }.encoded()))),
             (None, None)
         );
-        // The answer's properties lack the numbers; the wrong way round; no uuid.
+        // Invalid: the reply's properties, which lack the numbers; numbers in the wrong order; an id that is not a
+        // UUID.
         assert!(Opening::read(map(&answer([7; 16], 1))).is_err());
         assert!(Opening::read(map(&Opening { producer: [7; 16], lowest: 2, next: 1 }.encoded())).is_err());
         let mut text = Vec::new();

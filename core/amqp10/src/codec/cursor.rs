@@ -1,5 +1,5 @@
-//! Reading from a slice: bytes, descriptors, and the walk that validates a value of any type without recursion.
-//! It hands out borrowed slices and numbers; what they mean is the business of `value` and `fields`.
+//! Reads bytes and descriptors from a slice, and validates values of any type without recursion. It returns borrowed
+//! slices and numbers, which `value` and `fields` interpret.
 
 use super::error::Fault;
 use crate::limits::Limits;
@@ -45,19 +45,19 @@ pub(crate) const MAP32: u8 = 0xd1;
 pub(crate) const ARRAY8: u8 = 0xe0;
 pub(crate) const ARRAY32: u8 = 0xf0;
 
-/// How far a walk may go; see [`Limits`].
+/// The limits for validating a value. See [`Limits`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// Levels of nesting.
+    /// Maximum nesting depth.
     pub(crate) depth: u8,
-    /// Elements of an array whose elements take no bytes.
+    /// Maximum elements of an array whose elements take no bytes.
     pub(crate) zero_width: u32,
-    /// Whether the text of strings and symbols, the truth of booleans and the range of chars is looked at.
+    /// Whether to validate the text of strings and symbols, the bytes of booleans and the range of chars.
     pub(crate) content: bool,
 }
 
 impl Bounds {
-    /// For a value the broker looks into.
+    /// Returns the bounds for a value that the broker interprets.
     pub(crate) fn parsed(limits: &Limits) -> Self {
         Self {
             depth: limits.parsed_depth.min(Limits::MAX_DEPTH),
@@ -66,7 +66,7 @@ impl Bounds {
         }
     }
 
-    /// For a value that is only passed on.
+    /// Returns the bounds for a value that is only forwarded.
     pub(crate) fn skipped(limits: &Limits) -> Self {
         Self {
             depth: limits.skipped_depth.min(Limits::MAX_DEPTH),
@@ -95,7 +95,7 @@ impl Descriptor<'_> {
         }
     }
 
-    /// Whether it is either form of one type's descriptor.
+    /// Returns whether it equals a type's numeric or symbolic descriptor.
     #[must_use]
     pub fn is(&self, code: u64, symbol: &str) -> bool {
         match *self {
@@ -105,7 +105,7 @@ impl Descriptor<'_> {
     }
 }
 
-/// A place in a slice, read forwards.
+/// A read position in a slice, which only moves forward.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
@@ -116,7 +116,7 @@ impl<'a> Cursor<'a> {
         Self { rest: bytes }
     }
 
-    /// What was not read yet.
+    /// Returns the unread bytes.
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -184,7 +184,7 @@ impl<'a> Cursor<'a> {
         Fault::Truncated { needed, left: self.rest.len() as u64 }
     }
 
-    /// A length of one or four bytes: those of variable-width and compound types.
+    /// Reads the one-byte or four-byte length of a variable-width or compound type.
     #[inline]
     pub(crate) fn length(&mut self, wide: bool) -> Result<u32, Fault> {
         if wide { self.u32() } else { self.u8().map(u32::from) }
@@ -210,7 +210,7 @@ impl<'a> Cursor<'a> {
     pub(crate) fn value(&mut self, bounds: Bounds) -> Result<&'a [u8], Fault> {
         let start = self.rest;
         match start.split_first() {
-            // Most values have nothing inside: they need no stack.
+            // Most values are scalars, which need no stack.
             Some((&code, rest)) if code != DESCRIBED && code < LIST8 => {
                 self.rest = rest;
                 self.skip_scalar(code, bounds.content)?;
@@ -221,8 +221,8 @@ impl<'a> Cursor<'a> {
         Ok(start.get(..len).unwrap_or_default())
     }
 
-    /// Reads size and count of a list, map or array. What is returned lies inside what is left, and no count is larger
-    /// than the bytes that are there for it.
+    /// Reads the size and count of a list, map or array. Checks that the size fits the input, and that the count does
+    /// not exceed the bytes available for the elements.
     #[inline]
     pub(crate) fn compound(&mut self, code: u8) -> Result<(u32, Cursor<'a>), Fault> {
         let wide = code & 0x10 != 0;
@@ -243,8 +243,8 @@ impl<'a> Cursor<'a> {
         Ok((count, body))
     }
 
-    /// Reads the constructor of an array's elements behind the array's count: the descriptors are passed over.
-    /// Returns the constructor and the number of descriptors.
+    /// Reads an array's element constructor, which follows its count, and skips any descriptors. Returns the
+    /// constructor and the number of descriptors.
     pub(crate) fn element_constructor(&mut self, depth_limit: u8) -> Result<(u8, u8), Fault> {
         let mut descriptors = 0u8;
         loop {
@@ -260,20 +260,20 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Passes over the next value, whatever it is. No recursion: the stack is an array, as deep as the limit allows.
+    /// Skips the next value of any type. It does not recurse: its stack is an array as deep as the nesting limit.
     //= amqp10 1.2, 1.6
     #[inline(never)]
     fn walk(&mut self, bounds: Bounds) -> Result<(), Fault> {
         /// An open list, map or array.
         #[derive(Clone, Copy)]
         struct Level {
-            /// Elements that are still to come.
+            /// Elements not read yet.
             left: u32,
-            /// Bytes of `rest` that remain when it is complete.
+            /// The length that `rest` has when this value is complete.
             end: usize,
             /// Constructor of all elements, for an array.
             element: Option<u8>,
-            /// Nesting of its elements.
+            /// The nesting depth of its elements.
             depth: u8,
         }
         let mut stack = [Level { left: 0, end: 0, element: None, depth: 0 }; Limits::MAX_DEPTH as usize];
@@ -283,7 +283,7 @@ impl<'a> Cursor<'a> {
                 Some(level) => (level.depth, level.element, level.end),
                 None => (0, None, 0),
             };
-            // An element must not reach past the compound value it is in: that one sees fewer bytes than `self`.
+            // An element must not extend past its compound value, so it is read from a shorter cursor than `self`.
             let mut inner = Cursor::new(self.rest.get(..self.rest.len() - end).unwrap_or_default());
             let code = match element {
                 Some(code) => code,
@@ -315,7 +315,7 @@ impl<'a> Cursor<'a> {
                             return Err(Fault::SizeMismatch);
                         }
                     } else {
-                        // Back to the start of the elements: `body` ends where `inner` goes on.
+                        // Rewind to the first element. `body` ends where `inner` continues.
                         inner.rest = self
                             .rest
                             .get(self.rest.len() - end - inner.rest.len() - body.rest.len()..)
@@ -335,7 +335,7 @@ impl<'a> Cursor<'a> {
             // `inner` is `self` without the last `end` bytes.
             let read = self.rest.len() - end - inner.rest.len();
             self.rest = self.rest.get(read..).unwrap_or_default();
-            // One element is complete; with it perhaps the compound values that end here.
+            // One element is complete, which may also complete the compound values that contain it.
             loop {
                 let Some(level) = open.checked_sub(1).and_then(|top| stack.get_mut(top)) else { return Ok(()) };
                 level.left -= 1;
@@ -350,8 +350,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads what stands before an array's elements and passes over elements of a fixed width at once.
-    /// Returns how many elements are still to be walked.
+    /// Reads an array's element constructor, and skips fixed-width elements in one step. Returns how many elements
+    /// remain to be validated.
     fn array_header(
         &mut self,
         count: u32,
@@ -395,7 +395,7 @@ impl<'a> Cursor<'a> {
         Ok(0)
     }
 
-    /// Passes over a value that has no elements.
+    /// Skips a value that has no elements.
     #[inline]
     fn skip_scalar(&mut self, code: u8, content: bool) -> Result<(), Fault> {
         if let Some(width) = fixed_width(code) {
@@ -433,7 +433,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Bytes of a fixed-width type behind its constructor.
+/// Returns the number of bytes that follow the constructor of a fixed-width type.
 //= amqp10 1.2 (table of constructors)
 #[inline]
 pub(crate) fn fixed_width(code: u8) -> Option<u8> {
@@ -448,7 +448,7 @@ pub(crate) fn fixed_width(code: u8) -> Option<u8> {
     })
 }
 
-/// Whether a constructor is one whose size stands behind it.
+/// Returns whether the constructor is followed by a size.
 pub(crate) fn is_variable_or_compound(code: u8) -> bool {
     matches!(
         code,
@@ -456,19 +456,19 @@ pub(crate) fn is_variable_or_compound(code: u8) -> bool {
     )
 }
 
-/// The text of a string.
+/// Validates the text of a string.
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, Fault> {
     core::str::from_utf8(bytes).map_err(|_| Fault::BadUtf8)
 }
 
-/// The text of a symbol.
+/// Validates the text of a symbol.
 #[inline]
 pub(crate) fn ascii(bytes: &[u8]) -> Result<&str, Fault> {
     if bytes.is_ascii() { core::str::from_utf8(bytes).map_err(|_| Fault::BadSymbol) } else { Err(Fault::BadSymbol) }
 }
 
-/// A char of its number.
+/// Converts a code point to a char.
 #[inline]
 pub(crate) fn char(value: u32) -> Result<char, Fault> {
     core::char::from_u32(value).ok_or(Fault::BadChar(value))

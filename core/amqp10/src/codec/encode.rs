@@ -1,5 +1,5 @@
-//! Writing values into a `Vec<u8>`: shortest forms, no other allocation. It never fails: what a caller hands over is
-//! typed, and lengths past what the standard can say (4 GiB) do not fit a frame anyway.
+//! Encodes values into a `Vec<u8>`, in their shortest form and without other allocations. Encoding cannot fail: the
+//! inputs are typed, and a length above the standard's maximum of 4 GiB would not fit a frame anyway.
 
 use alloc::vec::Vec;
 
@@ -87,17 +87,17 @@ pub fn put_double(out: &mut Vec<u8>, value: f64) {
     put_fixed(out, code::DOUBLE, &value.to_be_bytes());
 }
 
-/// Writes a decimal32 of its bytes.
+/// Writes a decimal32 from its bytes.
 pub fn put_decimal32(out: &mut Vec<u8>, value: [u8; 4]) {
     put_fixed(out, code::DECIMAL32, &value);
 }
 
-/// Writes a decimal64 of its bytes.
+/// Writes a decimal64 from its bytes.
 pub fn put_decimal64(out: &mut Vec<u8>, value: [u8; 8]) {
     put_fixed(out, code::DECIMAL64, &value);
 }
 
-/// Writes a decimal128 of its bytes.
+/// Writes a decimal128 from its bytes.
 pub fn put_decimal128(out: &mut Vec<u8>, value: [u8; 16]) {
     put_fixed(out, code::DECIMAL128, &value);
 }
@@ -112,7 +112,7 @@ pub fn put_timestamp(out: &mut Vec<u8>, value: i64) {
     put_fixed(out, code::TIMESTAMP, &value.to_be_bytes());
 }
 
-/// Writes a UUID of its bytes.
+/// Writes a UUID from its bytes.
 pub fn put_uuid(out: &mut Vec<u8>, value: [u8; 16]) {
     put_fixed(out, code::UUID, &value);
 }
@@ -144,7 +144,8 @@ pub fn put_message_id(out: &mut Vec<u8>, value: MessageId<'_>) {
     }
 }
 
-/// Writes several symbols as an array, none as an empty one. A single one too is an array: some peers take no other form.
+/// Writes symbols as an array, which may be empty. A single symbol is an array too, because some peers accept no other
+/// form.
 pub fn put_symbols(out: &mut Vec<u8>, symbols: &Symbols<'_>) {
     let wide = symbols.iter().any(|s| s.len() > 0xff);
     put_array(out, if wide { code::SYMBOL32 } else { code::SYMBOL8 }, |out| {
@@ -158,12 +159,12 @@ pub fn put_symbols(out: &mut Vec<u8>, symbols: &Symbols<'_>) {
     });
 }
 
-/// Writes a value as it is.
+/// Writes an encoded value unchanged.
 pub fn put_value(out: &mut Vec<u8>, value: &Value<'_>) {
     out.extend_from_slice(value.as_bytes());
 }
 
-/// Writes a map that came from elsewhere.
+/// Writes a map from its decoded view.
 pub fn put_map(out: &mut Vec<u8>, map: &Map<'_>) {
     put_compound(out, code::MAP8, code::MAP32, |out| {
         out.extend_from_slice(map.items());
@@ -171,7 +172,7 @@ pub fn put_map(out: &mut Vec<u8>, map: &Map<'_>) {
     });
 }
 
-/// Writes a list that came from elsewhere.
+/// Writes a list from its decoded view.
 pub fn put_list(out: &mut Vec<u8>, list: &List<'_>) {
     put_compound(out, code::LIST8, code::LIST32, |out| {
         out.extend_from_slice(list.items());
@@ -215,7 +216,7 @@ fn put_length(out: &mut Vec<u8>, wide: bool, len: usize) {
     }
 }
 
-/// Writes a list or map whose elements `fill` writes; it returns how many they are.
+/// Writes a list or map. `fill` writes the elements and returns their number.
 pub(crate) fn put_compound(out: &mut Vec<u8>, short: u8, long: u8, fill: impl FnOnce(&mut Vec<u8>) -> u32) {
     let start = out.len();
     out.extend_from_slice(&[short, 0, 0]);
@@ -223,7 +224,8 @@ pub(crate) fn put_compound(out: &mut Vec<u8>, short: u8, long: u8, fill: impl Fn
     close_compound(out, start, long, count);
 }
 
-/// Writes an array of elements with the constructor `element`, which `fill` writes without it; it returns their number.
+/// Writes an array with the element constructor `element`. `fill` writes the elements without constructors and returns
+/// their number.
 pub(crate) fn put_array(out: &mut Vec<u8>, element: u8, fill: impl FnOnce(&mut Vec<u8>) -> u32) {
     put_compound(out, code::ARRAY8, code::ARRAY32, |out| {
         out.push(element);
@@ -231,7 +233,8 @@ pub(crate) fn put_array(out: &mut Vec<u8>, element: u8, fill: impl FnOnce(&mut V
     });
 }
 
-/// Fills in size and count of a compound value that was begun in the short form at `start`; widens it when needed.
+/// Fills in the size and count of a compound value that was begun in the short form at `start`, and widens it if
+/// needed.
 #[inline]
 fn close_compound(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     let items = start + 3;
@@ -245,7 +248,7 @@ fn close_compound(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     widen(out, start, long, count);
 }
 
-/// Rare: the elements move by six bytes, from `short size count` to `long size×4 count×4`.
+/// Converts `short size count` to `long size×4 count×4`, which moves the elements by six bytes. This is rare.
 #[cold]
 fn widen(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     let items = start + 3;
@@ -259,13 +262,13 @@ fn widen(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     }
 }
 
-/// The fields of a composite being written: trailing nulls are never written.
+/// Writes the fields of a composite, omitting trailing nulls.
 pub(crate) struct FieldsWriter<'v> {
     out: &'v mut Vec<u8>,
     start: usize,
     /// Fields written, nulls between them included.
     count: u32,
-    /// Nulls that are written once a field that is not null follows.
+    /// Nulls that are deferred until a non-null field follows.
     nulls: u32,
 }
 
@@ -286,13 +289,13 @@ impl<'v> FieldsWriter<'v> {
         Self { out, start, count: 0, nulls: 0 }
     }
 
-    /// A field that is null.
+    /// Adds a null field.
     #[inline]
     pub(crate) fn null(&mut self) {
         self.nulls += 1;
     }
 
-    /// Where the next field, which is not null, is written to.
+    /// Adds a non-null field, and returns the buffer to write it to.
     #[inline]
     pub(crate) fn field(&mut self) -> &mut Vec<u8> {
         for _ in 0..self.nulls {
@@ -303,7 +306,7 @@ impl<'v> FieldsWriter<'v> {
         self.out
     }
 
-    /// A field that may be null.
+    /// Adds a field that may be null.
     #[inline(always)]
     pub(crate) fn option<T>(&mut self, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
         match value {
@@ -312,7 +315,7 @@ impl<'v> FieldsWriter<'v> {
         }
     }
 
-    /// A field whose default is written as null.
+    /// Adds a field, as null if it has its default value.
     #[inline]
     pub(crate) fn unless<T: PartialEq>(&mut self, value: T, default: T, put: impl FnOnce(&mut Vec<u8>, T)) {
         if value == default { self.null() } else { put(self.field(), value) }
@@ -330,7 +333,7 @@ impl<'v> FieldsWriter<'v> {
     }
 }
 
-/// Writes lists, maps and what is in them. The functions `put_*` write single values; this one counts elements.
+/// Writes lists and maps, and counts their elements. The `put_*` functions write the single values.
 ///
 /// ```
 /// # extern crate alloc;
@@ -353,7 +356,7 @@ impl ValueWriter<'_> {
         put_compound(out, code::LIST8, code::LIST32, |out| Self::filled(out, fill));
     }
 
-    /// Writes a map whose keys and values `fill` writes by turns.
+    /// Writes a map. `fill` writes keys and values alternately.
     pub fn map(out: &mut Vec<u8>, fill: impl FnOnce(&mut ValueWriter<'_>)) {
         put_compound(out, code::MAP8, code::MAP32, |out| Self::filled(out, fill));
     }
@@ -364,7 +367,7 @@ impl ValueWriter<'_> {
         writer.count
     }
 
-    /// Where the next element goes. Exactly one value must be written to it (a descriptor and its value are one).
+    /// Returns the buffer for the next element. Write exactly one value to it; a descriptor and its value count as one.
     #[expect(clippy::should_implement_trait, reason = "not an iterator: it hands out the place of the next element")]
     pub fn next(&mut self) -> &mut Vec<u8> {
         self.count += 1;

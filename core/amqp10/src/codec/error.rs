@@ -1,12 +1,12 @@
-//! What can be wrong with bytes from a peer: the sentence for people and the standard's condition for programs.
-//! Nothing here allocates; texts are made only when an error is shown.
+//! Decoding errors, each with a description for people and the standard's error condition for programs. Nothing here
+//! allocates: text is formatted only when an error is displayed.
 
 use core::fmt;
 
 /// What is wrong with one encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The bytes end inside a value: `needed` more would be read, `left` are there.
+    /// The input ends inside a value: it needs `needed` more bytes, and `left` remain.
     Truncated {
         /// Bytes the value needs at this point.
         needed: u64,
@@ -15,16 +15,16 @@ pub enum Fault {
     },
     /// No type of the standard has this constructor.
     UnknownConstructor(u8),
-    /// A value of another type than the field has.
+    /// A value whose type differs from that of its field.
     WrongType {
         /// The type the field has.
         expected: &'static str,
-        /// The constructor that came.
+        /// The constructor received.
         constructor: u8,
     },
     /// A mandatory field is null or left out.
     Missing,
-    /// A field of a restricted type holds something that is none of its choices.
+    /// A field of a restricted type has a value that is not one of its choices.
     BadChoice {
         /// The restricted type.
         expected: &'static str,
@@ -35,18 +35,18 @@ pub enum Fault {
     BadSymbol,
     /// A boolean whose byte is neither 0 nor 1.
     BadBoolean(u8),
-    /// A char that is no Unicode scalar value.
+    /// A char that is not a Unicode scalar value.
     BadChar(u32),
-    /// A list, map or array whose size does not hold even its own count.
+    /// A list, map or array whose size is too small for its count field.
     SizeTooSmall {
         /// The size as sent.
         size: u32,
     },
-    /// A list, map or array that says it has more elements than bytes.
+    /// A list, map or array whose count exceeds its number of bytes.
     CountTooLarge {
         /// The count as sent.
         count: u32,
-        /// Bytes for elements.
+        /// Bytes available for the elements.
         bytes: u64,
     },
     /// A list, map or array whose elements do not fill its size.
@@ -63,26 +63,26 @@ pub enum Fault {
     },
     /// A map that has one key twice.
     DuplicateKey,
-    /// An array whose elements take no bytes, with more of them than we take.
+    /// An array of zero-width elements whose count exceeds our limit.
     ZeroWidthArray {
         /// The count as sent.
         count: u32,
-        /// The most we take.
+        /// The maximum count.
         limit: u32,
     },
-    /// Nested deeper than we take.
+    /// The nesting exceeds our depth limit.
     TooDeep {
-        /// The depth we take.
+        /// The maximum depth.
         limit: u8,
     },
     /// A descriptor that is neither ulong nor symbol.
     BadDescriptor {
-        /// The constructor that came.
+        /// The constructor received.
         constructor: u8,
     },
-    /// A described value where none of the descriptors that fit here came.
+    /// A described value whose descriptor is not allowed here.
     UnknownDescriptor {
-        /// What would fit.
+        /// The expected type.
         expected: &'static str,
         /// The numeric descriptor; none if it was a symbol.
         code: Option<u64>,
@@ -140,37 +140,37 @@ pub enum DecodeError {
         /// The size as sent.
         size: u32,
     },
-    /// A frame larger than we take.
+    /// A frame that exceeds our size limit.
     FrameTooLarge {
         /// The size as sent.
         size: u32,
-        /// The most we take.
+        /// The maximum size.
         limit: u32,
     },
-    /// A data offset below the header, or past the end of the frame.
+    /// A data offset inside the frame header, or past the end of the frame.
     BadDataOffset {
         /// The offset as sent, in units of four bytes.
         doff: u8,
         /// The size of the frame.
         size: u32,
     },
-    /// A frame of a type that does not belong here.
+    /// A frame whose type is not allowed at this point.
     WrongFrameType {
         /// The type as sent.
         kind: u8,
-        /// The type that belongs here.
+        /// The expected type.
         expected: u8,
     },
-    /// A frame whose body must be one performative has none.
+    /// An empty frame where a performative is required.
     EmptyBody,
-    /// Bytes behind a performative that has no payload.
+    /// Bytes after a performative that takes no payload.
     TrailingBytes {
         /// The performative.
         composite: &'static str,
-        /// How many.
+        /// The number of extra bytes.
         bytes: u32,
     },
-    /// A body that is none of the performatives that belong here.
+    /// A frame body that is not a performative of this layer.
     UnknownPerformative {
         /// The numeric descriptor; none if it was a symbol.
         code: Option<u64>,
@@ -184,30 +184,30 @@ pub enum DecodeError {
         /// What is wrong with it.
         fault: Fault,
     },
-    /// A fault in a value that is no field.
+    /// An error in a value that is not a field.
     Value {
         /// What the value is.
         what: &'static str,
         /// What is wrong with it.
         fault: Fault,
     },
-    /// A section of a message that the standard does not have.
+    /// A message section that the standard does not define.
     UnknownSection {
         /// The numeric descriptor; none if it was a symbol.
         code: Option<u64>,
     },
-    /// A section of a message that is out of order or comes twice.
+    /// A message section that is out of order or repeated.
     SectionOrder {
         /// The section.
         section: &'static str,
         /// The section before it.
         after: &'static str,
     },
-    /// A message of no bytes at all.
+    /// A message of zero bytes.
     EmptyMessage,
-    /// The sections before the body are larger than we take.
+    /// The sections before the body exceed our size limit.
     HeadTooLarge {
-        /// The most we take, in bytes.
+        /// The maximum size in bytes.
         limit: u32,
     },
 }

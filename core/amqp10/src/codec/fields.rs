@@ -1,36 +1,36 @@
-//! Reading the fields of a composite type, in order. The generated code calls it; it knows the types of fields,
-//! not the types they are fields of.
+//! Reads the fields of a composite type in order, for the generated code. It knows the types of fields, but not the
+//! composite types that contain them.
 
 use super::cursor::{self, Bounds, Cursor, Descriptor};
 use super::error::{DecodeError, Fault};
 use super::union::MessageId;
 use super::value::{Data, List, Map, Symbols, Value};
 
-/// The fields of one composite value: what is left of its list.
+/// The unread fields of one composite value.
 pub(crate) struct Fields<'a> {
     cursor: Cursor<'a>,
     left: u32,
     bounds: Bounds,
 }
 
-/// Puts a fault into its place.
+/// Returns a function that adds the composite and field names to an error.
 #[inline]
 pub(crate) fn at(composite: &'static str, field: &'static str) -> impl FnOnce(Fault) -> DecodeError {
     move |fault| DecodeError::Field { composite, field, fault }
 }
 
-/// A mandatory field.
+/// Requires a mandatory field to be present.
 #[inline]
 pub(crate) fn required<T>(value: Option<T>) -> Result<T, Fault> {
     value.ok_or(Fault::Missing)
 }
 
-/// A mandatory field of symbols: null is an error, and so is an array without elements.
+/// Requires a mandatory field of symbols to be neither null nor an empty array.
 pub(crate) fn required_symbols(symbols: Symbols<'_>) -> Result<Symbols<'_>, Fault> {
     if symbols.is_empty() { Err(Fault::Missing) } else { Ok(symbols) }
 }
 
-/// Reads the descriptor of one certain composite.
+/// Reads and checks the descriptor of a specific composite type.
 #[inline]
 pub(crate) fn described(
     cursor: &mut Cursor<'_>,
@@ -51,7 +51,7 @@ pub(crate) fn described(
     }
 }
 
-/// Reads the descriptor of one of several performatives; `code_of` knows the symbolic ones.
+/// Reads the descriptor of a performative. `code_of` translates symbolic descriptors.
 #[inline]
 pub(crate) fn performative_code(
     cursor: &mut Cursor<'_>,
@@ -83,7 +83,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Passes over fields that no version of the type we know has, and checks that they fill the list.
+    /// Skips extra fields that we do not know, and checks that they fill the list exactly.
     //= amqp10 1.3.4 (^ extra fields are ignored)
     #[inline]
     pub(crate) fn finish(mut self, composite: &'static str) -> Result<(), DecodeError> {
@@ -256,7 +256,8 @@ impl<'a> Fields<'a> {
         Ok(if value.is_null() { None } else { Some(value) })
     }
 
-    /// A map, validated. Keys of any type: real peers are not strict here, and a key of another type is never found. ^
+    /// Reads and validates a map. Keys may have any type, because real peers are not strict here; a look-up never
+    /// matches a key of another type. ^
     pub(crate) fn map(&mut self) -> Result<Option<Map<'a>>, Fault> {
         match self.value()? {
             None => Ok(None),
@@ -286,8 +287,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A cursor at the next field, which is a composite; none if it is null or left out.
-    /// What is read from it is read from this list.
+    /// Returns a cursor at the next field, a composite, or `None` if it is null or omitted. Reading from the cursor
+    /// advances this list.
     #[inline]
     pub(crate) fn composite(&mut self) -> Result<Option<&mut Cursor<'a>>, Fault> {
         if self.left == 0 {

@@ -1,5 +1,5 @@
-//! The header of a frame, and the two kinds of bodies: AMQP and SASL. It reads one frame from a slice; when there is
-//! one, and what it means, is the engine's business.
+//! Frame headers, and the two kinds of frame body: AMQP and SASL. This module decodes one frame from a slice. The
+//! engine finds the frames and interprets them.
 
 use alloc::vec::Vec;
 
@@ -43,11 +43,11 @@ impl FrameKind {
 pub struct FrameHeader {
     /// Size of the whole frame in bytes, header included.
     pub size: u32,
-    /// Where the body starts, in units of four bytes; past 2 there is an extended header.
+    /// The offset of the body, in units of four bytes. A value above 2 means an extended header.
     pub doff: u8,
     /// The type of the frame as sent; 0 is AMQP, 1 is SASL.
     pub kind: u8,
-    /// The channel; nothing for a SASL frame.
+    /// The channel. It has no meaning in a SASL frame.
     pub channel: u16,
 }
 
@@ -55,8 +55,8 @@ impl FrameHeader {
     /// Bytes of a header without extension.
     pub const LEN: usize = 8;
 
-    /// Reads and checks a header as soon as its eight bytes are there, so that nothing is ever held for a frame that will
-    /// not be taken. `None`: fewer than eight bytes (a size that is wrong is told from its four bytes on).
+    /// Parses and checks a header as soon as it has arrived, so that an invalid frame is never buffered. Returns `None`
+    /// for fewer than eight bytes, except that an invalid size fails as soon as its four bytes are present.
     ///
     /// # Errors
     /// Size below 8 or above `max_size`, data offset below 2 or past the end, another type than `expected`.
@@ -79,7 +79,8 @@ impl FrameHeader {
         Ok(Some(Self { size, doff, kind, channel: u16::from_be_bytes([c, d]) }))
     }
 
-    /// The body of `frame`, which starts with this header and holds all of it; an extended header is skipped.
+    /// Returns the body of `frame`, skipping any extended header. `frame` must be the complete frame that starts with
+    /// this header.
     #[must_use]
     pub fn body<'a>(&self, frame: &'a [u8]) -> &'a [u8] {
         frame.get(usize::from(self.doff) * 4..self.size as usize).unwrap_or_default()
@@ -112,8 +113,8 @@ impl FrameHeader {
 }
 
 impl<'a> Performative<'a> {
-    /// Decodes the body of an AMQP frame: the performative and the payload behind it (of a transfer; empty for others).
-    /// `None`: an empty frame, which only shows that the peer lives.
+    /// Decodes the body of an AMQP frame into its performative and payload. Only a `transfer` has a payload. Returns
+    /// `None` for an empty frame, which is a heartbeat.
     ///
     /// # Errors
     /// What is wrong with the body; [`DecodeError::TrailingBytes`] for a payload behind a performative that has none.

@@ -1,7 +1,7 @@
 //! The AMQP 1.0 type system and its frames: bytes to borrowed structs and back.
 //!
-//! Decoding allocates nothing and recurses nowhere; encoding appends to a `Vec<u8>`. No state is kept between frames: what
-//! a frame means where is the engine's business.
+//! Decoding neither allocates nor recurses, and encoding appends to a `Vec<u8>`. The codec keeps no state between
+//! frames; the engine decides what a frame means.
 
 pub(crate) mod cursor;
 pub(crate) mod encode;

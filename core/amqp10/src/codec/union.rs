@@ -1,5 +1,6 @@
-//! Places where the standard takes one of several types: delivery states, outcomes, the target of an attach, message ids.
-//! Composite ones have an escape for types we do not know, so that a stranger's extension is refused, not a fault.
+//! Fields for which the standard allows one of several types: delivery states, outcomes, the target of an `attach`, and
+//! message ids. The composite ones have an `Other` variant, so that an unknown extension can be refused instead of
+//! causing a decoding error.
 
 use alloc::vec::Vec;
 
@@ -11,7 +12,7 @@ use super::generated::{
 };
 use super::value::Value;
 
-/// Reads the descriptor at the cursor's place without moving it; returns the place behind it too.
+/// Reads the descriptor at the cursor without advancing it. Also returns the position after the descriptor.
 fn look<'a>(cursor: &Cursor<'a>, what: &'static str) -> Result<(Descriptor<'a>, Cursor<'a>), DecodeError> {
     let mut ahead = *cursor;
     let of = |fault| DecodeError::Value { what, fault };
@@ -21,7 +22,7 @@ fn look<'a>(cursor: &Cursor<'a>, what: &'static str) -> Result<(Descriptor<'a>, 
     }
 }
 
-/// The number of a descriptor, symbols of the six delivery states included.
+/// Returns the numeric code of a descriptor, translating the symbols of the six delivery states.
 fn state_code(descriptor: Descriptor<'_>) -> Option<u64> {
     match descriptor {
         Descriptor::Code(code) => Some(code),
@@ -46,9 +47,9 @@ pub enum Outcome<'a> {
     Accepted,
     /// The message is invalid.
     Rejected(Rejected<'a>),
-    /// Not dealt with; the delivery count stays.
+    /// The message was not processed, and its delivery-count is unchanged.
     Released,
-    /// Not dealt with, and changed.
+    /// The message was not processed, and is modified.
     Modified(Modified<'a>),
     /// A transaction was begun.
     Declared(Declared<'a>),
@@ -58,7 +59,8 @@ pub enum Outcome<'a> {
 
 impl<'a> Outcome<'a> {
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        // Looked at first: a transactional state holds an outcome, so that reading before refusing would nest without end.
+        // Check the descriptor first. A transactional state contains an outcome, so decoding it before refusing it
+        // would allow unbounded nesting.
         if let Some(code @ (Received::CODE | TransactionalState::CODE)) = state_code(look(cursor, "outcome")?.0) {
             return Err(not_an_outcome(code));
         }
@@ -71,7 +73,7 @@ impl<'a> Outcome<'a> {
         DeliveryState::from(*self).encode(out);
     }
 
-    /// The symbolic descriptor, as it stands in `source.outcomes`; none for a type we do not know.
+    /// Returns the symbolic descriptor, as used in `source.outcomes`, or `None` for an unknown type.
     #[must_use]
     pub fn symbol(&self) -> Option<&'static str> {
         Some(match self {
@@ -93,13 +95,13 @@ fn not_an_outcome(code: u64) -> DecodeError {
 const ACCEPTED: [u8; 4] = [DESCRIBED, ULONG8, Accepted::CODE as u8, LIST0];
 const TRANSACTIONAL: u8 = TransactionalState::CODE as u8;
 
-/// The longest id of a transaction.
+/// The maximum length of a `txn-id`.
 ///
 //= amqp10 4.5.8
 const TXN_ID_MAX: usize = 32;
 
-/// A transactional state in the shortest form there is, without an outcome or with `accepted`: with work in transactions there are two of
-/// them for each message. None: it is something else, or written otherwise; nothing was read.
+/// The fast path for a transactional state in its shortest encoding, with no outcome or with `accepted`. Each
+/// transacted message has two of these. For any other state or encoding, returns `None` and consumes nothing.
 #[inline]
 fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState<'a>> {
     let (&[DESCRIBED, ULONG8, TRANSACTIONAL, LIST8, size, count, BINARY8, length], behind) =
@@ -108,7 +110,7 @@ fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState
         return None;
     };
     let (txn_id, behind) = behind.split_at_checked(usize::from(length))?;
-    // The size counts what is behind it.
+    // The size counts the bytes that follow it.
     let (outcome, more) = match (count, usize::from(size).checked_sub(3 + txn_id.len())?) {
         (1, 0) => (None, 0),
         (2, 4) if behind.starts_with(&ACCEPTED) => (Some(Outcome::Accepted), ACCEPTED.len()),
@@ -118,7 +120,7 @@ fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState
     Some(TransactionalState { txn_id, outcome })
 }
 
-/// The id of a state that is written in this form, and whether it has an outcome.
+/// Returns the `txn-id` of a state that has the short transactional encoding, and whether it has an outcome.
 #[inline]
 fn as_short_transactional<'a>(state: &DeliveryState<'a>) -> Option<(&'a [u8], bool)> {
     let DeliveryState::Transactional(TransactionalState { txn_id, outcome }) = *state else { return None };
@@ -138,7 +140,7 @@ fn put_short_transactional(out: &mut Vec<u8>, txn_id: &[u8], accepted: bool) {
     out.extend_from_slice(outcome);
 }
 
-/// What such a state begins with, up to its id.
+/// Returns the bytes that precede the `txn-id` in the short transactional encoding.
 #[inline]
 fn short_head(txn_id: &[u8], accepted: bool) -> [u8; 8] {
     let (count, outcome) = if accepted { (2, ACCEPTED.len() as u8) } else { (1, 0) };
@@ -157,13 +159,13 @@ pub enum DeliveryState<'a> {
     Accepted,
     /// The message is invalid.
     Rejected(Rejected<'a>),
-    /// Not dealt with; the delivery count stays.
+    /// The message was not processed, and its delivery-count is unchanged.
     Released,
-    /// Not dealt with, and changed.
+    /// The message was not processed, and is modified.
     Modified(Modified<'a>),
     /// A transaction was begun.
     Declared(Declared<'a>),
-    /// Part of a transaction, perhaps with the outcome it has once that commits.
+    /// Part of a transaction, optionally with the outcome that applies when the transaction commits.
     Transactional(TransactionalState<'a>),
     /// Of a type we do not know.
     Other(Value<'a>),
@@ -204,7 +206,7 @@ impl<'a> DeliveryState<'a> {
         Ok(state)
     }
 
-    /// Decodes a state that stands by itself, as in an `unsettled` map.
+    /// Decodes a standalone state, such as a value of an `unsettled` map.
     ///
     /// # Errors
     /// What is wrong with it.
@@ -212,10 +214,10 @@ impl<'a> DeliveryState<'a> {
         Self::read(&mut Cursor::new(value.as_bytes()), Bounds::parsed(limits))
     }
 
-    /// The most bytes that a state takes which [`Self::is_short`].
+    /// The maximum encoded size of a state for which [`Self::is_short`] is true.
     pub(crate) const SHORT_BYTES: usize = 48;
 
-    /// Whether it takes few bytes for sure: it has nothing of any length in it.
+    /// Returns whether the state is certain to be short, because it has no field of unbounded length.
     #[inline]
     pub(crate) fn is_short(&self) -> bool {
         matches!(self, Self::Accepted | Self::Released | Self::Received(_)) || as_short_transactional(self).is_some()
@@ -230,7 +232,8 @@ impl<'a> DeliveryState<'a> {
         }
     }
 
-    /// Whether these bytes are what [`Self::encode`] writes of it. `scratch`: for those that have to be written to tell.
+    /// Returns whether `bytes` equal the output of [`Self::encode`]. `scratch` is for states that must be encoded to
+    /// compare.
     #[inline]
     pub(crate) fn is_encoded_as(&self, bytes: &[u8], scratch: &mut Vec<u8>) -> bool {
         if let Self::Accepted = self {
@@ -262,7 +265,7 @@ impl<'a> DeliveryState<'a> {
         }
     }
 
-    /// The outcome, if it is terminal by itself: neither `received` nor part of a transaction.
+    /// Returns the outcome, unless the state is `received` or transactional.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome<'a>> {
         Some(match *self {
@@ -339,7 +342,7 @@ impl<'a> From<Coordinator<'a>> for AttachTarget<'a> {
     }
 }
 
-/// The name of a message. Ids of different types are never equal: number 1 is not the string "1".
+/// A message id. Ids of different types are never equal: the number 1 is not the string "1".
 //= amqp10 3.2.11 to 3.2.14
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MessageId<'a> {
@@ -360,7 +363,7 @@ mod tests {
     use alloc::vec;
     use proptest::prelude::*;
 
-    /// What is read, and how much is left.
+    /// Returns the decoded value and the number of bytes left.
     fn read<'a>(
         bytes: &'a [u8],
         how: impl Fn(&mut Cursor<'a>, Bounds) -> Result<DeliveryState<'a>, DecodeError>,

@@ -1,5 +1,5 @@
-//! A value of any type as a view of its bytes: validated once, looked into on demand, never copied.
-//! It builds no tree and allocates nothing; writing values is the business of `encode`.
+//! A value of any type as a view of its bytes: validated once, decoded on demand and never copied. It builds no tree
+//! and allocates nothing. `encode` writes values.
 
 use super::cursor::{self, Bounds, Cursor, Descriptor};
 use super::error::Fault;
@@ -110,7 +110,7 @@ impl<'a> Value<'a> {
     #[must_use]
     pub fn data(&self) -> Data<'a> {
         let mut cursor = Cursor::new(self.bytes);
-        // The bytes were validated when the view was made, so that there is no error to tell here.
+        // The bytes were validated when the view was created, so decoding cannot fail here.
         let Ok(code) = cursor.u8() else { return Data::Null };
         if code == cursor::DESCRIBED {
             return match cursor.descriptor() {
@@ -249,7 +249,7 @@ impl core::fmt::Debug for Value<'_> {
     }
 }
 
-/// Reads what stands behind the constructor `code`; no described values, whose constructor is not `code` alone.
+/// Decodes the data that follows the constructor `code`. It excludes described values, whose constructor is longer.
 pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fault> {
     Ok(match code {
         cursor::NULL => Data::Null,
@@ -307,7 +307,7 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
     })
 }
 
-/// A walk whose limits were applied before: for views of validated bytes.
+/// Bounds for bytes that have already been validated against the real limits.
 const TRUSTED: Bounds = Bounds { depth: Limits::MAX_DEPTH, zero_width: u32::MAX, content: false };
 
 /// The next value of validated bytes.
@@ -321,7 +321,7 @@ fn next_value<'a>(items: &mut &'a [u8]) -> Option<Value<'a>> {
     Some(value)
 }
 
-/// A list: an iterator makes its elements.
+/// A view of a list. Its elements are decoded by iteration.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct List<'a> {
     items: &'a [u8],
@@ -360,7 +360,7 @@ impl core::fmt::Debug for List<'_> {
     }
 }
 
-/// A map: an iterator makes its pairs, in the order sent.
+/// A view of a map. Its pairs are decoded by iteration, in the order sent.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Map<'a> {
     items: &'a [u8],
@@ -485,7 +485,7 @@ impl<'a> Array<'a> {
     pub fn iter(&self) -> impl Iterator<Item = Data<'a>> + use<'a> {
         let (code, count) = (self.element, self.count);
         let mut cursor = Cursor::new(self.items);
-        // A text that was not looked at and is none shows as null; what follows it is not lost.
+        // Unvalidated text that turns out to be invalid is returned as null, so that later elements are not lost.
         (0..count).map(move |_| data(code, &mut cursor).unwrap_or(Data::Null))
     }
 }
@@ -496,7 +496,7 @@ impl core::fmt::Debug for Array<'_> {
     }
 }
 
-/// Several symbols: what a `multiple` field of type symbol holds. Null is the empty one.
+/// The value of a `multiple` field of type symbol. Null means no symbols.
 //= amqp10 1.4 (one value, or an array of them)
 #[derive(Clone, Copy, Default)]
 pub struct Symbols<'a>(Repr<'a>);
@@ -518,7 +518,7 @@ impl<'a> Symbols<'a> {
     /// None.
     pub const EMPTY: Symbols<'static> = Symbols(Repr::Empty);
 
-    /// Those of a slice, to be sent.
+    /// Wraps a slice of symbols for encoding.
     #[must_use]
     pub const fn from_slice(symbols: &'a [&'a str]) -> Self {
         Self(Repr::Slice(symbols))

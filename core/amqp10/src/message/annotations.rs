@@ -1,4 +1,4 @@
-//! Writing message-annotations: anew, or those of a message changed by a `modified` outcome.
+//! Writes message-annotations: new ones, or a message's own merged with those of a `modified` outcome.
 
 use alloc::vec::Vec;
 
@@ -6,19 +6,19 @@ use super::Section;
 use super::keys::Key;
 use crate::codec::{Map, ValueWriter, put_descriptor};
 
-/// Writes a message-annotations section whose keys (symbols) and values `fill` writes by turns.
+/// Writes a message-annotations section. `fill` writes keys (symbols) and values alternately.
 pub fn write_annotations(out: &mut Vec<u8>, fill: impl FnOnce(&mut ValueWriter<'_>)) {
     put_descriptor(out, u64::from(Section::MessageAnnotations.code()));
     ValueWriter::map(out, fill);
 }
 
-/// Writes the message-annotations section of a message that had `current` and gets `changes` merged in: a key that is in
-/// both takes the new value at its old place, keys that are new follow in the order of `changes`.
+/// Writes a message-annotations section that merges `changes` into `current`. A key in both keeps its position and
+/// takes the new value. New keys follow in the order of `changes`.
 //= amqp10 3.4.5
 pub fn merge_annotations(out: &mut Vec<u8>, current: Option<Map<'_>>, changes: &Map<'_>) {
     let current = current.unwrap_or_default();
-    // Sorted, since both maps are as large as a peer likes. The flag says that the change has found its place; of a key
-    // that `changes` has twice the last one counts.
+    // The changes are sorted for look-up, because the peer controls the size of both maps. The flag marks a change that
+    // has been written. If `changes` has a key twice, the last one wins.
     let mut sorted: Vec<(Key<'_>, usize, bool)> =
         changes.iter().enumerate().map(|(index, (key, _))| (Key::of(key), index, false)).collect();
     sorted.sort_unstable();

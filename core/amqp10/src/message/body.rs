@@ -1,5 +1,5 @@
-//! The body of a message and its footer: checked where all of it is here, scanned by sizes where it streams past, and
-//! written. Contents of binaries and texts are nobody's business here.
+//! The body and footer of a message: validated in full if they are in memory, scanned by their sizes if they stream in,
+//! and encoded. The contents of binaries and strings are never inspected.
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,7 @@ use crate::codec::cursor::{self, Bounds, Cursor, fixed_width};
 use crate::codec::{DecodeError, Fault, List, Value, ValueWriter, put_binary, put_descriptor};
 use crate::limits::Limits;
 
-/// A walk whose limits were applied before.
+/// Bounds for bytes that have already been validated against the real limits.
 pub(super) const TRUSTED: Bounds = Bounds { depth: Limits::MAX_DEPTH, zero_width: u32::MAX, content: false };
 
 /// A section of a body.
@@ -19,7 +19,7 @@ pub enum BodySection<'a> {
     Data(&'a [u8]),
     /// A list.
     Sequence(List<'a>),
-    /// A value. A text in it that is not valid shows as null.
+    /// A value. Invalid text in it is returned as null.
     Value(Value<'a>),
 }
 
@@ -93,7 +93,7 @@ pub(super) fn kind_after_footer(bytes: &[u8], limits: &Limits) -> Option<Section
     Section::of(section_descriptor(&mut cursor).ok()?).ok().filter(|section| section.is_body())
 }
 
-/// Whether a section's value may begin with this constructor. Nothing there is left for the reader to complain about.
+/// Checks that a section's value may begin with this constructor. If there is none, the reader reports that later.
 fn constructor_fits(section: Section, constructor: Option<u8>) -> Result<(), Fault> {
     let Some(constructor) = constructor else { return Ok(()) };
     let (expected, fits) = match section {
@@ -126,22 +126,22 @@ pub(super) fn sections<'a>(bytes: &'a [u8]) -> impl Iterator<Item = BodySection<
     })
 }
 
-/// Checks sections of a message as their bytes pass: their order, constructors, sizes that add up. What is inside a list,
-/// map or array is passed over by its size. It holds 64 bytes and no more.
+/// Checks the sections of a message as they stream in: their order, their constructors and that their sizes add up. The
+/// contents of a list, map or array are skipped by size. It buffers at most 64 bytes.
 ///
-/// [`MessageView::body_scan`](super::MessageView::body_scan) makes one that goes on behind a view of the head, which checks
-/// more; [`BodyScan::new`] makes one that starts at the message's first byte.
+/// [`MessageView::body_scan`](super::MessageView::body_scan) creates a scan that continues after the sections before
+/// the body, which the view has checked more thoroughly. [`BodyScan::new`] creates one that starts at the first byte.
 #[derive(Clone, Debug)]
 pub struct BodyScan {
     /// Offset in the message of the next byte to come, or of the first byte in `held`.
     offset: u64,
-    /// The start of a section that is not complete enough to tell its size.
+    /// The start of a section whose size cannot be read yet.
     held: [u8; HELD],
     held_len: u8,
-    /// Bytes of the current section that are passed over.
+    /// Bytes of the current section that remain to be skipped.
     skip: u64,
     order: Order,
-    /// The section whose value is being read: its descriptor was seen, the size of its value not yet.
+    /// The section whose descriptor has been read, but not yet the size of its value.
     inside: Option<Section>,
     /// Descriptors in front of the value.
     depth: u8,
@@ -149,7 +149,7 @@ pub struct BodyScan {
     footer: Option<u64>,
 }
 
-/// More than the longest descriptor of a section, and than constructor, size and count of any value.
+/// Larger than the longest section descriptor, and than the constructor, size and count of any value.
 const HELD: usize = 64;
 
 impl BodyScan {
@@ -159,7 +159,7 @@ impl BodyScan {
         Self::after(0, None, limits)
     }
 
-    /// A scan from `offset` on, behind the section `last`.
+    /// Creates a scan that starts at `offset`, after the section `last`.
     pub(super) fn after(offset: u64, last: Option<Section>, limits: &Limits) -> Self {
         Self {
             offset,
@@ -187,7 +187,7 @@ impl BodyScan {
             if chunk.is_empty() {
                 return Ok(());
             }
-            // The start of a section, or of a value, may lie across chunks: it is read from a small copy.
+            // The start of a section or value may span chunks, so it is read from a small copy.
             let held = usize::from(self.held_len);
             let more = chunk.len().min(HELD - held);
             if let (Some(to), Some(from)) = (self.held.get_mut(held..held + more), chunk.get(..more)) {
@@ -197,13 +197,13 @@ impl BodyScan {
             let copy = self.held;
             match self.step(copy.get(..known).unwrap_or_default())? {
                 Some(used) => {
-                    // What was held before is shorter than what a step uses, or the step would have been possible before.
+                    // The step has used more than the buffered bytes, or it would have succeeded earlier.
                     self.held_len = 0;
                     self.offset += used as u64;
                     chunk = chunk.get(used.saturating_sub(held)..).unwrap_or_default();
                 }
                 None if known == HELD => {
-                    // No descriptor of a section is that long; other descriptors are passed over by their length.
+                    // No section descriptor is this long, and other descriptors are skipped by their length.
                     return Err(DecodeError::UnknownSection { code: None });
                 }
                 None => {
@@ -214,8 +214,8 @@ impl BodyScan {
         }
     }
 
-    /// Reads one descriptor, or the start of one value, of bytes that may end too early: then `None`.
-    /// Otherwise returns how many bytes were read; `skip` says how many to pass over behind them.
+    /// Reads one descriptor or the start of one value. Returns the number of bytes read, or `None` if `bytes` is too
+    /// short. Sets `skip` to the number of bytes to skip after them.
     fn step(&mut self, bytes: &[u8]) -> Result<Option<usize>, DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let Some(section) = self.inside else {
@@ -272,9 +272,9 @@ impl BodyScan {
 
 /// What a value starts with.
 enum Start {
-    /// A descriptor, of which that many bytes follow; behind them the value.
+    /// A descriptor with this many bytes left, followed by the value.
     Descriptor(u64),
-    /// Constructor and size; that many bytes follow.
+    /// A constructor and size, followed by this many bytes.
     Value(u64),
 }
 

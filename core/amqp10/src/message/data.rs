@@ -7,7 +7,7 @@ use super::{MessageView, Section};
 use crate::codec::cursor::{BINARY8, BINARY32};
 use crate::codec::{DecodeError, Fault};
 
-/// More than any descriptor of a section and its length take.
+/// Larger than any section descriptor together with its length.
 const MAX_PREFIX_BYTES: usize = 64;
 
 /// Decodes a message from [`Layout::body_start`](super::Layout::body_start) on. It skips the footer.

@@ -1,4 +1,4 @@
-//! Keys of the maps before a body: their types, and that none comes twice. Values are only passed over.
+//! Checks the keys of the maps before the body: their types, and that they are unique. Values are only skipped.
 
 use alloc::vec::Vec;
 
@@ -19,7 +19,7 @@ pub(crate) enum Keys {
     Footer,
 }
 
-/// A key as it is compared: by type and content, not by the width it is written in.
+/// A key for comparison by type and content, regardless of the width of its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key<'a> {
     /// A ulong.
@@ -43,7 +43,7 @@ impl<'a> Key<'a> {
     }
 }
 
-/// Keys that are compared each with each; more are sorted, so that a map full of keys costs no square of them.
+/// Up to this many keys are compared pairwise. More are sorted, so that a large map does not take quadratic time.
 const FEW: usize = 16;
 
 /// Checks a section that must be exactly one map.

@@ -16,7 +16,7 @@ fn parse(bytes: &[u8]) -> Result<MessageView<'_>, DecodeError> {
     MessageView::parse(bytes, &limits())
 }
 
-/// A section of one map or list by hand.
+/// Builds a section of one map or list without the encoder.
 fn section(code: u8, value: &[u8]) -> Vec<u8> {
     [&[0x00, 0x53, code], value].concat()
 }
@@ -259,7 +259,7 @@ fn part_3_2_11_message_ids_of_different_types_are_never_equal() {
         let view = parse(&out).expect("a message");
         assert_eq!((view.properties().message_id, view.properties().correlation_id), (Some(*a), Some(*a)));
     }
-    // Any other type is none.
+    // Other types are invalid.
     assert!(matches!(
         parse(&section(0x73, &[0xc0, 3, 1, 0x52, 1])).err(),
         Some(DecodeError::Field { field: "message-id", .. })
@@ -334,7 +334,7 @@ fn part_3_2_6_to_8_bodies() {
         })
         .collect();
     assert_eq!(texts, [Some("text")]);
-    // The constructor of each section is its own.
+    // Each section requires a specific constructor.
     for (code, value, expected) in [
         (0x75, &[0xa1, 1, b'x'][..], "binary"),
         (0x75, &[0x45], "binary"),
@@ -349,7 +349,7 @@ fn part_3_2_6_to_8_bodies() {
         let mut scan = parse(&header).expect("a header").body_scan(&limits());
         assert!(matches!(scan.push(&bytes).err(), Some(DecodeError::Value { fault: f, .. }) if f == fault));
     }
-    // Cut short, and with bytes that are no section behind it.
+    // Truncated, and followed by bytes that are not a section.
     assert!(matches!(
         parse(&section(0x75, &[0xa0, 3, 1, 2])).err(),
         Some(DecodeError::Value { what: "data", fault: Fault::Truncated { needed: 3, left: 2 } })
@@ -378,7 +378,7 @@ fn a_prefix_says_when_it_needs_more() {
             assert_eq!(view.bare(), &bytes[whole.layout().bare_start()..len]);
         }
     }
-    // All bytes are here, but nobody knows: more may follow.
+    // All bytes are present, but without the total length the parser must expect more.
     let view = MessageView::parse_prefix(&bytes, None, &limits()).expect("fine").expect("a view");
     assert!(!view.layout().is_whole());
     // The message ends earlier than its sections say.
@@ -400,14 +400,14 @@ fn a_prefix_is_no_reason_to_hold_more_than_a_head() {
     let small = Limits { message_head_bytes: 100, ..limits() };
     let error = DecodeError::HeadTooLarge { limit: 100 };
     let too_large = Err(error);
-    // The size alone tells, long before the bytes are there.
+    // The size field reveals the excess long before the bytes arrive.
     let bytes = section(0x74, &[0xd1, 0, 0, 1, 0]);
     assert_eq!(MessageView::parse_prefix(&bytes, None, &small).map(|_| ()), too_large);
     let bytes = [section(0x70, &[0x45]), section(0x72, &[0xc1, 95])].concat();
     assert_eq!(MessageView::parse_prefix(&bytes, None, &small).map(|_| ()), too_large);
     assert_eq!(error.condition(), "amqp:resource-limit-exceeded");
     assert_eq!(error.to_string(), "message sections before the body exceed 100 bytes");
-    // A body is as large as it likes.
+    // The limit does not apply to the body.
     let mut body = Vec::new();
     write_data(&mut body, &[0; 1000]);
     MessageView::parse(&body, &small).expect("fine");
@@ -439,13 +439,13 @@ fn a_streamed_body_is_checked_in_any_pieces() {
     let error = BodyScan::new(&limits()).push(&section(0x73, &[0xc1, 1, 0])).expect_err("a map");
     let fault = Fault::WrongType { expected: "list", constructor: 0xc1 };
     assert_eq!(error, DecodeError::Value { what: "properties", fault });
-    // Cut anywhere but between sections it is cut short.
+    // A cut anywhere but between two sections is a truncation.
     for cut in [body + 1, body + 3, body + 4, body + 9, footer - 1, footer + 2, bytes.len() - 1] {
         let mut scan = view.body_scan(&limits());
         scan.push(&bytes[body..cut]).expect("fine so far");
         assert!(matches!(scan.finish(), Err(DecodeError::Value { fault: Fault::Truncated { .. }, .. })), "{cut}");
     }
-    // The section order holds on from what stands before the body.
+    // The check of the section order continues from the sections before the body.
     let mut scan = view.body_scan(&limits());
     let error = scan.push(&section(0x73, &[0x45])).expect_err("properties again");
     assert_eq!(error, DecodeError::SectionOrder { section: "properties", after: "application-properties" });
@@ -483,7 +483,7 @@ fn a_streamed_body_of_any_value() {
         }
         crate::fuzz::message(&value);
     }
-    // The faults that sizes show.
+    // Errors that the sizes alone reveal.
     for (bytes, fault) in [
         (&[0xd0, 0, 0, 0, 2][..], Fault::SizeTooSmall { size: 2 }),
         (&[0xc0, 2, 9], Fault::CountTooLarge { count: 9, bytes: 1 }),
@@ -498,7 +498,7 @@ fn a_streamed_body_of_any_value() {
     let mut scan = parse(&header).expect("a header").body_scan(&limits());
     let error = scan.push(&section(0x77, &[0x00, 0x53, 1].repeat(33))).expect_err("too deep");
     assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
-    // Something that never becomes a section is told after 64 bytes at the latest.
+    // Bytes that never form a section fail after at most 64 bytes.
     let mut scan = parse(&header).expect("a header").body_scan(&limits());
     let junk = [&[0x00, 0xb3, 0, 1, 0, 0][..], &[b'x'; 100]].concat();
     assert_eq!(scan.push(&junk), Err(DecodeError::UnknownSection { code: None }));
@@ -547,11 +547,11 @@ fn part_3_4_5_modified_annotations_merge() {
     let mut merged = Vec::new();
     merge_annotations(&mut merged, Some(current), &changes);
     assert_eq!(merged, expected);
-    // Without annotations before, the changes are all there is.
+    // Without existing annotations, the result is just the changes.
     merged.clear();
     merge_annotations(&mut merged, None, &changes);
     assert_eq!(parse(&merged).expect("a message").message_annotations(), Some(changes));
-    // Changed again by the same, nothing changes.
+    // Merging the same changes again has no effect.
     let before = expected.clone();
     merged.clear();
     merge_annotations(&mut merged, parse(&before).expect("a message").message_annotations(), &changes);

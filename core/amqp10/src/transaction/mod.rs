@@ -1,7 +1,7 @@
-//! What is said on a link to a coordinator: requests are the bodies of messages, answers are outcomes. The standard's own
-//! `declare` and `discharge`, and our XA over them (`docs/formats/amqp-xa.md`).
+//! The messages on a link to a coordinator. Requests are message bodies, and responses are outcomes. This covers the
+//! standard's `declare` and `discharge`, and our XA extension of them (`docs/formats/amqp-xa.md`).
 //!
-//! Must not know: what a transaction is, who asks, what is answered.
+//! This module only encodes and decodes. It knows nothing of transactions, clients or how a request is decided.
 
 mod generated;
 #[cfg(test)]
@@ -16,10 +16,10 @@ use crate::message::{BodySection, MessageView, Section, write_value};
 
 pub use generated::*;
 
-/// The capability by which a coordinator says that it knows the bodies of XA, in this version.
+/// The capability of a coordinator that supports this version of the XA requests.
 pub const XA_CAPABILITY: &str = "packhorse:xa-1";
 
-/// The capability by which a coordinator says that it knows [`TxCommit`] and [`TxStatus`], in this version.
+/// The capability of a coordinator that supports this version of [`TxCommit`] and [`TxStatus`].
 pub const STATUS_CAPABILITY: &str = "packhorse:tx-status-1";
 
 /// The property of an `open` that names the client's session.
@@ -31,7 +31,7 @@ pub const NEXT_COMMIT_PROPERTY: &str = "packhorse:next-commit";
 /// The property of the broker's `open` that says which broker it is.
 pub const BROKER_PROPERTY: &str = "packhorse:broker";
 
-/// Flags, as XA numbers them.
+/// Flags, with the values that XA defines.
 pub mod flags {
     /// Neither join nor resume: the branch begins.
     pub const NONE: u32 = 0;
@@ -47,7 +47,7 @@ pub mod flags {
     pub const FAIL: u32 = 0x2000_0000;
 }
 
-/// What a message to a coordinator asks for.
+/// A request to a coordinator.
 //= amqp10 4.5.2, 4.5.3
 //= amqp-xa 2
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,13 +70,13 @@ pub enum Request<'a> {
     Forget(XaForget<'a>),
     /// List branches.
     Recover(XaRecover<'a>),
-    /// Commit a local transaction under a name.
+    /// Commit a local transaction under a commit token.
     TxCommit(TxCommit<'a>),
-    /// What became of it.
+    /// Ask for the outcome of such a commit.
     TxStatus(TxStatus),
 }
 
-/// Why a message asks for nothing that is known.
+/// Why a message is not a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadRequest<'a> {
     /// The body is not one amqp-value section.
@@ -84,14 +84,14 @@ pub enum BadRequest<'a> {
         /// The first section of the body; none if there is no body.
         found: Option<Section>,
     },
-    /// A value without a descriptor, or with one that says nothing here.
+    /// A value without a descriptor, or with one that is unknown here.
     Unknown {
         /// Where: `request`, or `global-id of a declare`.
         what: &'static str,
         /// The descriptor.
         descriptor: Option<Descriptor<'a>>,
     },
-    /// The type is known, and the value is not one.
+    /// The descriptor is known, but the value is malformed.
     Malformed(DecodeError),
 }
 
@@ -189,7 +189,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Appends the message that asks for it: a body and nothing else.
+    /// Appends the request as a message that has only a body.
     pub fn encode(&self, out: &mut Vec<u8>) {
         write_value(out, |out| match self {
             Self::Declare => Declare::default().encode(out),
@@ -221,20 +221,20 @@ fn start<'a>(id: Value<'a>, limits: &Limits) -> Result<XaStart<'a>, BadRequest<'
     Ok(XaStart::decode(id.as_bytes(), limits)?.0)
 }
 
-/// What a coordinator says to a request.
+/// A coordinator's response to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response<'a> {
-    /// The transaction or branch can be worked in under this id.
+    /// The transaction or branch accepts work under this id.
     Declared(&'a [u8]),
-    /// It is done.
+    /// The request succeeded.
     Accepted,
-    /// It is not done.
+    /// The request failed.
     Rejected(Option<Error<'a>>),
-    /// A code of XA.
+    /// An XA return code.
     Result(XaResult<'a>),
-    /// What became of a commit.
+    /// The outcome of a commit.
     Status(TxOutcome),
-    /// Nothing that is known here.
+    /// An unknown delivery state.
     Other,
 }
 
@@ -282,7 +282,7 @@ pub fn write_xids<'x>(out: &mut Vec<u8>, xids: impl IntoIterator<Item = XaXid<'x
     });
 }
 
-/// One of our outcomes as a delivery state: `bytes` is its encoding.
+/// Wraps `bytes`, the encoding of one of our extension's outcomes, as a delivery state.
 ///
 /// # Errors
 /// What is wrong with the bytes.

@@ -1,4 +1,4 @@
-//! Requests and responses: there and back, what is refused, and the examples of `docs/formats/amqp-xa.md`.
+//! Requests and responses: round trips, invalid input, and the examples of `docs/formats/amqp-xa.md`.
 
 use super::*;
 use crate::codec::{Declared, Rejected, ValueWriter, put_binary, put_descriptor, put_int, put_string, put_symbol};
@@ -243,7 +243,7 @@ fn responses_are_read_by_their_descriptor() {
     assert_eq!(read(&DeliveryState::Accepted), "Ok(Accepted)");
     assert_eq!(read(&DeliveryState::Rejected(Rejected::default())), "Ok(Rejected(None))");
     assert_eq!(read(&DeliveryState::Released), "Ok(Other)");
-    // Of our type, and not one.
+    // A known descriptor with a malformed value.
     let mut broken = Vec::new();
     put_descriptor(&mut broken, XaResult::CODE);
     broken.push(0x45);

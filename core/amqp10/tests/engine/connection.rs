@@ -173,7 +173,7 @@ fn r2_4_1_our_open_fits_in_512_bytes() {
     assert_eq!(rig.out(), ["AMQP", "open"]);
 }
 
-/// What a server on an open connection answers to bytes.
+/// Feeds bytes to a server with an open connection, and returns how it responds.
 fn answer_to(bytes: &[u8]) -> (Vec<String>, Vec<String>) {
     let mut rig = Rig::server();
     rig.feed(bytes);
@@ -234,7 +234,8 @@ fn r2_4_1_open_comes_first_once_and_on_channel_0() {
 
 #[test]
 fn r1_3_4_an_undecodable_body_is_a_decode_error() {
-    // A mandatory field missing, a body that is no performative, an unknown performative, payload behind a flow.
+    // A missing mandatory field, a body that is not a performative, an unknown performative, and a payload after a
+    // flow.
     let missing = frame(0, |out| out.extend_from_slice(&[0, 0x53, 0x11, 0x45]));
     let garbage = frame(0, |out| out.extend_from_slice(&[0xff, 0xff]));
     let unknown = frame(0, |out| out.extend_from_slice(&[0, 0x53, 0x77, 0x45]));

@@ -1,5 +1,5 @@
-//! Replays the fuzzer's corpus: each file of `testing/fuzz/corpus/TARGET` once through the target of that name.
-//! What a fuzzer finds is put there and stays.
+//! Replays the fuzzer's corpus: runs each file of `testing/fuzz/corpus/TARGET` through the target of that name. Inputs
+//! that a fuzzer finds are kept there as regression tests.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
             files.sort();
             for file in &files {
                 let bytes = std::fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-                // The name shows when the target panics: output of a failed test is printed.
+                // The output of a failed test is printed, so this names the file on which the target panicked.
                 println!("{}", file.display());
                 target(&bytes);
             }

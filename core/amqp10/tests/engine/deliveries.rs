@@ -36,7 +36,7 @@ fn send(rig: &mut Rig, link: LinkId, token: u64) -> u32 {
     rig.conn.send(link, &SendParams { token, ..SendParams::default() }, &[Piece::Copy(b"x")]).unwrap()
 }
 
-/// What becomes of the link when these frames come.
+/// Returns what happens to the link when it receives these frames.
 fn verdict(frames: &[(Transfer<'_>, &str)], with: impl FnOnce(Attach<'static>) -> Attach<'static>) -> String {
     let (mut rig, _) = receiving(with);
     for (transfer, payload) in frames {
@@ -196,7 +196,7 @@ fn r2_8_7_tags_are_short_and_unique_while_unsettled() {
     rig.conn.settle_incoming(link, 0, Some(&DeliveryState::Accepted), true).unwrap();
     rig.transfer(tagged(1, b"t"), "y");
     assert_eq!(rig.seen().len(), 2);
-    // Another link has its own.
+    // Tags need to be unique only within a link.
     rig.send(sender("in2", 1));
     rig.out();
     rig.transfer(Transfer { delivery_tag: Some(b"t"), ..first(1, 2) }, "z");
@@ -338,13 +338,14 @@ fn r2_7_6_a_disposition_of_role_receiver_speaks_of_what_we_sent() {
     for token in 0..4 {
         send(&mut rig, link, 50 + token);
     }
-    // Role sender means nothing to them, and a range of nearly all ids costs what is outstanding.
+    // A disposition with the role sender does not affect them, and a range of nearly all ids costs only the unsettled
+    // ones.
     rig.send(disposition(Role::Sender, 0, 3, true, Some(DeliveryState::Accepted)));
     assert_eq!(rig.seen(), [""; 0]);
     rig.send(disposition(Role::Receiver, 0x8000_0002, 1, true, Some(DeliveryState::Accepted)));
     assert_eq!(rig.seen(), ["outcomes(of ours: 0 Accepted settled, 1 Accepted settled)"]);
     assert_eq!((rig.outcomes[1].token, rig.outcomes[1].link, rig.outcomes[1].link_token), (51, link, 100));
-    // Unknown or settled already: nothing.
+    // A disposition for unknown or settled deliveries has no effect.
     rig.send(disposition(Role::Receiver, 0, 1, true, Some(DeliveryState::Released)));
     rig.send(disposition(Role::Receiver, 17, 90, true, None));
     assert_eq!(rig.seen(), [""; 0]);

@@ -43,10 +43,10 @@ fn r2_6_7_credit_is_their_count_plus_their_credit_minus_ours() {
     rig.send(link_flow(0, 0, 1));
     assert_eq!(rig.seen(), ["credit(0)"]);
     assert!(!rig.conn.sendable(link));
-    // Null count: our initial one.
+    // A null delivery-count means our initial-delivery-count.
     rig.send(Flow { delivery_count: None, ..link_flow(0, 0, 4) });
     assert_eq!(rig.seen(), ["credit(2)"]);
-    // The greatest credit is no negative number.
+    // The maximum credit must not be read as negative.
     rig.send(link_flow(0, 2, u32::MAX));
     assert_eq!(rig.conn.credit(link), u32::MAX);
 }
@@ -181,7 +181,7 @@ fn r2_6_7_no_flow_of_ours_amid_a_delivery() {
 fn r2_6_7_a_transfer_without_credit_is_a_fault_only_if_it_was_never_granted() {
     let (mut rig, link) = receiving(3);
     rig.transfer(first(0, 0), "a");
-    // Lowered to nothing; two may still be in flight.
+    // The credit is lowered to 0, but two deliveries may still be in flight.
     rig.conn.grant(link, 0).unwrap();
     assert_eq!(rig.out(), ["flow(0: 1, 0)"]);
     rig.transfer(first(0, 1), "b");
@@ -240,7 +240,7 @@ fn r2_6_7_drain_of_ours_is_answered_by_their_count() {
 fn r2_6_7_drain_of_ours_is_answered_by_deliveries_alone() {
     let (mut rig, link) = receiving(2);
     rig.conn.drain(link).unwrap();
-    // Not told yet: what comes now is no answer.
+    // The drain has not been sent yet, so this delivery does not answer it.
     rig.transfer(first(0, 0), "a");
     assert_eq!(rig.seen(), ["transfer(0 first last \"a\")"]);
     assert_eq!(rig.out(), ["flow(0: 1, 1 drain)"]);

@@ -1,4 +1,4 @@
-//! Peers that mean harm: streams of legal frames, damaged; a peer that never reads; one that fills tables.
+//! Hostile peers: corrupted streams of legal frames, a peer that never reads, and one that fills the tables.
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::*;
@@ -81,7 +81,7 @@ proptest! {
         } else {
             stream.extend(perform(0, Begin { remote_channel: Some(0), ..begin() }));
         }
-        // Two links that stand, so that deliveries get somewhere.
+        // Attach two links, so that transfers reach a link.
         for attach in [sender("s", 0), receiver("r", 1)] {
             stream.extend(perform(0, attach));
         }

@@ -4,7 +4,7 @@ use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::*;
 use packhorse_amqp10::engine::*;
 
-/// What the rig does by itself when the peer asks for an answer.
+/// How the rig answers the peer's `attach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnAttach {
     /// Accept, and grant this credit on receiving links.

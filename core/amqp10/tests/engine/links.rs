@@ -25,7 +25,7 @@ fn r2_6_1_a_name_attached_again_steals_the_link() {
     // The other role under the same name is another link.
     rig.send(sender("n", 2));
     assert_eq!(rig.seen(), ["attach(n Receiver)"]);
-    // The old handle is busy until they detach.
+    // The old handle stays in use until the peer detaches.
     rig.send(Detach { handle: 0, closed: true, error: None });
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
     rig.send(receiver("m", 0));
@@ -92,7 +92,7 @@ fn r2_7_2_handles_stay_below_handle_max_and_links_are_capped() {
     rig.send(sender("c", 3));
     assert_eq!(rig.out().last().unwrap(), "end(amqp:resource-limit-exceeded)");
 
-    // Theirs binds ours.
+    // The peer's handle-max limits our handles.
     let mut rig = Rig::server();
     rig.feed(&perform(1, Begin { handle_max: 0, ..begin() }));
     let session = rig.sessions[1];
@@ -294,7 +294,7 @@ fn r2_6_6_the_answer_to_a_detach_comes_from_the_caller_once() {
     assert_eq!(rig.seen(), ["detached(suspended -)"]);
     let link = rig.links[0];
     assert_eq!(rig.conn.grant(link, 1), Err(Misuse::WrongState));
-    // What is decided now goes out before our detach; after it nothing does.
+    // A disposition given now is sent before our detach, and none follows the detach.
     assert_eq!(rig.conn.settle_incoming(link, 0, Some(&DeliveryState::Accepted), true), Ok(true));
     rig.conn.detach(link, false, None).unwrap();
     assert_eq!(rig.conn.detach(link, false, None), Err(Misuse::NoLink));
@@ -355,7 +355,7 @@ fn an_attach_that_the_caller_leaves_open_is_answered_whatever_comes() {
     assert_eq!(rig.conn.accept_link(rig.links[1], &LinkReply::default()), Err(Misuse::WrongState));
     rig.conn.detach(rig.links[1], true, None).unwrap();
     rig.out();
-    // A transfer that nobody granted.
+    // A transfer without credit.
     rig.seen();
     rig.send(sender("b", 0));
     rig.transfer(first(0, 0), "x");

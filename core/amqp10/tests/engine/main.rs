@@ -1,4 +1,5 @@
-//! The protocol engine from outside: each rule by the name of its section, the twelve sequences, and two engines on a pipe.
+//! Tests of the engine's public interface: each rule under the number of its section in the standard, twelve scripted
+//! frame sequences, and two engines connected by a pipe.
 
 mod connection;
 mod corpus;

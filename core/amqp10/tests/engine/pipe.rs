@@ -1,4 +1,4 @@
-//! Two engines over a pipe that is cut anywhere: the results are equal.
+//! Two engines connected by a pipe get the same results wherever the byte stream is split.
 
 use packhorse_amqp10::codec::*;
 
@@ -43,10 +43,10 @@ const LINKS: [(&str, usize, Role, SenderSettleMode, ReceiverSettleMode); 5] = [
     ("e", 1, Role::Receiver, SenderSettleMode::Mixed, ReceiverSettleMode::First),
 ];
 
-/// What must not depend on the cut: for each link, the messages in order and what became of them.
+/// The result that must not depend on the split: for each link, its messages in order and their outcomes.
 type Result = Vec<(String, Vec<u64>, Vec<(u64, String)>)>;
 
-/// Runs `count` messages over five links. Which goes when is drawn from `seed`; so are sizes and answers.
+/// Sends `count` messages over five links. `seed` determines their order, sizes and outcomes.
 fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
     let mut world = World::new(600, 512, 16);
     for (name, session, role, snd, rcv) in LINKS {
@@ -104,7 +104,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
                     side.grant(&name, 7);
                     moved = true;
                 }
-                // Answers follow from the message, not from the moment.
+                // The outcome depends on the message, not on the timing.
                 while let Some((id, _)) = side.ends[&name].waiting.iter().find(|(_, told)| !told) {
                     let at = side.ends[&name].waiting.iter().position(|w| w.0 == *id).unwrap();
                     let unanswered = side.ends[&name].got.len();
@@ -128,7 +128,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
                 };
                 let step = step.min(left);
                 world.pump(from_server, step);
-                // What the receiver says in between goes out at once, so that answers cross.
+                // The receiver's frames are sent at once, so that frames cross in the pipe.
                 world.side(!from_server).flush();
                 positions[usize::from(from_server)] += step as u64;
                 left -= step;
@@ -164,8 +164,8 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
     (result, world.client.bytes_out, world.server.bytes_out)
 }
 
-/// The part that must be equal: messages in order. (What becomes of them is drawn when they are seen, and that depends on
-/// the turns; it is compared within a run, at both ends.)
+/// Returns the part that must be equal across runs: the order of the messages. Outcomes are drawn on arrival and so
+/// depend on the turns; they are compared between the two ends within a run.
 fn order(result: &Result) -> Vec<(String, Vec<u64>)> {
     result.iter().map(|(name, got, _)| (name.clone(), got.clone())).collect()
 }

@@ -1,5 +1,5 @@
-//! Random legal commands on two engines, interleaved at random: neither ever finds fault with the other, no credit is overrun,
-//! and the counts agree when all is quiet.
+//! Random legal commands on two engines, interleaved at random. Neither may report a protocol error or exceed its
+//! credit, and their counts must agree when no frames are in flight.
 
 use packhorse_amqp10::codec::*;
 use proptest::prelude::*;
@@ -85,7 +85,7 @@ fn apply(world: &mut World, step: &Step) {
     }
 }
 
-/// Brings all that was begun to its end.
+/// Completes everything that is in progress.
 fn finish(world: &mut World) {
     world.settle_down();
     for _ in 0..1000 {

@@ -1,4 +1,4 @@
-//! The twelve sequences of the rules, as scripts. `>` is what the peer sends, `<` what we send.
+//! Twelve scripted frame sequences. `>` is what the peer sends, and `<` is what we send.
 
 use packhorse_amqp10::codec::*;
 use packhorse_amqp10::engine::*;
@@ -20,7 +20,7 @@ fn sequence_1_pipelining() {
     rig.feed(&all);
     assert_eq!(rig.seen(), ["init(ANONYMOUS, None)"]);
     rig.conn.sasl_outcome(SaslCode::Ok, None).unwrap();
-    // Once for the open, once more behind our answer to it.
+    // Feed once for the `open`, and again for the frames pipelined behind it.
     rig.feed(&[]);
     rig.feed(&[]);
     assert_eq!(
@@ -147,7 +147,7 @@ fn sequence_6_a_stale_flow_grants_nothing() {
 
 #[test]
 fn sequence_7_the_delivery_count_wraps() {
-    // Our count reaches the last number by a drain of nearly all credit there is.
+    // A drain of nearly the maximum credit advances our delivery-count to the last number before the wrap.
     let (mut rig, link) = after(0);
     rig.send(Flow { drain: true, ..link_flow(0, 0, u32::MAX) });
     rig.conn.drained(link).unwrap();
@@ -159,7 +159,7 @@ fn sequence_7_the_delivery_count_wraps() {
     assert_eq!(rig.conn.delivery_count(link), Some(1));
     assert!(!rig.conn.sendable(link));
 
-    // And theirs.
+    // The same for the peer's delivery-count.
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Accept(2);
     rig.send(Attach { initial_delivery_count: Some(u32::MAX), ..sender("in", 0) });

@@ -84,7 +84,7 @@ fn r2_5_6_the_window_is_never_withheld_because_of_one_link() {
     rig.send(sender("a", 0));
     rig.send(sender("b", 1));
     rig.out();
-    // Nothing of link a is settled or granted again; its frames, dropped or not, free the window.
+    // Link a gets no settlement and no new credit. Its frames renew the window whether or not they are dropped.
     for id in 0..4 {
         rig.transfer(first(0, id), "x");
     }
@@ -104,7 +104,7 @@ fn r2_5_6_we_send_within_their_window_which_is_serial_and_counts_frames() {
     let link = rig.links[0];
     rig.out();
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 3);
-    // Two frames; a second such message would need two and finds one.
+    // The message takes two frames, so a second one does not fit the remaining window of one.
     assert!(rig.conn.fits(link, 600));
     rig.conn.send(link, &SendParams::default(), &[Piece::Copy(&[1; 600])]).unwrap();
     assert!(rig.conn.sendable(link));
@@ -113,14 +113,14 @@ fn r2_5_6_we_send_within_their_window_which_is_serial_and_counts_frames() {
     assert_eq!(rig.conn.credit(link), 99);
     rig.conn.send(link, &SendParams::default(), &[Piece::Copy(b"x")]).unwrap();
     assert!(!rig.conn.sendable(link));
-    // Their flow crossed two frames: 1 + 5 − 3.
+    // The peer's flow has crossed two of our frames: 1 + 5 − 3.
     rig.seen();
     rig.send(Flow { next_incoming_id: Some(1), incoming_window: 5, ..Flow::default() });
     assert_eq!(rig.seen(), ["session flow(window)"]);
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 3);
     rig.send(Flow { next_incoming_id: Some(1), incoming_window: 1, ..Flow::default() });
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 0);
-    // Null: our first id.
+    // A null next-incoming-id means our first id.
     rig.send(Flow { next_incoming_id: None, incoming_window: 4, ..Flow::default() });
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 1);
     rig.send(Flow { next_incoming_id: Some(u32::MAX), incoming_window: 10, ..Flow::default() });
@@ -141,7 +141,7 @@ fn r2_5_6_their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anyw
     rig.feed(&with_payload(1, first(0, 5), b"x"));
     rig.feed(&perform(1, Flow { next_incoming_id: Some(0), next_outgoing_id: 0, echo: true, ..Flow::default() }));
     assert_eq!(rig.out(), ["flow(in 0 window 2048)"]);
-    // They jump: copied, and the window told anew.
+    // The peer's transfer-id jumps. We adopt it and restate our window.
     rig.feed(&perform(1, Flow { next_incoming_id: Some(0), next_outgoing_id: 50, ..Flow::default() }));
     assert_eq!(rig.out(), ["flow(in 50 window 2048)"]);
 }
@@ -202,7 +202,7 @@ fn r2_5_2_crossing_ends_answer_each_other() {
     rig.send(sender("in", 0));
     rig.out();
     rig.conn.end(rig.sessions[0], None).unwrap();
-    // Still theirs: dropped until their end.
+    // The peer still uses the channel, so its frames are dropped until its `end`.
     rig.transfer(first(0, 0), "x");
     rig.send(link_flow(0, 0, 1));
     rig.send(sender("in2", 1));

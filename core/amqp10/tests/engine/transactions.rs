@@ -1,4 +1,4 @@
-//! Rules of part 4, as far as they are the engine's: links to a coordinator, states of deliveries in a transaction.
+//! The rules of part 4 that the engine implements: links to a coordinator, and transactional delivery states.
 
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::*;
@@ -74,7 +74,7 @@ fn r4_2_declared_goes_out_settled_and_is_the_end_of_the_delivery() {
         seen += 1;
     });
     assert_eq!(seen, 1);
-    // The same again finds nothing, and so does the peer's settle.
+    // Repeating the settlement has no effect, and neither has the peer's settlement.
     assert_eq!(rig.conn.settle_incoming(link, 3, Some(&state), true), Ok(false));
     rig.seen();
     rig.send(disposition(Role::Sender, 3, 3, true, None));
@@ -109,7 +109,7 @@ fn r4_4_1_a_transactional_state_of_ours_goes_out_settled_or_not_in_ranges() {
     let mut seen = Vec::new();
     dispositions(&mut rig, |d| seen.push((d.first, d.last, d.settled, d.state == Some(of(b"t1")))));
     assert_eq!(seen, [(0, Some(2), false, true), (3, None, true, false)]);
-    // Unsettled ones are the peer's to settle, one by one or all.
+    // The peer settles the unsettled ones, individually or all at once.
     rig.seen();
     rig.send(disposition(Role::Sender, 0, 9, true, None));
     assert_eq!(rig.seen(), ["outcomes(of theirs: 0 None settled, 1 None settled, 2 None settled)"]);
@@ -157,7 +157,7 @@ fn in_a_transaction_it_is_told_that_nothing_was_found() {
         rig.send(disposition(Role::Receiver, 0, 7, settled, Some(state)));
         assert_eq!(rig.seen(), ["outcomes(of ours: )"]);
     }
-    // Of what the peer sent to us it says nothing.
+    // Such a state yields no event for deliveries that the peer sent.
     rig.send(disposition(Role::Sender, 0, 7, true, Some(state)));
     assert_eq!(rig.seen(), [""; 0]);
     assert_eq!(rig.out(), [""; 0]);
@@ -201,17 +201,17 @@ fn neighbors_are_one_range_by_the_number_of_their_state_or_by_what_it_says() {
     let (one, two) = (DeliveryState::Transactional(of(b"one")), DeliveryState::Transactional(of(b"two")));
     let bare = DeliveryState::Transactional(TransactionalState { txn_id: b"two", outcome: None });
     let told = [
-        // By the number; then the same state without one, and with one again.
+        // Merged by state number, then by comparing the state without a number, then by number again.
         (0, one, 1),
         (1, one, 1),
         (2, one, 0),
         (3, one, 1),
-        // Others.
+        // Different states.
         (4, two, 2),
         (5, two, 0),
         (6, bare, 3),
         (7, DeliveryState::Accepted, 0),
-        // No neighbor.
+        // Not consecutive.
         (9, DeliveryState::Accepted, 0),
     ];
     for id in 0..10 {

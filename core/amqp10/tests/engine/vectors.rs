@@ -107,7 +107,7 @@ fn every_message_of_the_recordings_parses_and_its_bare_part_is_what_came_out() {
     }
 }
 
-/// A broker of a few lines: takes everything, sends each message to whoever gives credit.
+/// A minimal broker that accepts everything and sends each message to a link with credit.
 struct Replay {
     conn: Connection,
     stored: Vec<Vec<u8>>,
@@ -134,7 +134,7 @@ impl Replay {
                 let label = format!("{event:?}");
                 Self::answer(&mut self.conn, &mut self.stored, &mut self.closed, event)
                     .map_err(|misuse| format!("{misuse:?} after {label}"))?;
-                // At once: these clients read our credit before they sent.
+                // Flush at once, because these clients read our credit before they sent.
                 self.conn.flush(0);
                 let written = self.conn.output_len();
                 self.conn.advance_output(written);
@@ -195,7 +195,7 @@ impl Replay {
 fn our_engine_takes_the_whole_session_of_each_client() {
     for client in CLIENTS {
         let stream = vector(client, "from-client.bin");
-        // What their broker sent them is sent again, in the same order, so that their dispositions fit.
+        // Resend what the recorded broker sent, in the same order, so that the client's dispositions match.
         let stored = walk(&vector(client, "from-broker.bin")).payloads;
         for step in [stream.len(), 1, 7, 100] {
             let mut replay = Replay::new(stored.clone());

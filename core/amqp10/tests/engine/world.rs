@@ -1,5 +1,5 @@
-//! Two engines on a pipe: a client and a server that both send and receive, check each other, and must never be told of a
-//! fault.
+//! A client and a server engine connected by a pipe. Both send and receive and check each other, and neither may report
+//! a protocol error.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,21 +15,21 @@ pub(crate) struct End {
     pub(crate) attached: bool,
     /// Receiver: bytes of the delivery under way.
     open: Option<Vec<u8>>,
-    /// Receiver: deliveries that wait to be settled, and whether a state was told already.
+    /// Receiver: unsettled deliveries, each with whether its state has been sent.
     pub(crate) waiting: Vec<(u32, bool)>,
     /// Receiver: whole messages, in order.
     pub(crate) got: Vec<u64>,
-    /// Receiver: what was told of each message.
+    /// Receiver: the state that was sent for each message.
     pub(crate) told: BTreeMap<u32, &'static str>,
     /// Sender: the streamed delivery under way: message and bytes left.
     pub(crate) stream: Option<(u64, VecDeque<u8>)>,
     /// Sender: messages sent and not settled.
     pub(crate) out: BTreeMap<u64, Option<Decision>>,
-    /// Sender: what became of the messages.
+    /// Sender: the outcome of each message.
     pub(crate) fate: BTreeMap<u64, Decision>,
-    /// Sender: the peer wants the credit used up.
+    /// Sender: the peer has asked for a drain.
     pub(crate) drain: bool,
-    /// Sender: messages begun, in order, aborted ones taken out again.
+    /// Sender: the messages begun, in order, except those that were aborted.
     pub(crate) sent: Vec<u64>,
     pub(crate) drained: u32,
 }
@@ -53,7 +53,7 @@ pub(crate) struct World {
     next_message: u64,
 }
 
-/// The bytes of a message: all that follows from its number and length.
+/// Returns the bytes of a message, which its number and length determine.
 pub(crate) fn message(number: u64, len: usize) -> Vec<u8> {
     let mut bytes = number.to_be_bytes().to_vec();
     bytes.extend_from_slice(&(len as u64).to_be_bytes());
@@ -254,7 +254,7 @@ impl Side {
         }
     }
 
-    /// Ends a turn: what was written goes on the wire.
+    /// Ends a turn by moving the output to the wire.
     pub(crate) fn flush(&mut self) {
         self.conn.flush(0);
         let n = self.conn.output_len();
@@ -283,7 +283,7 @@ impl Side {
         }
     }
 
-    /// Answers a drain that is asked for, where no delivery is under way.
+    /// Answers a pending drain, unless a delivery is in progress.
     pub(crate) fn drained(&mut self, name: &str) {
         if let Some(end) = self.ends.get_mut(name)
             && end.attached
@@ -295,7 +295,7 @@ impl Side {
         }
     }
 
-    /// Sends a message at once, if it can be.
+    /// Sends a whole message, if the link is sendable.
     pub(crate) fn send(&mut self, name: &str, number: u64, len: usize, settled: bool) -> bool {
         let Some(end) = self.ends.get_mut(name).filter(|end| end.role == Role::Sender && end.attached) else {
             return false;
@@ -319,7 +319,7 @@ impl Side {
         true
     }
 
-    /// Begins a streamed message, if it can be.
+    /// Begins a chunked message, if the link is sendable.
     pub(crate) fn begin_stream(&mut self, name: &str, number: u64, len: usize) -> bool {
         let Some(end) = self.ends.get_mut(name).filter(|end| end.role == Role::Sender && end.attached) else {
             return false;
@@ -337,7 +337,7 @@ impl Side {
         true
     }
 
-    /// Goes on with a streamed message, by up to `n` bytes. Tells whether anything went.
+    /// Sends up to `n` more bytes of a chunked message. Returns whether it made progress.
     pub(crate) fn chunk(&mut self, name: &str, n: usize) -> bool {
         let Some(end) = self.ends.get_mut(name).filter(|end| end.attached) else { return false };
         let Some((_, left)) = &mut end.stream else { return false };
@@ -431,7 +431,7 @@ impl World {
         if server { &mut self.server } else { &mut self.client }
     }
 
-    /// Moves up to `n` bytes of one side's wire to the other. Tells whether there were any.
+    /// Moves up to `n` bytes from one side's wire to the other side. Returns whether there were any.
     pub(crate) fn pump(&mut self, from_server: bool, n: usize) -> bool {
         let (from, to) =
             if from_server { (&mut self.server, &mut self.client) } else { (&mut self.client, &mut self.server) };
@@ -454,7 +454,7 @@ impl World {
         }
     }
 
-    /// What must agree when nothing is on its way.
+    /// Checks that both sides agree, when no frames are in flight.
     pub(crate) fn check_agreement(&mut self) {
         assert_eq!(
             self.client.ends.keys().collect::<Vec<_>>(),

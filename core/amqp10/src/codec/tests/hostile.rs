@@ -1,5 +1,5 @@
-//! Frames that end the process of other brokers and clients. Each must be a clear protocol error here, on a small stack,
-//! without a large allocation (there is none at all in decoding). The header of each case says what it does to others.
+//! Frames that crash other brokers and clients. Here each must be a clear protocol error, on a small stack and without
+//! a large allocation (decoding allocates nothing). The comment on each case says how other implementations fail.
 
 use super::*;
 use crate::message::MessageView;
@@ -15,7 +15,7 @@ fn message_error(bytes: &[u8]) -> DecodeError {
     MessageView::parse(bytes, &limits()).expect_err("not a valid message")
 }
 
-/// The error of an AMQP frame's body; its condition and sentence are looked at too.
+/// Returns the error for the body of an AMQP frame, and also checks its condition and description.
 fn frame_error(body: &[u8]) -> DecodeError {
     let error = Performative::decode(body, &limits()).expect_err("not a valid frame");
     assert_eq!(error.condition(), "amqp:decode-error");
@@ -41,7 +41,7 @@ fn nested_list32(levels: usize) -> Vec<u8> {
     bytes
 }
 
-// abort by stack: ntex-codec 3.0, serde_amqp 0.18
+// Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
 fn case_20_000_nested_list8_with_inconsistent_sizes() {
     on_small_stack(|| {
@@ -52,20 +52,20 @@ fn case_20_000_nested_list8_with_inconsistent_sizes() {
     });
 }
 
-// abort by stack: ntex-codec 3.0, serde_amqp 0.18
+// Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
 fn case_7_000_well_formed_nested_list32() {
     on_small_stack(|| {
         let error = message_error(&amqp_value(&nested_list32(7_000)));
         assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
-        // The limit itself is fine: what is only passed on may nest 32 deep, what we look into 16.
+        // Nesting up to the limit is valid: 32 levels for forwarded values, and 16 for interpreted ones.
         MessageView::parse(&amqp_value(&nested_list32(32)), &limits()).expect("32 levels");
         Value::from_encoded(&nested_list32(16), &limits()).expect("16 levels");
         assert_eq!(fault(&nested_list32(17)), Fault::TooDeep { limit: 16 });
     });
 }
 
-// abort by stack: ntex-codec 3.0, serde_amqp 0.18
+// Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
 fn case_20_000_nested_described_values() {
     on_small_stack(|| {
@@ -73,13 +73,13 @@ fn case_20_000_nested_described_values() {
         nested.push(0x40);
         let error = message_error(&amqp_value(&nested));
         assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::TooDeep { limit: 32 } });
-        // The same as descriptors of descriptors.
+        // The same, with descriptors that are themselves described.
         let error = message_error(&amqp_value(&vec![0x00; 20_000]));
         assert_eq!(error, DecodeError::Value { what: "amqp-value", fault: Fault::BadDescriptor { constructor: 0 } });
     });
 }
 
-// abort by stack: serde_amqp 0.18
+// Aborts with a stack overflow: serde_amqp 0.18
 #[test]
 fn case_20_000_nested_arrays() {
     on_small_stack(|| {
@@ -107,7 +107,7 @@ fn case_20_000_nested_arrays() {
     });
 }
 
-// abort by an allocation of 274 GB: ntex-codec 3.0
+// Aborts on an allocation of 274 GB: ntex-codec 3.0
 #[test]
 fn case_list32_of_count_4_g_in_16_bytes() {
     let list = [0xd0, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xff, 0x40, 0x40, 0x40, 0x40];
@@ -116,7 +116,7 @@ fn case_list32_of_count_4_g_in_16_bytes() {
     assert_eq!(error.to_string(), "amqp-value: compound value declares 4294967295 elements but has only 4 bytes");
 }
 
-// abort by allocation: ntex-codec 3.0
+// Aborts on an allocation: ntex-codec 3.0
 #[test]
 fn case_map32_of_count_4_g_in_application_properties() {
     let bytes = [0x00, 0x53, 0x74, 0xd1, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0x40, 0x40, 0x40, 0x40];
@@ -130,7 +130,7 @@ fn case_map32_of_count_4_g_in_application_properties() {
     );
 }
 
-// abort by allocation: ntex-codec 3.0
+// Aborts on an allocation: ntex-codec 3.0
 #[test]
 fn case_open_with_a_capabilities_array_of_count_4_g() {
     let nulls = [0x40; 6];
@@ -147,7 +147,7 @@ fn case_open_with_a_capabilities_array_of_count_4_g() {
     );
 }
 
-// abort by stack: ntex-codec 3.0, serde_amqp 0.18
+// Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
 fn case_open_with_nested_properties() {
     on_small_stack(|| {
@@ -166,7 +166,7 @@ fn case_open_with_nested_properties() {
     });
 }
 
-// abort, exit 134, of a live acceptor: fe2o3-amqp 0.18.4
+// Aborts a running acceptor with exit code 134: fe2o3-amqp 0.18.4
 #[test]
 fn case_begin_of_60_059_bytes_with_nested_properties() {
     on_small_stack(|| {
@@ -178,7 +178,7 @@ fn case_begin_of_60_059_bytes_with_nested_properties() {
     });
 }
 
-// accepted lazily: ntex-codec 3.0
+// Accepted, because it is decoded lazily: ntex-codec 3.0
 #[test]
 fn case_array32_of_4_g_zero_width_elements() {
     for element in [0x40, 0x41, 0x43, 0x44, 0x45] {
@@ -189,7 +189,7 @@ fn case_array32_of_4_g_zero_width_elements() {
     }
 }
 
-// wraps and is accepted, or panics: ntex-codec 3.0, serde_amqp 0.18
+// The size wraps and is accepted, or causes a panic: ntex-codec 3.0, serde_amqp 0.18
 #[test]
 fn case_compound_of_size_0() {
     for code in [0xc0, 0xc1, 0xe0] {
@@ -206,7 +206,7 @@ fn case_compound_of_size_0() {
     assert_eq!(error, DecodeError::Value { what: "header", fault: Fault::SizeTooSmall { size: 0 } });
 }
 
-// panic: ntex-codec 3.0
+// Panics: ntex-codec 3.0
 #[test]
 fn case_map_as_a_map_key() {
     // A map of one pair whose key is a map: legal as a value, kept in order, equal only to itself.
@@ -222,7 +222,7 @@ fn case_map_as_a_map_key() {
     );
 }
 
-// panic of a task by 4 bytes before login: fe2o3-amqp
+// Four bytes before the login make a task panic: fe2o3-amqp
 #[test]
 fn case_frame_size_below_8() {
     for size in 0..8u32 {
@@ -233,7 +233,7 @@ fn case_frame_size_below_8() {
     assert_eq!(DecodeError::FrameTooSmall { size: 4 }.to_string(), "frame size must be at least 8 bytes, got 4");
 }
 
-// refused although legal: serde_amqp 0.18
+// Refused although it is legal: serde_amqp 0.18
 #[test]
 fn case_doff_3_is_an_extended_header_and_skipped() {
     let mut frame = vec![0, 0, 0, 0, 3, 0, 0, 7, 0xde, 0xad, 0xbe, 0xef];
@@ -245,7 +245,7 @@ fn case_doff_3_is_an_extended_header_and_skipped() {
     assert_eq!((performative, payload), (End::default().into(), &[][..]));
 }
 
-// clean errors elsewhere too
+// Other implementations report clean errors for these too.
 #[test]
 fn case_bad_utf8_surrogate_char_and_binary32_of_4_g() {
     let error = frame_error(&composite(0x10, 1, &[0xa1, 2, 0xc3, 0x28]));
@@ -290,7 +290,8 @@ fn case_transactional_states_inside_each_other() {
 
 #[test]
 fn case_a_map_full_of_keys_costs_no_square_of_them() {
-    // 200,000 different keys in a map just below the limit of a head; with a comparison of each pair this takes minutes.
+    // 200,000 distinct keys in a map just below the size limit of a message head. Comparing all pairs would take
+    // minutes.
     let mut bytes = vec![0x00, 0x53, 0x72, 0xd1, 0, 0, 0, 0, 0, 0, 0, 0];
     let keys = 80_000u32;
     for key in 0..keys {

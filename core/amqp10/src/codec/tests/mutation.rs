@@ -1,10 +1,11 @@
-//! Random changes to real frames and messages: nothing may panic. The seed is fixed, so that a failure stays.
+//! Random mutations of real frames and messages must not cause a panic. The seed is fixed, so failures are
+//! reproducible.
 
 use super::*;
 use crate::fuzz;
 use crate::message::{write_annotations, write_data, write_header, write_sequence, write_value};
 
-/// xorshift64*: enough to scatter changes.
+/// xorshift64*, which is random enough to spread the mutations.
 struct Random(u64);
 
 impl Random {
@@ -78,7 +79,7 @@ pub(super) fn messages() -> Vec<Vec<u8>> {
     alloc::vec![message(), sequence, value]
 }
 
-/// The bodies of frames as they occur, one of each performative at least.
+/// Realistic frame bodies, with at least one of each performative.
 pub(super) fn bodies() -> Vec<Vec<u8>> {
     let limits = limits();
     let mut map = Vec::new();
@@ -189,7 +190,7 @@ fn mutate(seeds: &[Vec<u8>], rounds: usize, target: impl Fn(&[u8])) {
         for _ in 0..=random.below(4) {
             let at = random.below(bytes.len());
             match random.below(8) {
-                // The bytes that steer: constructors, sizes, counts.
+                // Bytes that control parsing: constructors, sizes and counts.
                 0 => bytes[at] = [0x00, 0x40, 0x45, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0, 0xff][random.below(10)],
                 1 => bytes[at] = bytes[at].wrapping_add(1),
                 2 => bytes[at] = bytes[at].wrapping_sub(1),

@@ -36,7 +36,7 @@ fn part_2_7_1_open_drops_defaults_and_trailing_nulls() {
     );
     let (open, _) = Open::decode(&[0x00, 0x53, 0x10, 0xc0, 4, 1, 0xa1, 1, b'c'], &limits()).expect("an open");
     assert_eq!((open.max_frame_size, open.channel_max, open.idle_time_out), (u32::MAX, u16::MAX, None));
-    // Null is the default too, and so is what is written out.
+    // Both a null and an explicit default value decode as the default.
     let (open, _) =
         Open::decode(&[0x00, 0x53, 0x10, 0xc0, 11, 4, 0xa1, 1, b'c', 0x40, 0x70, 255, 255, 255, 255, 0x40], &limits())
             .expect("an open");
@@ -101,7 +101,7 @@ fn part_4_5_1_attach_to_a_coordinator_and_to_a_stranger() {
     Attach { name: "t", target: Some(coordinator.into()), ..Attach::default() }.encode(&mut out);
     let (attach, _) = Attach::decode(&out, &limits()).expect("an attach");
     assert_eq!(attach.target, Some(AttachTarget::Coordinator(coordinator)));
-    // Nulls up to the target, then a described list of a type nobody knows.
+    // Nulls up to the target, then a described list of an unknown type.
     let items = [0xa1, 1, b't', 0x43, 0x42, 0x40, 0x40, 0x40, 0x00, 0x53, 0x99, 0x45];
     let bytes = composite(0x12, 7, &items);
     let (attach, _) = Attach::decode(&bytes, &limits()).expect("an attach");
@@ -287,7 +287,7 @@ fn part_1_3_4_mandatory_fields_are_named_when_null_or_left_out() {
 fn part_1_3_4_fields_behind_those_we_know_are_ignored() {
     let end = composite(0x17, 3, &[0x40, 0xa1, 1, b'x', 0xc0, 2, 1, 0x41]);
     assert_eq!(Performative::decode(&end, &limits()), Ok(Some((End::default().into(), &[][..]))));
-    // Yet they must be values, and fill the list.
+    // Extra fields must still be valid values and fill the list.
     let end = composite(0x17, 2, &[0x40, 0x01]);
     assert_eq!(error_of(&end), DecodeError::Value { what: "end", fault: Fault::UnknownConstructor(1) });
     let end = composite(0x17, 1, &[0x40, 0x40]);
@@ -305,7 +305,7 @@ fn part_1_3_4_any_width_of_a_type_but_no_other_type() {
         let fault = Fault::WrongType { expected: "uint", constructor };
         assert_eq!(error, DecodeError::Field { composite: "transfer", field: "handle", fault });
     }
-    // A composite is a list, of any width, and nothing else.
+    // A composite must be a list, in any width.
     assert_eq!(
         error_of(&[0x00, 0x53, 0x17, 0xc1, 1, 0]),
         DecodeError::Value { what: "end", fault: Fault::WrongType { expected: "list", constructor: 0xc1 } }
@@ -323,7 +323,7 @@ fn part_1_3_4_descriptors_are_numbers_or_symbols() {
     let error = error_of(&[0x00, 0x53, 0x19, 0x45]);
     assert_eq!(error, DecodeError::UnknownPerformative { code: Some(0x19) });
     assert_eq!(error.condition(), "amqp:not-implemented");
-    // Another domain is another type.
+    // The same id in another domain is a different type.
     assert!(matches!(
         error_of(&[0x00, 0x80, 0, 0, 0, 1, 0, 0, 0, 0x17, 0x45]),
         DecodeError::UnknownPerformative { code: Some(_) }

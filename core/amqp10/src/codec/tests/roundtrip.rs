@@ -153,7 +153,7 @@ fn same(data: Data<'_>, tree: &Tree) -> bool {
     }
 }
 
-/// What performatives are made of: pools that fields are drawn from.
+/// Pools of values from which the fields of performatives are drawn.
 #[derive(Debug)]
 struct Pool {
     texts: Vec<String>,
@@ -204,7 +204,7 @@ impl<'p> Draw<'p> {
     fn number(&mut self) -> u32 {
         self.next += 1;
         let number = self.pool.draws[self.next % self.pool.draws.len()];
-        // Small numbers have forms of their own.
+        // Small numbers have their own encodings.
         if self.next.is_multiple_of(3) { number % 300 } else { number }
     }
 
@@ -463,7 +463,7 @@ proptest! {
             out.clear();
             performative.encode(&mut out);
             prop_assert_eq!(Performative::decode(&out, &limits()), Ok(Some((performative, &[][..]))));
-            // No byte can be missed.
+            // Every truncation must fail.
             for cut in 0..out.len() {
                 prop_assert!(!matches!(Performative::decode(&out[..cut], &limits()), Ok(Some(_))));
             }

@@ -8,7 +8,7 @@ fn holds(bytes: &[u8], data: Data<'_>) {
     let value = Value::from_encoded(bytes, &limits()).unwrap_or_else(|e| panic!("{bytes:02x?}: {e}"));
     assert_eq!(value.data(), data, "{bytes:02x?}");
     assert_eq!(value.as_bytes(), bytes);
-    // Each prefix is cut short, and says so.
+    // Each proper prefix fails as truncated.
     for len in 0..bytes.len() {
         assert!(
             matches!(Value::from_encoded(&bytes[..len], &limits()), Err(Fault::Truncated { .. })),
@@ -16,7 +16,7 @@ fn holds(bytes: &[u8], data: Data<'_>) {
             &bytes[..len]
         );
     }
-    // More bytes are more than one value.
+    // Trailing bytes are an error.
     let mut more = bytes.to_vec();
     more.push(0x40);
     assert_eq!(Value::from_encoded(&more, &limits()), Err(Fault::SizeMismatch));
@@ -137,7 +137,7 @@ fn part_1_6_22_list_sizes_must_add_up() {
     assert_eq!(fault(&[0xc0, 2, 2, 0x40]), Fault::CountTooLarge { count: 2, bytes: 1 });
     assert_eq!(fault(&[0xc0, 3, 1, 0x40, 0x40]), Fault::SizeMismatch);
     assert_eq!(fault(&[0xc0, 3, 0, 0x40, 0x40]), Fault::SizeMismatch);
-    // An element that reaches past its list, into bytes that are there.
+    // An element that extends past its list, although the input has enough bytes.
     assert!(matches!(fault(&[0xc0, 5, 2, 0xc0, 2, 1, 0x52, 7]), Fault::Truncated { .. }));
 }
 
@@ -173,7 +173,7 @@ fn part_1_6_24_array_has_one_constructor() {
     assert_eq!((array.len(), array.element_constructor(), array.descriptor()), (2, 0x70, None));
     assert_eq!(array.iter().collect::<Vec<_>>(), [Data::Uint(1), Data::Uint(2)]);
     assert_eq!(fault(&[0xe0, 11, 2, 0x70, 0, 0, 0, 1, 0, 0, 0, 2, 3]), Fault::SizeMismatch);
-    // Contents of elements are checked as those of single values.
+    // The contents of elements are validated like those of single values.
     assert_eq!(fault(&[0xe0, 3, 1, 0x56, 2]), Fault::BadBoolean(2));
     assert_eq!(fault(&[0xe0, 6, 1, 0x73, 0, 0, 0xdc, 0]), Fault::BadChar(0xdc00));
     assert_eq!(fault(&[0xe0, 4, 1, 0xa1, 1, 0xff]), Fault::BadUtf8);
@@ -271,7 +271,7 @@ fn part_1_4_multiple_is_null_one_value_or_an_array() {
     assert!(matches!(of(&wide), Err(DecodeError::Field { fault: Fault::Truncated { .. }, .. })));
     let wide = [&wide[..4], &[11], &wide[5..]].concat();
     assert_eq!(of(&wide).expect("wide"), ["ab"]);
-    // Null and an array without elements are the same: nothing, which this field may not be.
+    // Null and an empty array both mean no value, which this mandatory field forbids.
     for bytes in [&[0x40][..], &[0xe0, 2, 0, 0xa3]] {
         assert!(matches!(of(bytes), Err(DecodeError::Field { fault: Fault::Missing, .. })));
     }
@@ -302,7 +302,7 @@ fn part_1_6_22_long_lists_and_maps_are_written_wide() {
 
 #[test]
 fn part_1_6_22_the_widest_short_list_is_short() {
-    // Size 255 with its count: 254 bytes of elements.
+    // The size includes the count byte, so a size of 255 holds 254 bytes of elements.
     for (elements, code) in [(254, 0xc0), (255, 0xd0)] {
         let mut bytes = Vec::new();
         ValueWriter::list(&mut bytes, |list| (0..elements).for_each(|_| put_null(list.next())));
