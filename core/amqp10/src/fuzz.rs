@@ -15,16 +15,16 @@ pub fn value(bytes: &[u8]) {
     let limits = Limits::default();
     if let Ok((value, rest)) = Value::first(bytes, &limits) {
         assert_eq!(value.as_bytes().len() + rest.len(), bytes.len());
-        look_into(value.data(), Limits::MAX_DEPTH);
+        count_leaves(value.data(), Limits::MAX_DEPTH);
         assert_eq!(Value::from_encoded(value.as_bytes(), &limits), Ok(value));
     }
 }
 
 /// Visits everything nested in `data`, to at most `levels` further levels. Returns the number of leaves.
-fn look_into(data: Data<'_>, levels: u8) -> u64 {
+fn count_leaves(data: Data<'_>, levels: u8) -> u64 {
     let inside = |data| {
         assert!(levels > 0, "deeper than what was validated");
-        look_into(data, levels - 1)
+        count_leaves(data, levels - 1)
     };
     match data {
         Data::List(list) => {
@@ -92,15 +92,15 @@ pub fn message(bytes: &[u8]) {
         match body {
             BodySection::Data(_) => {}
             BodySection::Sequence(list) => {
-                look_into(Data::List(list), Limits::MAX_DEPTH);
+                count_leaves(Data::List(list), Limits::MAX_DEPTH);
             }
             BodySection::Value(value) => {
-                look_into(value.data(), Limits::MAX_DEPTH);
+                count_leaves(value.data(), Limits::MAX_DEPTH);
             }
         }
     }
     for map in [view.delivery_annotations(), view.message_annotations(), view.application_properties(), view.footer()] {
-        look_into(map.map_or(Data::Null, Data::Map), Limits::MAX_DEPTH);
+        count_leaves(map.map_or(Data::Null, Data::Map), Limits::MAX_DEPTH);
     }
     let properties = view.properties();
     assert_eq!(view.properties(), properties);

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_no_such_producers_and_nonsense_is_told() {
+    fn plain_producers_are_ignored_and_malformed_properties_are_reported() {
         assert_eq!(Opening::read(None), Ok(None));
         assert_eq!(Opening::read(map(&answer([7; 16], 1)[..]).filter(|_| false)), Ok(None));
         assert_eq!(

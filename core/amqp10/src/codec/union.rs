@@ -13,7 +13,7 @@ use super::generated::{
 use super::value::Value;
 
 /// Reads the descriptor at the cursor without advancing it. Also returns the position after the descriptor.
-fn look<'a>(cursor: &Cursor<'a>, what: &'static str) -> Result<(Descriptor<'a>, Cursor<'a>), DecodeError> {
+fn peek_descriptor<'a>(cursor: &Cursor<'a>, what: &'static str) -> Result<(Descriptor<'a>, Cursor<'a>), DecodeError> {
     let mut ahead = *cursor;
     let of = |fault| DecodeError::Value { what, fault };
     match ahead.u8().map_err(of)? {
@@ -61,7 +61,9 @@ impl<'a> Outcome<'a> {
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         // Check the descriptor first. A transactional state contains an outcome, so decoding it before refusing it
         // would allow unbounded nesting.
-        if let Some(code @ (Received::CODE | TransactionalState::CODE)) = state_code(look(cursor, "outcome")?.0) {
+        if let Some(code @ (Received::CODE | TransactionalState::CODE)) =
+            state_code(peek_descriptor(cursor, "outcome")?.0)
+        {
             return Err(not_an_outcome(code));
         }
         let state = DeliveryState::read(cursor, bounds)?;
@@ -181,7 +183,7 @@ impl<'a> DeliveryState<'a> {
     }
 
     fn read_any(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        let (descriptor, mut list) = look(cursor, "delivery state")?;
+        let (descriptor, mut list) = peek_descriptor(cursor, "delivery state")?;
         let state = match state_code(descriptor) {
             Some(Accepted::CODE) => {
                 Accepted::read_fields(&mut list, bounds)?;
@@ -307,7 +309,7 @@ pub enum AttachTarget<'a> {
 
 impl<'a> AttachTarget<'a> {
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        let (descriptor, mut list) = look(cursor, "target")?;
+        let (descriptor, mut list) = peek_descriptor(cursor, "target")?;
         let target = if descriptor.is(Target::CODE, Target::SYMBOL) {
             Self::Target(Target::read_fields(&mut list, bounds)?)
         } else if descriptor.is(Coordinator::CODE, Coordinator::SYMBOL) {
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn states_without_anything_of_any_length_are_short() {
+    fn states_without_unbounded_fields_are_short() {
         let received = Received { section_number: u32::MAX, section_offset: u64::MAX };
         for state in [DeliveryState::Accepted, DeliveryState::Released, DeliveryState::Received(received)] {
             let mut bytes = Vec::new();

@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 use super::emit::{Emit, Kind};
 use super::event::{DeliveryOutcome, Event, Fault, Told};
 use super::frame::{FrameWriter, MIN_MAX_FRAME_SIZE};
-use super::input::{Cut, Input};
+use super::input::{Extent, Input};
 use super::link::Links;
 use super::output::Chunks;
+use super::params::{ClientConfig, Misuse, ServerConfig};
 use super::session::Sessions;
-use super::terms::{ClientConfig, Misuse, ServerConfig};
 use super::timer::{Timer, Wait};
 use crate::codec::{
     Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER,
@@ -72,14 +72,14 @@ pub(crate) struct Settings {
 /// One AMQP 1.0 connection, as client or server. The [module documentation](super) shows how to drive it.
 #[derive(Debug)]
 pub struct Connection {
-    pub(crate) set: Settings,
+    pub(crate) settings: Settings,
     pub(crate) expect: Expect,
     /// Input is paused until the caller answers a SASL frame or the peer's `open`.
-    pub(crate) waiting: bool,
+    pub(crate) awaits_caller: bool,
     /// The connection has ended: nothing more is read or queued.
-    pub(crate) over: bool,
+    pub(crate) ended: bool,
     /// Frame boundaries are lost, so all further input is discarded.
-    deaf: bool,
+    discards_input: bool,
     pub(crate) sasl: super::sasl::Sasl,
     open_sent: bool,
     open_seen: bool,
@@ -156,13 +156,13 @@ impl Connection {
         conn
     }
 
-    fn new(set: Settings, timer: Timer) -> Self {
+    fn new(settings: Settings, timer: Timer) -> Self {
         Self {
-            set,
+            settings,
             expect: Expect::FirstHeader,
-            waiting: false,
-            over: false,
-            deaf: false,
+            awaits_caller: false,
+            ended: false,
+            discards_input: false,
             sasl: super::sasl::Sasl::default(),
             open_sent: false,
             open_seen: false,
@@ -194,22 +194,22 @@ impl Connection {
             self.outcomes = Vec::new();
         }
         if !input.fresh.is_empty() {
-            self.timer.heard(now_ms);
+            self.timer.on_input(now_ms);
         }
         loop {
             if let Some(emit) = self.pending.pop_front() {
-                return Ok(Some(emit.event(&[], &self.set.limits)));
+                return Ok(Some(emit.event(&[], &self.settings.limits)));
             }
-            if self.over || self.deaf {
+            if self.ended || self.discards_input {
                 input.drop_all(&mut self.taken);
                 return Ok(None);
             }
-            if self.waiting {
-                let held = input.hold(&mut self.taken);
-                if held > self.set.limits.held_bytes {
+            if self.awaits_caller {
+                let held = input.buffer_all(&mut self.taken);
+                if held > self.settings.limits.held_bytes {
                     let text = alloc::format!(
                         "received {held} bytes before the SASL outcome; the limit is {}",
-                        self.set.limits.held_bytes
+                        self.settings.limits.held_bytes
                     );
                     let fault = Fault::told("amqp:resource-limit-exceeded", text, Told::Silence);
                     return Err(self.fail(fault, now_ms));
@@ -219,32 +219,32 @@ impl Connection {
             let found = match self.expect {
                 Expect::FirstHeader | Expect::AmqpHeader => {
                     let wanted = self.expect;
-                    input.cut(&mut self.taken, |bytes| header_size(bytes, wanted, self.set.sasl))
+                    input.next_unit(&mut self.taken, |bytes| header_size(bytes, wanted, self.settings.sasl))
                 }
                 Expect::Sasl => {
-                    let limit = self.set.limits.sasl_frame_bytes;
-                    input.cut(&mut self.taken, |bytes| {
+                    let limit = self.settings.limits.sasl_frame_bytes;
+                    input.next_unit(&mut self.taken, |bytes| {
                         frame_size(bytes, limit, FrameKind::Sasl).map_err(|error| sasl_fault(&error))
                     })
                 }
                 Expect::Frames => {
                     let limit = if self.open_sent && self.open_seen {
-                        self.set.limits.frame_bytes
+                        self.settings.limits.frame_bytes
                     } else {
-                        self.set.limits.open_frame_bytes
+                        self.settings.limits.open_frame_bytes
                     };
-                    input.cut(&mut self.taken, |bytes| {
+                    input.next_unit(&mut self.taken, |bytes| {
                         frame_size(bytes, limit, FrameKind::Amqp).map_err(|error| decode_fault(&error))
                     })
                 }
             };
-            let cut: Cut<'_> = match found {
-                Ok(Some(cut)) => cut,
+            let extent: Extent<'_> = match found {
+                Ok(Some(extent)) => extent,
                 Ok(None) => return Ok(None),
-                Err(fault) => return self.fault(fault, input, now_ms),
+                Err(fault) => return self.fail_framing(fault, input, now_ms),
             };
             let step = {
-                let bytes = cut.bytes(input);
+                let bytes = extent.bytes(input);
                 match self.expect {
                     Expect::FirstHeader | Expect::AmqpHeader => self.on_header(bytes, now_ms).map(|()| None),
                     Expect::Sasl => self.on_sasl(bytes, now_ms),
@@ -253,16 +253,21 @@ impl Connection {
             };
             match step {
                 Ok(None) => {}
-                Ok(Some(emit)) => return Ok(Some(emit.event(cut.bytes(input), &self.set.limits))),
+                Ok(Some(emit)) => return Ok(Some(emit.event(extent.bytes(input), &self.settings.limits))),
                 Err(fault) => return Err(self.fail(fault, now_ms)),
             }
         }
     }
 
     /// Handles a framing error. Frame boundaries are lost, so no further input can be parsed.
-    fn fault<'i>(&mut self, fault: Fault, input: &mut Input<'_>, now_ms: u64) -> Result<Option<Event<'i>>, Fault> {
+    fn fail_framing<'i>(
+        &mut self,
+        fault: Fault,
+        input: &mut Input<'_>,
+        now_ms: u64,
+    ) -> Result<Option<Event<'i>>, Fault> {
         // The socket stays open for a while, so that the peer reads our `close` before it sees the end of the stream.
-        self.deaf = true;
+        self.discards_input = true;
         input.drop_all(&mut self.taken);
         if self.close_sent { Ok(None) } else { Err(self.fail(fault, now_ms)) }
     }
@@ -270,19 +275,19 @@ impl Connection {
     /// Queues the response to a connection error, and returns the error.
     fn fail(&mut self, fault: Fault, now_ms: u64) -> Fault {
         match fault.told {
-            Told::Silence => self.over = true,
+            Told::Silence => self.ended = true,
             Told::Header | Told::TlsHello => {
-                if self.set.server && !self.out.has_sent_amqp_header() {
+                if self.settings.server && !self.out.has_sent_amqp_header() {
                     let wanted =
                         if self.expect == Expect::FirstHeader { SASL_PROTOCOL_HEADER } else { PROTOCOL_HEADER };
                     self.out.header(&wanted);
                 }
-                self.over = true;
+                self.ended = true;
             }
             Told::Frame => {
                 let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
                 self.send_close(Some(&error));
-                self.timer.wait(now_ms, Wait::Close, self.set.close_ms);
+                self.timer.wait(now_ms, Wait::Close, self.settings.close_ms);
             }
         }
         fault
@@ -293,12 +298,12 @@ impl Connection {
         if self.close_sent {
             return;
         }
-        self.waiting = false;
+        self.awaits_caller = false;
         if !self.open_sent {
             // A peer may time out between its login and its protocol header.
             self.out.amqp_header();
             //= amqp10 2.4.3 (each side sends `open` before `close`)
-            let id = Arc::clone(&self.set.container_id);
+            let id = Arc::clone(&self.settings.container_id);
             let open = self.our_open(&Open { container_id: &id, ..Open::default() });
             self.out.frame(0, |out| open.encode(out));
             self.open_sent = true;
@@ -307,7 +312,7 @@ impl Connection {
         self.out.frame_with_error(0, error, |error, out| Close { error }.encode(out));
         self.close_sent = true;
         if self.close_seen {
-            self.over = true;
+            self.ended = true;
         }
     }
 
@@ -318,30 +323,30 @@ impl Connection {
             if bytes != PROTOCOL_HEADER {
                 return Err(wrong_header(bytes, "AMQP 1.0"));
             }
-            if self.expect == Expect::FirstHeader && self.set.server && !self.set.allow_bare {
+            if self.expect == Expect::FirstHeader && self.settings.server && !self.settings.allow_bare {
                 return Err(Fault::told("amqp:unauthorized-access", "SASL authentication is required", Told::Header));
             }
-            if self.expect == Expect::FirstHeader && !self.set.server && self.set.sasl {
+            if self.expect == Expect::FirstHeader && !self.settings.server && self.settings.sasl {
                 return Err(wrong_header(bytes, "SASL"));
             }
-            if self.set.server {
+            if self.settings.server {
                 self.out.amqp_header();
             }
             self.expect = Expect::Frames;
-            if self.set.open_ms > 0 {
-                self.timer.wait(now_ms, Wait::Open, self.set.open_ms);
+            if self.settings.open_ms > 0 {
+                self.timer.wait(now_ms, Wait::Open, self.settings.open_ms);
             } else if !self.sasl.has_succeeded() {
                 // Only a peer that has logged in may wait without a limit.
-                self.timer.wait(now_ms, Wait::Open, self.set.sasl_ms);
+                self.timer.wait(now_ms, Wait::Open, self.settings.sasl_ms);
             }
             return Ok(());
         }
-        if !self.set.sasl || (self.set.server && !self.sasl.has_mechanisms()) {
+        if !self.settings.sasl || (self.settings.server && !self.sasl.has_mechanisms()) {
             return Err(wrong_header(bytes, "AMQP 1.0"));
         }
         self.expect = Expect::Sasl;
-        self.timer.wait(now_ms, Wait::Sasl, self.set.sasl_ms);
-        if self.set.server {
+        self.timer.wait(now_ms, Wait::Sasl, self.settings.sasl_ms);
+        if self.settings.server {
             self.out.header(&SASL_PROTOCOL_HEADER);
             self.sasl.send_mechanisms(&mut self.out);
         }
@@ -361,12 +366,12 @@ impl Connection {
             && !self.close_sent
             && !self.close_seen
         {
-            return match Transfer::decode(body, &self.set.limits) {
+            return match Transfer::decode(body, &self.settings.limits) {
                 Ok((transfer, payload)) => self.on_transfer(header.channel, &transfer, payload, bytes, body),
                 Err(error) => Err(decode_fault(&error)),
             };
         }
-        let decoded = Performative::decode(body, &self.set.limits);
+        let decoded = Performative::decode(body, &self.settings.limits);
         if self.close_sent {
             //= amqp10 2.4.6 (after our `close` the peer's input is discarded until its own)
             return Ok(match decoded {
@@ -400,11 +405,11 @@ impl Connection {
             Performative::Open(_) => Err(Fault::new("amqp:illegal-state", "received a second open frame")),
             Performative::Close(_) => Ok(self.on_close(bytes, body)),
             Performative::Begin(begin) => {
-                let kind = self.sessions.on_begin(channel, &begin, &self.set, &mut self.out)?;
+                let kind = self.sessions.on_begin(channel, &begin, &self.settings, &mut self.out)?;
                 Ok(kind.map(|kind| Emit::framed(kind, bytes, body)))
             }
             Performative::End(_) => {
-                Ok(Some(Emit::framed(self.sessions.on_end(channel, &self.set.limits)?, bytes, body)))
+                Ok(Some(Emit::framed(self.sessions.on_end(channel, &self.settings.limits)?, bytes, body)))
             }
             Performative::Attach(attach) => self.on_attach(channel, &attach, bytes, body),
             Performative::Detach(detach) => self.on_detach(channel, &detach, bytes, body),
@@ -445,11 +450,11 @@ impl Connection {
         }
         self.out.set_max_frame(open.max_frame_size);
         self.sessions.set_peer_channel_max(open.channel_max);
-        self.timer.peer_idle(idle);
+        self.timer.set_peer_idle_timeout(idle);
         if self.open_sent {
             self.timer.opened(now_ms);
         } else {
-            self.waiting = true;
+            self.awaits_caller = true;
         }
         Ok(Some(Emit::framed(Kind::Opened, frame, body)))
     }
@@ -457,7 +462,7 @@ impl Connection {
     fn on_close(&mut self, frame: &[u8], body: &[u8]) -> Option<Emit> {
         self.close_seen = true;
         if self.close_sent {
-            self.over = true;
+            self.ended = true;
         }
         Some(Emit::framed(Kind::Closed { answered: self.close_sent }, frame, body))
     }
@@ -483,15 +488,15 @@ impl Connection {
     }
 
     fn open_within(&mut self, open: &Open<'_>, limit: u32, now_ms: u64) -> Result<(), Misuse> {
-        if self.open_sent || self.over {
+        if self.open_sent || self.ended {
             return Err(Misuse::WrongState);
         }
-        if self.set.server {
+        if self.settings.server {
             if self.expect != Expect::Frames {
                 return Err(Misuse::WrongState);
             }
         } else {
-            if self.set.sasl && !self.sasl.has_sent_init() {
+            if self.settings.sasl && !self.sasl.has_sent_init() {
                 return Err(Misuse::WrongState);
             }
             self.out.amqp_header();
@@ -503,7 +508,7 @@ impl Connection {
         }
         self.open_sent = true;
         if self.open_seen {
-            self.waiting = false;
+            self.awaits_caller = false;
             self.timer.opened(now_ms);
         }
         Ok(())
@@ -511,9 +516,9 @@ impl Connection {
 
     fn our_open<'a>(&self, open: &Open<'a>) -> Open<'a> {
         Open {
-            max_frame_size: self.set.limits.frame_bytes,
-            channel_max: self.set.limits.channel_max,
-            idle_time_out: Some(self.set.idle_ms).filter(|ms| *ms > 0),
+            max_frame_size: self.settings.limits.frame_bytes,
+            channel_max: self.settings.limits.channel_max,
+            idle_time_out: Some(self.settings.idle_ms).filter(|ms| *ms > 0),
             ..*open
         }
     }
@@ -527,19 +532,19 @@ impl Connection {
     /// [`Misuse::WrongState`] if the connection is already closed, or if no protocol header was exchanged. In the
     /// latter case, drop the connection.
     pub fn close(&mut self, error: Option<&Error<'_>>, now_ms: u64) -> Result<(), Misuse> {
-        if self.close_sent || self.over || !self.out.has_sent_amqp_header() {
+        if self.close_sent || self.ended || !self.out.has_sent_amqp_header() {
             return Err(Misuse::WrongState);
         }
         self.send_close(error);
-        if !self.over {
-            self.timer.wait(now_ms, Wait::Close, self.set.close_ms);
+        if !self.ended {
+            self.timer.wait(now_ms, Wait::Close, self.settings.close_ms);
         }
         Ok(())
     }
 
     /// Sends an empty frame, if the connection is open. A host that has forgotten the connection responds with a reset.
     pub fn heartbeat(&mut self) {
-        if self.usable() {
+        if self.accepts_commands() {
             self.out.frame(0, |_| {});
         }
     }
@@ -548,7 +553,7 @@ impl Connection {
     /// connection.
     #[must_use]
     pub fn wants_close(&self) -> bool {
-        self.over
+        self.ended
     }
 
     /// Returns whether to read from the socket. That is false while the caller must answer a SASL frame or `open`, and
@@ -556,7 +561,7 @@ impl Connection {
     /// replies to a peer that does not read would accumulate.
     #[must_use]
     pub fn wants_read(&self) -> bool {
-        !self.waiting && !self.over && self.out.len() < 2 * self.set.limits.output_bytes
+        !self.awaits_caller && !self.ended && self.out.len() < 2 * self.settings.limits.output_bytes
     }
 
     /// Returns whether the peer, a client, connected without SASL.
@@ -568,7 +573,7 @@ impl Connection {
     /// Returns the stage of the connection's life cycle.
     #[must_use]
     pub fn phase(&self) -> Phase {
-        if self.over {
+        if self.ended {
             Phase::Over
         } else if self.close_sent || self.close_seen {
             Phase::Closing
@@ -582,8 +587,8 @@ impl Connection {
     }
 
     /// Returns whether session and link commands are accepted.
-    pub(crate) fn usable(&self) -> bool {
-        self.open_sent && !self.close_sent && !self.over
+    pub(crate) fn accepts_commands(&self) -> bool {
+        self.open_sent && !self.close_sent && !self.ended
     }
 
     /// Returns the peer's `max-frame-size` in bytes, or 512 before its `open`.
@@ -594,25 +599,25 @@ impl Connection {
 
     /// Moves pending dispositions and flows to the output. Call it before writing.
     pub fn flush(&mut self, now_ms: u64) {
-        if self.usable() {
+        if self.accepts_commands() {
             self.flush_pending();
         }
         if self.out.take_wrote() {
-            self.timer.said(now_ms);
+            self.timer.on_output(now_ms);
         }
     }
 
     /// Moves pending dispositions and flows to the output, so that they precede whatever is sent next. [`Self::flush`]
     /// must still be called before writing.
     pub fn settle_now(&mut self) {
-        if self.usable() {
+        if self.accepts_commands() {
             self.flush_pending();
         }
     }
 
     /// Writes all pending dispositions, then all pending flows.
     fn flush_pending(&mut self) {
-        self.sessions.flush_dispositions(&self.set.limits, &mut self.out);
+        self.sessions.flush_dispositions(&self.settings.limits, &mut self.out);
         self.links.flush_flows(&mut self.sessions, &mut self.out);
         self.sessions.flush_flows(&mut self.out);
     }
@@ -674,7 +679,7 @@ impl Connection {
     /// Returns when [`Self::on_tick`] is due, on the clock of `now_ms`. Any activity may change the deadline.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        if self.over {
+        if self.ended {
             return None;
         }
         self.timer.deadline(self.open_sent && !self.close_sent, self.close_sent)
@@ -686,18 +691,18 @@ impl Connection {
     ///
     /// A timeout has expired. As with [`Self::next`], the response is queued.
     pub fn on_tick(&mut self, now_ms: u64) -> Result<(), Fault> {
-        if self.over {
+        if self.ended {
             return Ok(());
         }
         if let Some(fault) = self.timer.expired(now_ms, self.close_sent) {
             if self.close_sent {
                 // The peer has not answered our `close`, so there is nothing more to send.
-                self.over = true;
+                self.ended = true;
                 return Ok(());
             }
             return Err(self.fail(fault, now_ms));
         }
-        if self.open_sent && !self.close_sent && self.timer.must_speak(now_ms) && !self.out.wrote() {
+        if self.open_sent && !self.close_sent && self.timer.is_heartbeat_due(now_ms) && !self.out.wrote() {
             //= amqp10 2.4.5
             self.out.frame(0, |_| {});
         }

@@ -16,7 +16,7 @@ pub(crate) struct Deliveries<T> {
     ring: VecDeque<Option<T>>,
     /// The number of occupied slots in the ring.
     in_ring: usize,
-    strays: BTreeMap<u32, T>,
+    outliers: BTreeMap<u32, T>,
 }
 
 /// The number of empty slots that the ring may always have.
@@ -24,34 +24,34 @@ const SLACK: usize = 64;
 
 impl<T> Default for Deliveries<T> {
     fn default() -> Self {
-        Self { base: Serial(0), ring: VecDeque::new(), in_ring: 0, strays: BTreeMap::new() }
+        Self { base: Serial(0), ring: VecDeque::new(), in_ring: 0, outliers: BTreeMap::new() }
     }
 }
 
 impl<T> Deliveries<T> {
     /// Returns the number of deliveries.
     pub(crate) fn len(&self) -> usize {
-        self.in_ring + self.strays.len()
+        self.in_ring + self.outliers.len()
     }
 
-    fn place(&self, id: Serial) -> Option<usize> {
-        let place = id.since(self.base) as usize;
-        (place < self.ring.len()).then_some(place)
+    fn slot(&self, id: Serial) -> Option<usize> {
+        let slot = id.since(self.base) as usize;
+        (slot < self.ring.len()).then_some(slot)
     }
 
     /// Returns the delivery with this id.
     pub(crate) fn get(&self, id: Serial) -> Option<&T> {
-        match self.place(id) {
-            Some(place) if self.ring[place].is_some() => self.ring[place].as_ref(),
-            _ => self.strays.get(&id.0),
+        match self.slot(id) {
+            Some(slot) if self.ring[slot].is_some() => self.ring[slot].as_ref(),
+            _ => self.outliers.get(&id.0),
         }
     }
 
     /// Returns the delivery with this id for modification.
     pub(crate) fn get_mut(&mut self, id: Serial) -> Option<&mut T> {
-        match self.place(id) {
-            Some(place) if self.ring[place].is_some() => self.ring[place].as_mut(),
-            _ => self.strays.get_mut(&id.0),
+        match self.slot(id) {
+            Some(slot) if self.ring[slot].is_some() => self.ring[slot].as_mut(),
+            _ => self.outliers.get_mut(&id.0),
         }
     }
 
@@ -65,32 +65,32 @@ impl<T> Deliveries<T> {
         let end = self.base.plus(u32::try_from(self.ring.len()).unwrap_or(u32::MAX));
         let gap = id.since(end) as usize;
         if id.before(end) {
-            self.strays.insert(id.0, value);
+            self.outliers.insert(id.0, value);
             return;
         }
         if gap > SLACK {
             // Pre-settled deliveries have used the ids in between, or the peer has skipped them, so the ring restarts
             // here. Each delivery moves to the tree at most once.
-            self.ring_to_strays(0);
+            self.ring_to_outliers(0);
             self.base = id;
         } else {
             self.ring.extend(core::iter::repeat_with(|| None).take(gap));
         }
         self.ring.push_back(Some(value));
         self.in_ring += 1;
-        self.tighten();
+        self.compact();
     }
 
     /// Removes a delivery and returns it.
     pub(crate) fn remove(&mut self, id: Serial) -> Option<T> {
-        let from_ring = self.place(id).and_then(|place| self.ring[place].take());
+        let from_ring = self.slot(id).and_then(|slot| self.ring[slot].take());
         match from_ring {
             Some(value) => {
                 self.in_ring -= 1;
-                self.tighten();
+                self.compact();
                 Some(value)
             }
-            None => self.strays.remove(&id.0),
+            None => self.outliers.remove(&id.0),
         }
     }
 
@@ -99,40 +99,40 @@ impl<T> Deliveries<T> {
     /// deliveries, not on the width of the range.
     pub(crate) fn visit(&mut self, first: Serial, last: Serial, mut keep: impl FnMut(Serial, &mut T) -> bool) {
         // Outliers go first, because compacting the ring turns visited deliveries into outliers.
-        if !self.strays.is_empty() {
+        if !self.outliers.is_empty() {
             if first.0 <= last.0 {
-                self.visit_strays(first.0, last.0, &mut keep);
+                self.visit_outliers(first.0, last.0, &mut keep);
             } else {
-                self.visit_strays(first.0, u32::MAX, &mut keep);
-                self.visit_strays(0, last.0, &mut keep);
+                self.visit_outliers(first.0, u32::MAX, &mut keep);
+                self.visit_outliers(0, last.0, &mut keep);
             }
         }
         let start = i64::from(first.distance(self.base));
         let end = start + i64::from(last.since(first));
-        let places = i64::try_from(self.ring.len()).unwrap_or(i64::MAX);
+        let slots = i64::try_from(self.ring.len()).unwrap_or(i64::MAX);
         let mut removed = false;
-        for place in start.max(0)..(end + 1).min(places) {
-            let place = usize::try_from(place).unwrap_or(0);
-            let id = self.base.plus(u32::try_from(place).unwrap_or(0));
-            if let Some(value) = self.ring[place].as_mut()
+        for slot in start.max(0)..(end + 1).min(slots) {
+            let slot = usize::try_from(slot).unwrap_or(0);
+            let id = self.base.plus(u32::try_from(slot).unwrap_or(0));
+            if let Some(value) = self.ring[slot].as_mut()
                 && !keep(id, value)
             {
-                self.ring[place] = None;
+                self.ring[slot] = None;
                 self.in_ring -= 1;
                 removed = true;
             }
         }
         if removed {
-            self.tighten();
+            self.compact();
         }
     }
 
-    fn visit_strays(&mut self, from: u32, to: u32, keep: &mut impl FnMut(Serial, &mut T) -> bool) {
+    fn visit_outliers(&mut self, from: u32, to: u32, keep: &mut impl FnMut(Serial, &mut T) -> bool) {
         let mut at = from;
-        while let Some((id, value)) = self.strays.range_mut(at..=to).next() {
+        while let Some((id, value)) = self.outliers.range_mut(at..=to).next() {
             let id = *id;
             if !keep(Serial(id), value) {
-                self.strays.remove(&id);
+                self.outliers.remove(&id);
             }
             match id.checked_add(1) {
                 Some(next) if next <= to => at = next,
@@ -143,35 +143,35 @@ impl<T> Deliveries<T> {
 
     /// Removes the deliveries for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(Serial, &mut T) -> bool) {
-        for place in 0..self.ring.len() {
-            let id = self.base.plus(u32::try_from(place).unwrap_or(0));
-            if let Some(value) = self.ring[place].as_mut()
+        for slot in 0..self.ring.len() {
+            let id = self.base.plus(u32::try_from(slot).unwrap_or(0));
+            if let Some(value) = self.ring[slot].as_mut()
                 && !keep(id, value)
             {
-                self.ring[place] = None;
+                self.ring[slot] = None;
                 self.in_ring -= 1;
             }
         }
-        self.strays.retain(|id, value| keep(Serial(*id), value));
-        self.tighten();
+        self.outliers.retain(|id, value| keep(Serial(*id), value));
+        self.compact();
     }
 
     fn pop_front(&mut self) {
         let id = self.base.take();
         if let Some(Some(value)) = self.ring.pop_front() {
             self.in_ring -= 1;
-            self.strays.insert(id.0, value);
+            self.outliers.insert(id.0, value);
         }
     }
 
-    fn ring_to_strays(&mut self, leave: usize) {
+    fn ring_to_outliers(&mut self, leave: usize) {
         while self.ring.len() > leave {
             self.pop_front();
         }
     }
 
     /// Drops empty slots at the front of the ring. Old deliveries that keep many empty slots alive move to the tree.
-    fn tighten(&mut self) {
+    fn compact(&mut self) {
         while let Some(None) = self.ring.front() {
             self.pop_front();
         }

@@ -176,7 +176,7 @@ impl Emit {
     /// Builds the event. `frame` must be the frame that caused it.
     pub(crate) fn event<'i>(self, frame: &'i [u8], limits: &Limits) -> Event<'i> {
         /// Decodes a performative that has already been decoded successfully.
-        macro_rules! again {
+        macro_rules! decode_again {
             ($of:ident, $body:expr) => {
                 $of::decode($body, limits).expect("decoded before the event was made").0
             };
@@ -184,18 +184,18 @@ impl Emit {
         let body = self.body.get(frame);
         match self.kind {
             Kind::SaslInit => {
-                let init = again!(SaslInit, body);
+                let init = decode_again!(SaslInit, body);
                 Event::SaslInit {
                     mechanism: init.mechanism,
                     initial_response: init.initial_response,
                     hostname: init.hostname,
                 }
             }
-            Kind::SaslResponse => Event::SaslResponse(again!(SaslResponse, body).response),
+            Kind::SaslResponse => Event::SaslResponse(decode_again!(SaslResponse, body).response),
             Kind::SaslMechanisms => Event::SaslMechanisms(MechanismsFrame::new(body, limits)),
-            Kind::SaslChallenge => Event::SaslChallenge(again!(SaslChallenge, body).challenge),
+            Kind::SaslChallenge => Event::SaslChallenge(decode_again!(SaslChallenge, body).challenge),
             Kind::SaslOutcome => {
-                let outcome = again!(SaslOutcome, body);
+                let outcome = decode_again!(SaslOutcome, body);
                 Event::SaslOutcome { code: outcome.code, additional_data: outcome.additional_data }
             }
             Kind::Opened => Event::Opened(OpenFrame::new(body, limits)),
@@ -203,7 +203,7 @@ impl Emit {
                 Event::SessionBegun { session, by_peer, frame: BeginFrame::new(body, limits) }
             }
             Kind::SessionEnded { session, token, answered } => {
-                Event::SessionEnded { session, token, error: again!(End, body).error, answered }
+                Event::SessionEnded { session, token, error: decode_again!(End, body).error, answered }
             }
             Kind::SessionFailed { session, token, fault } => Event::SessionFailed { session, token, fault },
             Kind::Attach { session, link, token, role, answer, refused, stolen } => Event::Attach(AttachEvent {
@@ -217,7 +217,7 @@ impl Emit {
                 frame: AttachFrame::new(body, limits),
             }),
             Kind::Detached { link, token, answered, midway } => {
-                let detach = again!(Detach, body);
+                let detach = decode_again!(Detach, body);
                 Event::Detached { link, token, closed: detach.closed, error: detach.error, answered, midway }
             }
             Kind::LinkFailed { link, token, fault } => Event::LinkFailed { link, token, fault },
@@ -255,14 +255,14 @@ impl Emit {
                         let state = TransactionalState { txn_id: id.get(frame), outcome: None };
                         Some(DeliveryState::Transactional(state))
                     }
-                    TransferState::Other => again!(Transfer, body).state,
+                    TransferState::Other => decode_again!(Transfer, body).state,
                 },
                 payload: t.payload.get(frame),
             }),
             Kind::Disposition { session, ours, count } => {
-                Event::Disposition { session, ours, state: again!(Disposition, body).state, count }
+                Event::Disposition { session, ours, state: decode_again!(Disposition, body).state, count }
             }
-            Kind::Closed { answered } => Event::Closed { error: again!(Close, body).error, answered },
+            Kind::Closed { answered } => Event::Closed { error: decode_again!(Close, body).error, answered },
         }
     }
 }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::output::{Chunks, Output, SHARE_FROM_BYTES};
-use super::terms::Piece;
+use super::params::Piece;
 use crate::codec::{Error, FrameHeader, FrameKind, PROTOCOL_HEADER, Transfer};
 
 /// The frame size that every peer must accept.

@@ -15,7 +15,7 @@ use crate::limits::Limits;
 
 /// The simulated caller: the ids that it has seen, and its random state.
 struct Caller {
-    dice: u64,
+    random: u64,
     links: Vec<LinkId>,
     sessions: Vec<SessionId>,
     deliveries: Vec<(LinkId, u32)>,
@@ -25,8 +25,8 @@ struct Caller {
 
 impl Caller {
     fn roll(&mut self, sides: u64) -> u64 {
-        self.dice = self.dice.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (self.dice >> 33) % sides
+        self.random = self.random.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        (self.random >> 33) % sides
     }
 
     /// Answers an event, or ignores it.
@@ -216,7 +216,7 @@ pub fn connection(data: &[u8]) {
         conn
     };
     let mut caller = Caller {
-        dice: u64::from(first),
+        random: u64::from(first),
         links: Vec::new(),
         sessions: Vec::new(),
         deliveries: Vec::new(),

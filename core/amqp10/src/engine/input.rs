@@ -19,12 +19,12 @@ const KEEP_BYTES: usize = 4096;
 
 /// The location of one frame. Offsets into `partial` include the `taken` bytes at its front that are already consumed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Cut<'b> {
+pub(crate) enum Extent<'b> {
     Fresh(&'b [u8]),
     Partial { from: usize, to: usize },
 }
 
-impl<'b> Cut<'b> {
+impl<'b> Extent<'b> {
     /// The bytes of the frame.
     pub(crate) fn bytes<'i>(self, input: &'i Input<'b>) -> &'i [u8] {
         match self {
@@ -38,11 +38,11 @@ impl<'b> Input<'b> {
     /// Returns the next complete unit, or buffers an incomplete one in `partial`. `size_of` reads the size from the
     /// unit's first bytes, and returns `None` if it needs more. Its error is returned at once, so an invalid unit is
     /// never buffered.
-    pub(crate) fn cut<E>(
+    pub(crate) fn next_unit<E>(
         &mut self,
         taken: &mut usize,
         mut size_of: impl FnMut(&[u8]) -> Result<Option<usize>, E>,
-    ) -> Result<Option<Cut<'b>>, E> {
+    ) -> Result<Option<Extent<'b>>, E> {
         if *taken == self.partial.len() {
             *taken = 0;
             self.partial.clear();
@@ -56,7 +56,7 @@ impl<'b> Input<'b> {
             {
                 let (frame, rest) = self.fresh.split_at(size);
                 self.fresh = rest;
-                return Ok(Some(Cut::Fresh(frame)));
+                return Ok(Some(Extent::Fresh(frame)));
             }
             self.partial.extend_from_slice(self.fresh);
             self.fresh = &[];
@@ -68,7 +68,7 @@ impl<'b> Input<'b> {
                 Some(size) if size <= held => {
                     let from = *taken;
                     *taken += size;
-                    return Ok(Some(Cut::Partial { from, to: *taken }));
+                    return Ok(Some(Extent::Partial { from, to: *taken }));
                 }
                 Some(size) => size - held,
                 // Eight bytes are always enough to know the size.
@@ -88,7 +88,7 @@ impl<'b> Input<'b> {
     }
 
     /// Moves `fresh` to `partial` for later, and returns the number of buffered bytes.
-    pub(crate) fn hold(&mut self, taken: &mut usize) -> usize {
+    pub(crate) fn buffer_all(&mut self, taken: &mut usize) -> usize {
         if *taken > 0 {
             self.partial.drain(..*taken);
             *taken = 0;
@@ -128,8 +128,8 @@ mod tests {
             let mut units = 0;
             for fresh in stream.chunks(step) {
                 let mut input = Input { partial: &mut partial, fresh };
-                while let Some(cut) = input.cut(&mut taken, size_of).unwrap() {
-                    got.extend_from_slice(cut.bytes(&input));
+                while let Some(extent) = input.next_unit(&mut taken, size_of).unwrap() {
+                    got.extend_from_slice(extent.bytes(&input));
                     units += 1;
                 }
                 assert!(input.fresh.is_empty());
@@ -146,10 +146,10 @@ mod tests {
         let fresh = [2, 2, 3, 3, 3, 4];
         let mut input = Input { partial: &mut partial, fresh: &fresh };
         for want in [&fresh[..2], &fresh[2..5]] {
-            let cut = input.cut(&mut taken, size_of).unwrap().unwrap();
-            assert!(core::ptr::eq(cut.bytes(&input), want));
+            let extent = input.next_unit(&mut taken, size_of).unwrap().unwrap();
+            assert!(core::ptr::eq(extent.bytes(&input), want));
         }
-        assert!(input.cut(&mut taken, size_of).unwrap().is_none());
+        assert!(input.next_unit(&mut taken, size_of).unwrap().is_none());
         assert_eq!(partial, [4]);
     }
 
@@ -157,15 +157,15 @@ mod tests {
     fn held_bytes_are_cut_later() {
         let (mut partial, mut taken) = (Vec::new(), 0);
         let mut input = Input { partial: &mut partial, fresh: &[1, 2, 2, 3, 3] };
-        assert!(input.cut(&mut taken, size_of).unwrap().is_some());
-        assert_eq!(input.hold(&mut taken), 4);
-        let cut = input.cut(&mut taken, size_of).unwrap().unwrap();
-        assert_eq!(cut.bytes(&input), [2, 2]);
+        assert!(input.next_unit(&mut taken, size_of).unwrap().is_some());
+        assert_eq!(input.buffer_all(&mut taken), 4);
+        let extent = input.next_unit(&mut taken, size_of).unwrap().unwrap();
+        assert_eq!(extent.bytes(&input), [2, 2]);
         input.fresh = &[3, 0];
-        let cut = input.cut(&mut taken, size_of).unwrap().unwrap();
-        assert_eq!(cut.bytes(&input), [3, 3, 3]);
-        assert_eq!(input.cut(&mut taken, size_of).unwrap_err(), 0);
+        let extent = input.next_unit(&mut taken, size_of).unwrap().unwrap();
+        assert_eq!(extent.bytes(&input), [3, 3, 3]);
+        assert_eq!(input.next_unit(&mut taken, size_of).unwrap_err(), 0);
         input.drop_all(&mut taken);
-        assert!(input.cut(&mut taken, size_of).unwrap().is_none());
+        assert!(input.next_unit(&mut taken, size_of).unwrap().is_none());
     }
 }

@@ -16,8 +16,8 @@ use self::transfer::Incoming;
 use super::connection::Connection;
 use super::emit::{Emit, Kind};
 use super::event::Fault;
+use super::params::{LinkReply, Misuse};
 use super::serial::Serial;
-use super::terms::{LinkReply, Misuse};
 use super::unsettled::Outcomes;
 use super::{LinkId, SessionId};
 use crate::codec::{Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, SenderSettleMode, Source};
@@ -26,9 +26,9 @@ use crate::codec::{Attach, Detach, Error, Flow, Map, ReceiverSettleMode, Role, S
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkState {
     /// We have sent our `attach` and await the peer's.
-    Asking,
+    AttachSent,
     /// The peer's `attach` has arrived, and the caller has not answered it yet.
-    Asked,
+    AttachReceived,
     /// Both sides have sent their `attach`.
     Attached,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Link {
     /// Whether a drain is in progress: the peer's if we send, ours if we receive.
     drain: bool,
     /// Receiver: whether a `flow` with `drain` has been sent.
-    drain_told: bool,
+    drain_sent: bool,
     /// Sender: deliveries that could be sent, a hint for the peer.
     available: u32,
     /// Receiver: the delivery-count at which the latest credit ends.
@@ -93,7 +93,7 @@ impl Link {
             session,
             role,
             name,
-            state: LinkState::Asked,
+            state: LinkState::AttachReceived,
             handle,
             peer_handle: None,
             detach_sent: None,
@@ -108,7 +108,7 @@ impl Link {
             delivery_count: Serial(0),
             credit: 0,
             drain: false,
-            drain_told: false,
+            drain_sent: false,
             available: 0,
             granted_to: Serial(0),
             limit: Serial(0),
@@ -141,7 +141,7 @@ impl Link {
         }
     }
 
-    fn takes_source(&mut self, source: Option<&Source<'_>>) {
+    fn apply_source(&mut self, source: Option<&Source<'_>>) {
         if self.role == Role::Sender {
             self.outcomes = source.map(Outcomes::of).unwrap_or_default();
         }
@@ -157,7 +157,7 @@ impl Link {
     }
 
     /// Neither side has detached and both have attached.
-    fn live(&self) -> bool {
+    fn is_live(&self) -> bool {
         self.state == LinkState::Attached && self.detach_sent.is_none() && self.detach_seen.is_none()
     }
 
@@ -171,16 +171,16 @@ impl Link {
 
     /// Receiver: returns true once per drain, when the peer has been asked to drain and no credit is left.
     fn drain_answered(&mut self) -> bool {
-        let answered = self.drain && self.drain_told && self.credit_left() == 0;
+        let answered = self.drain && self.drain_sent && self.credit_left() == 0;
         if answered {
             self.drain = false;
-            self.drain_told = false;
+            self.drain_sent = false;
         }
         answered
     }
 
     /// Returns whether a multi-frame delivery is in progress. The link's `flow` must wait for its end.
-    fn midway(&self) -> bool {
+    fn is_mid_delivery(&self) -> bool {
         self.incoming.is_some() || self.outgoing.as_ref().is_some_and(Outgoing::begun)
     }
 
@@ -203,7 +203,7 @@ impl Link {
                 // The delivery-count is unknown before the peer's `attach`, and must then be null (2.7.4).
                 flow.delivery_count = self.peer_handle.map(|_| self.delivery_count.0);
                 flow.drain = self.drain;
-                self.drain_told = self.drain;
+                self.drain_sent = self.drain;
                 if self.granted_to.after(self.limit) {
                     self.limit = self.granted_to;
                 }
@@ -215,7 +215,7 @@ impl Link {
 impl Connection {
     /// Returns a link that still accepts commands.
     fn usable_link(&mut self, id: LinkId) -> Result<&mut Link, Misuse> {
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
         let link = self.links.get_mut(id).ok_or(Misuse::NoLink)?;
@@ -296,16 +296,16 @@ impl Connection {
     ///
     /// [`Misuse::NotOpen`], [`Misuse::NoSession`], [`Misuse::NameInUse`], [`Misuse::Full`], [`Misuse::FrameTooSmall`].
     pub fn attach(&mut self, session: SessionId, attach: &Attach<'_>, token: u64) -> Result<LinkId, Misuse> {
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
-        let holder = self.sessions.get_mut(session).filter(|session| !session.is_ending()).ok_or(Misuse::NoSession)?;
+        let owner = self.sessions.get_mut(session).filter(|session| !session.is_ending()).ok_or(Misuse::NoSession)?;
         if self.links.by_name(attach.role, attach.name).is_some() {
             return Err(Misuse::NameInUse);
         }
-        let link = self.links.insert(holder, attach.role, attach.name, &self.set.limits).ok_or(Misuse::Full)?;
+        let link = self.links.insert(owner, attach.role, attach.name, &self.settings.limits).ok_or(Misuse::Full)?;
         link.token = token;
-        link.state = LinkState::Asking;
+        link.state = LinkState::AttachSent;
         link.had_terminus = match attach.role {
             Role::Sender => attach.target.is_some(),
             Role::Receiver => attach.source.is_some(),
@@ -313,7 +313,7 @@ impl Connection {
         link.snd_mode = attach.snd_settle_mode;
         link.rcv_mode = attach.rcv_settle_mode;
         link.our_max = attach.max_message_size.unwrap_or(0);
-        link.takes_source(attach.source.as_ref());
+        link.apply_source(attach.source.as_ref());
         let (id, initial_delivery_count) = (link.id, (attach.role == Role::Sender).then_some(0));
         let ours = Attach { handle: link.handle, initial_delivery_count, ..*attach };
         self.send_attach(session, &ours).map(|()| id)
@@ -344,14 +344,14 @@ impl Connection {
     /// [`Misuse::FrameTooSmall`].
     pub fn accept_link(&mut self, link: LinkId, reply: &LinkReply<'_>) -> Result<(), Misuse> {
         let ours = self.usable_link(link)?;
-        if ours.state != LinkState::Asked || ours.detach_seen.is_some() {
+        if ours.state != LinkState::AttachReceived || ours.detach_seen.is_some() {
             return Err(Misuse::WrongState);
         }
         ours.state = LinkState::Attached;
         ours.snd_mode = reply.snd_settle_mode.unwrap_or(ours.snd_mode);
         ours.rcv_mode = reply.rcv_settle_mode.unwrap_or(ours.rcv_mode);
         ours.our_max = reply.max_message_size;
-        ours.takes_source(reply.source.as_ref());
+        ours.apply_source(reply.source.as_ref());
         let name = Arc::clone(&ours.name);
         let session = ours.session;
         let attach = Attach {
@@ -383,7 +383,7 @@ impl Connection {
     ///
     //= amqp10 2.6.3
     pub fn refuse_link(&mut self, link: LinkId, error: &Error<'_>) -> Result<(), Misuse> {
-        if self.usable_link(link)?.state != LinkState::Asked {
+        if self.usable_link(link)?.state != LinkState::AttachReceived {
             return Err(Misuse::WrongState);
         }
         self.send_detach(link, true, Some(error));
@@ -421,7 +421,7 @@ impl Connection {
     fn send_detach(&mut self, id: LinkId, closed: bool, error: Option<&Error<'_>>) {
         let Some(link) = self.links.get_mut(id) else { return };
         let (session, handle, role) = (link.session, link.handle, link.role);
-        if link.state == LinkState::Asked {
+        if link.state == LinkState::AttachReceived {
             // Even a refusal must state the sender's initial delivery-count (2.7.3).
             let name = Arc::clone(&link.name);
             link.state = LinkState::Attached;
@@ -440,7 +440,7 @@ impl Connection {
         }
         let (Some(link), Some(session)) = (self.links.get_mut(id), self.sessions.get_mut(session)) else { return };
         //= ^ dispositions go out before our `detach`, never after
-        session.flush_dispositions(&self.set.limits, &mut self.out);
+        session.flush_dispositions(&self.settings.limits, &mut self.out);
         link.detach_sent = Some(closed);
         if let Some(partial) = link.incoming.take() {
             session.unsettled.remove_incoming(partial.id);
@@ -454,7 +454,7 @@ impl Connection {
         self.out.frame_with_error(session.channel(), error, |error, out| Detach { handle, closed, error }.encode(out));
         if link.detach_seen.is_some() {
             self.links.remove(id, session);
-        } else if link.state != LinkState::Asking {
+        } else if link.state != LinkState::AttachSent {
             self.links.release_name(id);
         }
     }
@@ -487,15 +487,15 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let Some(holder) = self.sessions.recipient(channel, "attach", &self.set.limits)? else { return Ok(None) };
-        let (session, handle) = (holder.id(), attach.handle);
-        if handle > self.set.limits.handle_max {
+        let Some(owner) = self.sessions.recipient(channel, "attach", &self.settings.limits)? else { return Ok(None) };
+        let (session, handle) = (owner.id(), attach.handle);
+        if handle > self.settings.limits.handle_max {
             return Err(Fault::new(
                 "amqp:connection:framing-error",
-                format!("attach on handle {handle} exceeds the handle-max of {}", self.set.limits.handle_max),
+                format!("attach on handle {handle} exceeds the handle-max of {}", self.settings.limits.handle_max),
             ));
         }
-        if holder.peer_handles.get(handle).is_some() {
+        if owner.peer_handles.get(handle).is_some() {
             return Err(Fault::new(
                 "amqp:session:handle-in-use",
                 format!("attach on handle {handle}, which is already in use"),
@@ -506,11 +506,11 @@ impl Connection {
             Role::Receiver => Role::Sender,
         };
         let known = self.links.by_name(role, attach.name);
-        let answers = |link: &Link| link.state == LinkState::Asking && link.session == session;
+        let answers = |link: &Link| link.state == LinkState::AttachSent && link.session == session;
         if let Some(id) = known
             && self.links.get(id).is_some_and(answers)
         {
-            holder.peer_handles.insert(handle, id);
+            owner.peer_handles.insert(handle, id);
             return Ok(self.on_answer(id, attach, frame, body));
         }
         let stolen = known;
@@ -518,24 +518,24 @@ impl Connection {
             self.send_detach(old, true, Some(&STOLEN));
             self.links.release_name(old);
         }
-        let Some(holder) = self.sessions.get_mut(session) else { return Ok(None) };
-        let Some(link) = self.links.insert(holder, role, attach.name, &self.set.limits) else {
+        let Some(owner) = self.sessions.get_mut(session) else { return Ok(None) };
+        let Some(link) = self.links.insert(owner, role, attach.name, &self.settings.limits) else {
             let text = format!("the connection has reached its limit of {} links", self.links.len());
             return Ok(self.fail_session(session, Fault::new("amqp:resource-limit-exceeded", text)));
         };
         let id = link.id;
-        holder.peer_handles.insert(handle, id);
+        owner.peer_handles.insert(handle, id);
         link.snd_mode = attach.snd_settle_mode;
         link.rcv_mode = attach.rcv_settle_mode;
         link.peer_attached(attach);
         if role == Role::Receiver && attach.initial_delivery_count.is_none() {
             // The link is refused without an event for the caller.
-            let text = format!("attach of sender \"{}\" must set initial-delivery-count", shown(attach.name));
+            let text = format!("attach of sender \"{}\" must set initial-delivery-count", clip_name(attach.name));
             self.fail_link(id, Fault::new("amqp:invalid-field", text));
             return Ok(None);
         }
-        if attach.name.len() > self.set.limits.link_name_bytes {
-            let (len, limit) = (attach.name.len(), self.set.limits.link_name_bytes);
+        if attach.name.len() > self.settings.limits.link_name_bytes {
+            let (len, limit) = (attach.name.len(), self.settings.limits.link_name_bytes);
             let text = format!("link name must be at most {limit} bytes, got {len}");
             self.fail_link(id, Fault::new("amqp:resource-limit-exceeded", text));
             if let Some(link) = self.links.get_mut(id) {
@@ -568,7 +568,7 @@ impl Connection {
             return None;
         }
         if role == Role::Receiver && attach.initial_delivery_count.is_none() && !refused {
-            let text = format!("attach of sender \"{}\" must set initial-delivery-count", shown(attach.name));
+            let text = format!("attach of sender \"{}\" must set initial-delivery-count", clip_name(attach.name));
             return self.fail_link(id, Fault::new("amqp:invalid-field", text));
         }
         if due && !refused {
@@ -586,7 +586,7 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "detach", &self.set.limits)? else { return Ok(None) };
+        let Some(session) = self.sessions.recipient(channel, "detach", &self.settings.limits)? else { return Ok(None) };
         let id = match (session.link_on(detach.handle, "detach"), session.id()) {
             (Ok(id), _) => id,
             (Err(fault), session) => return Ok(self.fail_session(session, fault)),
@@ -616,7 +616,7 @@ const STOLEN: Error<'static> = Error {
 };
 
 /// Shortens a peer's link name for an error description.
-fn shown(name: &str) -> &str {
+fn clip_name(name: &str) -> &str {
     match name.char_indices().nth(64) {
         Some((end, _)) => &name[..end],
         None => name,

@@ -75,6 +75,7 @@ pub mod fuzz;
 mod input;
 mod link;
 mod output;
+mod params;
 mod ranges;
 mod sasl;
 mod serial;
@@ -82,7 +83,6 @@ mod session;
 mod settle;
 mod slab;
 mod tags;
-mod terms;
 mod timer;
 mod unsettled;
 
@@ -93,8 +93,8 @@ pub use event::{
 };
 pub use input::Input;
 pub use output::{Chunks, SHARE_FROM_BYTES};
+pub use params::{ClientConfig, LinkReply, Misuse, Piece, SendParams, Sent, ServerConfig};
 pub use serial::Serial;
-pub use terms::{ClientConfig, LinkReply, Misuse, Piece, SendParams, Sent, ServerConfig};
 
 /// Identifies a session of one connection. The id of an ended session is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

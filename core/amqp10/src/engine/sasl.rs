@@ -8,7 +8,7 @@ use super::connection::{Connection, Expect, sasl_fault};
 use super::emit::{Emit, Kind};
 use super::event::{Fault, Told};
 use super::frame::FrameWriter;
-use super::terms::Misuse;
+use super::params::Misuse;
 use super::timer::Wait;
 use crate::codec::{
     FrameHeader, FrameKind, SaslChallenge, SaslCode, SaslInit, SaslMechanisms, SaslOutcome, SaslPerformative,
@@ -51,7 +51,7 @@ impl Sasl {
 }
 
 #[cold]
-fn out_of_turn(name: &str) -> Fault {
+fn unexpected_frame(name: &str) -> Fault {
     Fault::told("amqp:illegal-state", alloc::format!("SASL: unexpected {name} frame"), Told::Silence)
 }
 
@@ -75,29 +75,29 @@ impl Connection {
         };
         let body = header.body(frame);
         //= amqp10 5.3.1 (exactly one body, never empty)
-        let performative = SaslPerformative::decode(body, &self.set.limits).map_err(|error| sasl_fault(&error))?;
+        let performative = SaslPerformative::decode(body, &self.settings.limits).map_err(|error| sasl_fault(&error))?;
         let begun = self.sasl.begun;
-        let kind = match (&performative, self.set.server) {
+        let kind = match (&performative, self.settings.server) {
             (SaslPerformative::SaslInit(_), true) if !begun => {
                 self.sasl.begun = true;
-                self.waiting = true;
+                self.awaits_caller = true;
                 Kind::SaslInit
             }
             (SaslPerformative::SaslResponse(_), true) if begun => {
-                self.waiting = true;
+                self.awaits_caller = true;
                 Kind::SaslResponse
             }
             (SaslPerformative::SaslMechanisms(_), false) if !begun => {
                 self.sasl.begun = true;
-                self.waiting = !self.sasl.init_sent;
+                self.awaits_caller = !self.sasl.init_sent;
                 Kind::SaslMechanisms
             }
             (SaslPerformative::SaslChallenge(_), false) if begun && self.sasl.init_sent => {
                 self.sasl.rounds = self.sasl.rounds.saturating_add(1);
-                if self.sasl.rounds > self.set.limits.sasl_rounds {
-                    return Err(too_many_rounds(self.set.limits.sasl_rounds));
+                if self.sasl.rounds > self.settings.limits.sasl_rounds {
+                    return Err(too_many_rounds(self.settings.limits.sasl_rounds));
                 }
-                self.waiting = true;
+                self.awaits_caller = true;
                 Kind::SaslChallenge
             }
             (SaslPerformative::SaslOutcome(outcome), false) if begun && self.sasl.init_sent => {
@@ -105,13 +105,13 @@ impl Connection {
                     self.sasl.done = true;
                     self.expect = Expect::AmqpHeader;
                     self.out.amqp_header();
-                    self.timer.wait(now_ms, Wait::Open, self.set.open_ms);
+                    self.timer.wait(now_ms, Wait::Open, self.settings.open_ms);
                 } else {
-                    self.over = true;
+                    self.ended = true;
                 }
                 Kind::SaslOutcome
             }
-            (other, _) => return Err(out_of_turn(other.name())),
+            (other, _) => return Err(unexpected_frame(other.name())),
         };
         Ok(Some(Emit::framed(kind, frame, body)))
     }
@@ -124,12 +124,12 @@ impl Connection {
     /// the outcome instead.
     pub fn sasl_challenge(&mut self, challenge: &[u8]) -> Result<(), Misuse> {
         self.sasl_turn(true)?;
-        if self.sasl.rounds >= self.set.limits.sasl_rounds {
+        if self.sasl.rounds >= self.settings.limits.sasl_rounds {
             return Err(Misuse::Full);
         }
         self.sasl.rounds += 1;
         self.out.sasl_frame(|out| SaslChallenge { challenge }.encode(out));
-        self.waiting = false;
+        self.awaits_caller = false;
         Ok(())
     }
 
@@ -143,13 +143,13 @@ impl Connection {
     pub fn sasl_outcome(&mut self, code: SaslCode, additional_data: Option<&[u8]>) -> Result<(), Misuse> {
         self.sasl_turn(true)?;
         self.out.sasl_frame(|out| SaslOutcome { code, additional_data }.encode(out));
-        self.waiting = false;
+        self.awaits_caller = false;
         if code == SaslCode::Ok {
             self.sasl.done = true;
             self.expect = Expect::AmqpHeader;
-            self.timer.logged_in(self.set.open_ms);
+            self.timer.logged_in(self.settings.open_ms);
         } else {
-            self.over = true;
+            self.ended = true;
         }
         Ok(())
     }
@@ -165,12 +165,12 @@ impl Connection {
         initial_response: Option<&[u8]>,
         hostname: Option<&str>,
     ) -> Result<(), Misuse> {
-        if self.set.server || !self.set.sasl || self.over || self.sasl.init_sent {
+        if self.settings.server || !self.settings.sasl || self.ended || self.sasl.init_sent {
             return Err(Misuse::WrongState);
         }
         self.out.sasl_frame(|out| SaslInit { mechanism, initial_response, hostname }.encode(out));
         self.sasl.init_sent = true;
-        self.waiting = false;
+        self.awaits_caller = false;
         Ok(())
     }
 
@@ -182,12 +182,12 @@ impl Connection {
     pub fn sasl_response(&mut self, response: &[u8]) -> Result<(), Misuse> {
         self.sasl_turn(false)?;
         self.out.sasl_frame(|out| SaslResponse { response }.encode(out));
-        self.waiting = false;
+        self.awaits_caller = false;
         Ok(())
     }
 
     fn sasl_turn(&self, server: bool) -> Result<(), Misuse> {
-        let ours = self.set.server == server && self.expect == Expect::Sasl && self.waiting && !self.over;
+        let ours = self.settings.server == server && self.expect == Expect::Sasl && self.awaits_caller && !self.ended;
         if ours { Ok(()) } else { Err(Misuse::WrongState) }
     }
 }

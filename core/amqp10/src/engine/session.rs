@@ -12,10 +12,10 @@ use super::emit::{Emit, Kind};
 use super::event::Fault;
 use super::frame::{FrameWriter, Pieces};
 use super::link::Link;
+use super::params::Misuse;
 use super::ranges::Ranges;
 use super::serial::Serial;
 use super::slab::SmallMap;
-use super::terms::Misuse;
 use super::unsettled::Unsettled;
 use super::{LinkId, SessionId};
 use crate::codec::{Begin, End, Error, Flow, Role, Transfer};
@@ -228,11 +228,11 @@ impl Connection {
     /// [`Misuse::NotOpen`], [`Misuse::Full`] (no free channel within both sides' `channel-max`, or `Limits::sessions`
     /// is reached).
     pub fn begin(&mut self, token: u64) -> Result<SessionId, Misuse> {
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
-        let session = self.sessions.insert(token, &self.set).ok_or(Misuse::Full)?;
-        session.send_begin(&self.set.limits, &mut self.out);
+        let session = self.sessions.insert(token, &self.settings).ok_or(Misuse::Full)?;
+        session.send_begin(&self.settings.limits, &mut self.out);
         Ok(session.id)
     }
 
@@ -281,7 +281,7 @@ impl Connection {
     ///
     /// [`Misuse::NoSession`].
     pub fn probe(&mut self, session: SessionId) -> Result<(), Misuse> {
-        let usable = self.usable();
+        let usable = self.accepts_commands();
         let session = self.sessions.get_mut(session).filter(|session| usable && session.is_live());
         session.ok_or(Misuse::NoSession)?.send_flow(None, true, &mut self.out);
         Ok(())
@@ -297,7 +297,7 @@ impl Connection {
         if self.sessions.get(session).is_none_or(|session| session.end_sent) {
             return Err(Misuse::NoSession);
         }
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
         self.end_session(session, error);
@@ -307,7 +307,7 @@ impl Connection {
     /// Sends our `end` and forgets the links.
     fn end_session(&mut self, id: SessionId, error: Option<&Error<'_>>) {
         let Some(session) = self.sessions.get_mut(id) else { return };
-        session.flush_dispositions(&self.set.limits, &mut self.out);
+        session.flush_dispositions(&self.settings.limits, &mut self.out);
         session.end_sent = true;
         session.unsettled = Unsettled::default();
         self.out.frame_with_error(session.channel, error, |error, out| End { error }.encode(out));
@@ -333,7 +333,7 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "flow", &self.set.limits)? else { return Ok(None) };
+        let Some(session) = self.sessions.recipient(channel, "flow", &self.settings.limits)? else { return Ok(None) };
         let (id, token) = (session.id, session.token);
         let link = match flow.handle.map(|handle| session.link_on(handle, "flow")).transpose() {
             Ok(link) => link,

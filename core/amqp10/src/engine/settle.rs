@@ -5,9 +5,9 @@ use alloc::format;
 use super::connection::Connection;
 use super::emit::{Emit, Kind};
 use super::event::{Decision, Fault};
+use super::params::Misuse;
 use super::ranges::Settlement;
 use super::serial::Serial;
-use super::terms::Misuse;
 use super::unsettled::decision_of;
 use super::{LinkId, SessionId};
 use crate::codec::{DeliveryState, Disposition, Role};
@@ -21,7 +21,9 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "disposition", &self.set.limits)? else { return Ok(None) };
+        let Some(session) = self.sessions.recipient(channel, "disposition", &self.settings.limits)? else {
+            return Ok(None);
+        };
         let id = session.id();
         let first = Serial(disposition.first);
         let last = Serial(disposition.last.unwrap_or(disposition.first));
@@ -109,7 +111,7 @@ impl Connection {
         settled: bool,
         number: u64,
     ) -> Result<bool, Misuse> {
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
         let id = self.links.get(link).and_then(|link| link.session_until_detach()).ok_or(Misuse::NoLink)?;
@@ -122,7 +124,7 @@ impl Connection {
             unsettled.remove_incoming(delivery);
         }
         let settlement = Settlement { role: Role::Receiver, delivery, state, settled, state_key: number };
-        self.sessions.dispose(id, &settlement, &self.set.limits, &mut self.out);
+        self.sessions.dispose(id, &settlement, &self.settings.limits, &mut self.out);
         Ok(true)
     }
 
@@ -135,17 +137,17 @@ impl Connection {
     ///
     /// [`Misuse::NotOpen`], [`Misuse::NoSession`].
     pub fn settle_outgoing(&mut self, session: SessionId, delivery_id: u32) -> Result<bool, Misuse> {
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
-        let holder =
+        let owner =
             self.sessions.get_mut(session).filter(|session| !session.has_sent_end()).ok_or(Misuse::NoSession)?;
         let delivery = Serial(delivery_id);
-        let Some(link) = holder.unsettled.remove_outgoing(delivery) else { return Ok(false) };
+        let Some(link) = owner.unsettled.remove_outgoing(delivery) else { return Ok(false) };
         // No disposition for a link's deliveries may follow our `detach`.
         if self.links.get(link).and_then(|link| link.session_until_detach()).is_some() {
             let settlement = Settlement { role: Role::Sender, delivery, state: None, settled: true, state_key: 0 };
-            self.sessions.dispose(session, &settlement, &self.set.limits, &mut self.out);
+            self.sessions.dispose(session, &settlement, &self.settings.limits, &mut self.out);
         }
         Ok(true)
     }

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_given_out_lowest_first_over_the_border() {
+    fn the_lowest_free_key_is_found_in_both_the_vector_and_the_tree() {
         let mut map = SmallMap::default();
         for n in 0..300 {
             assert_eq!(map.lowest_free(u32::MAX), Some(n));

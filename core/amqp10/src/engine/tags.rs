@@ -48,7 +48,7 @@ enum Slot {
 }
 
 /// The finalizer of splitmix64. The low bits of the result depend on every bit of `z`.
-fn spread(mut z: u64) -> u64 {
+fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
@@ -58,7 +58,7 @@ fn spread(mut z: u64) -> u64 {
 /// counters, so two tags may differ in only one bit, at any position.
 pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
     const K: u64 = 0x9e37_79b9_7f4a_7c15;
-    let factor = spread(seed ^ K) | 1;
+    let factor = mix(seed ^ K) | 1;
     let fold = |state: u64, word: u64| {
         let wide = u128::from(state ^ word ^ K) * u128::from(factor);
         (wide >> 64) as u64 ^ wide as u64
@@ -69,7 +69,7 @@ pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
         word[..chunk.len()].copy_from_slice(chunk);
         state = fold(state.rotate_left(23), u64::from_le_bytes(word));
     }
-    spread(state) as u32
+    mix(state) as u32
 }
 
 impl Tags {

@@ -18,11 +18,11 @@ pub(crate) struct Timer {
     /// The awaited step, its deadline and its timeout.
     wait: Option<(Wait, u64, u32)>,
     /// Our idle timeout: twice the `idle-time-out` that we announce. 0 means none.
-    expire_ms: u64,
+    idle_timeout_ms: u64,
     /// The heartbeat interval: half the peer's `idle-time-out`. 0 means none.
-    speak_ms: u64,
-    heard: u64,
-    said: u64,
+    heartbeat_ms: u64,
+    last_input: u64,
+    last_output: u64,
     reading: bool,
     open: bool,
 }
@@ -31,10 +31,10 @@ impl Timer {
     pub(crate) fn new(now: u64, idle_ms: u32, wait: Wait, wait_ms: u32) -> Self {
         Self {
             wait: Some((wait, now + u64::from(wait_ms), wait_ms)),
-            expire_ms: 2 * u64::from(idle_ms),
-            speak_ms: 0,
-            heard: now,
-            said: now,
+            idle_timeout_ms: 2 * u64::from(idle_ms),
+            heartbeat_ms: 0,
+            last_input: now,
+            last_output: now,
             reading: true,
             open: false,
         }
@@ -47,54 +47,54 @@ impl Timer {
 
     /// Starts the timeout for the peer's `open` after its login, counted from its last input. 0 means no timeout.
     pub(crate) fn logged_in(&mut self, ms: u32) {
-        self.wait = (ms > 0).then_some((Wait::Open, self.heard + u64::from(ms), ms));
+        self.wait = (ms > 0).then_some((Wait::Open, self.last_input + u64::from(ms), ms));
     }
 
     /// Starts the idle timeout and heartbeats, after both sides have sent their `open`.
     pub(crate) fn opened(&mut self, now: u64) {
         self.wait = None;
         self.open = true;
-        self.heard = now;
-        self.said = now;
+        self.last_input = now;
+        self.last_output = now;
     }
 
-    pub(crate) fn peer_idle(&mut self, ms: u32) {
-        self.speak_ms = u64::from(ms / 2);
+    pub(crate) fn set_peer_idle_timeout(&mut self, ms: u32) {
+        self.heartbeat_ms = u64::from(ms / 2);
     }
 
-    pub(crate) fn heard(&mut self, now: u64) {
-        self.heard = now;
+    pub(crate) fn on_input(&mut self, now: u64) {
+        self.last_input = now;
     }
 
-    pub(crate) fn said(&mut self, now: u64) {
-        self.said = now;
+    pub(crate) fn on_output(&mut self, now: u64) {
+        self.last_output = now;
     }
 
     pub(crate) fn set_reading(&mut self, reading: bool, now: u64) {
         if reading && !self.reading {
-            self.heard = now;
+            self.last_input = now;
         }
         self.reading = reading;
     }
 
     fn idle_at(&self) -> Option<u64> {
-        (self.open && self.reading && self.expire_ms > 0).then_some(self.heard + self.expire_ms)
+        (self.open && self.reading && self.idle_timeout_ms > 0).then_some(self.last_input + self.idle_timeout_ms)
     }
 
-    fn speak_at(&self) -> Option<u64> {
-        (self.open && self.speak_ms > 0).then_some(self.said + self.speak_ms)
+    fn heartbeat_at(&self) -> Option<u64> {
+        (self.open && self.heartbeat_ms > 0).then_some(self.last_output + self.heartbeat_ms)
     }
 
-    /// Returns the earliest time at which [`Timer::expired`] or [`Timer::must_speak`] fires.
-    pub(crate) fn deadline(&self, may_speak: bool, closing: bool) -> Option<u64> {
+    /// Returns the earliest time at which [`Timer::expired`] or [`Timer::is_heartbeat_due`] fires.
+    pub(crate) fn deadline(&self, may_send: bool, closing: bool) -> Option<u64> {
         let wait = self.wait.map(|(_, at, _)| at);
         let idle = self.idle_at().filter(|_| !closing);
-        let speak = self.speak_at().filter(|_| may_speak);
-        [wait, idle, speak].into_iter().flatten().min()
+        let heartbeat = self.heartbeat_at().filter(|_| may_send);
+        [wait, idle, heartbeat].into_iter().flatten().min()
     }
 
-    pub(crate) fn must_speak(&self, now: u64) -> bool {
-        self.speak_at().is_some_and(|at| now >= at)
+    pub(crate) fn is_heartbeat_due(&self, now: u64) -> bool {
+        self.heartbeat_at().is_some_and(|at| now >= at)
     }
 
     /// Returns the timeout that has expired, if any. Before the protocol header and during SASL, no frame can report
@@ -114,7 +114,7 @@ impl Timer {
         }
         if self.idle_at().is_some_and(|at| now >= at) && !closing {
             //= amqp10 2.4.5
-            let text = alloc::format!("idle timeout: no frame received for {} ms", self.expire_ms);
+            let text = alloc::format!("idle timeout: no frame received for {} ms", self.idle_timeout_ms);
             return Some(Fault::new("amqp:resource-limit-exceeded", text));
         }
         None

@@ -44,7 +44,7 @@ impl<'a> Key<'a> {
 }
 
 /// Up to this many keys are compared pairwise. More are sorted, so that a large map does not take quadratic time.
-const FEW: usize = 16;
+const PAIRWISE_KEYS: usize = 16;
 
 /// Checks a section that must be exactly one map.
 pub(crate) fn check(value: &[u8], section: Section, keys: Keys, bounds: Bounds) -> Result<(), DecodeError> {
@@ -61,7 +61,7 @@ fn walk(value: &[u8], keys: Keys, bounds: Bounds) -> Result<(), Fault> {
         return Err(Fault::SizeMismatch);
     }
     let bounds = Bounds { depth: bounds.depth.saturating_sub(1), ..bounds };
-    let mut few = [Key::Number(0); FEW];
+    let mut few = [Key::Number(0); PAIRWISE_KEYS];
     let mut many = Vec::new();
     for index in 0..count as usize / 2 {
         let key = key(&mut body, keys)?;

@@ -134,14 +134,14 @@ fn part_3_2_sections_out_of_order_or_twice_are_errors() {
 }
 
 #[test]
-fn part_3_2_no_body_passes_but_no_bytes_do_not() {
+fn part_3_2_a_message_may_lack_a_body_but_must_not_be_empty() {
     parse(&section(0x70, &[0x45])).expect("a header alone");
     assert_eq!(parse(&[]).err(), Some(DecodeError::EmptyMessage));
     assert_eq!(MessageView::parse_prefix(&[], Some(0), &limits()).err(), Some(DecodeError::EmptyMessage));
 }
 
 #[test]
-fn part_3_2_what_is_no_section_is_an_error() {
+fn part_3_2_an_unknown_section_is_an_error() {
     assert_eq!(parse(&section(0x79, &[0x45])).err(), Some(DecodeError::UnknownSection { code: Some(0x79) }));
     assert_eq!(parse(&section(0x24, &[0x45])).err(), Some(DecodeError::UnknownSection { code: Some(0x24) }));
     let mut symbolic = Vec::new();
@@ -396,7 +396,7 @@ fn a_prefix_says_when_it_needs_more() {
 }
 
 #[test]
-fn a_prefix_is_no_reason_to_hold_more_than_a_head() {
+fn a_prefix_is_not_buffered_beyond_the_head_limit() {
     let small = Limits { message_head_bytes: 100, ..limits() };
     let error = DecodeError::HeadTooLarge { limit: 100 };
     let too_large = Err(error);

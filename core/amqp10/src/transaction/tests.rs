@@ -95,7 +95,7 @@ fn the_examples_of_the_page_are_what_is_written_and_read() {
 }
 
 #[test]
-fn symbolic_descriptors_are_as_good() {
+fn symbolic_descriptors_are_accepted() {
     let mut message = Vec::new();
     write_value(&mut message, |out| {
         crate::codec::put_symbolic_descriptor(out, "amqp:declare:list");
@@ -136,7 +136,7 @@ fn value(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 #[test]
-fn what_asks_for_nothing_known_is_named() {
+fn an_unknown_request_is_named_in_the_error() {
     let mut header = Vec::new();
     crate::message::write_header(&mut header, Some(true), None, None, None, None);
     let mut data = Vec::new();

@@ -68,7 +68,7 @@ fn r5_3_3_1_mechanisms_come_right_after_the_header_even_if_init_was_first() {
 }
 
 #[test]
-fn r5_3_3_6_a_failed_login_is_told_in_sasl_and_ends_the_connection() {
+fn r5_3_3_6_a_failed_login_is_reported_in_sasl_and_ends_the_connection() {
     let mut rig = Rig::raw_server(config());
     rig.feed(&[&SASL_PROTOCOL_HEADER[..], &init(), &PROTOCOL_HEADER, &open()].concat());
     rig.out();
@@ -105,7 +105,7 @@ fn r2_4_2_nothing_behind_the_login_is_read_before_it_is_decided() {
 }
 
 #[test]
-fn what_is_held_before_the_login_is_bounded() {
+fn input_buffered_before_the_login_is_bounded() {
     let mut rig = Rig::raw_server(config());
     rig.feed(&[&SASL_PROTOCOL_HEADER[..], &init(), &PROTOCOL_HEADER].concat());
     rig.out();
@@ -122,7 +122,7 @@ fn what_is_held_before_the_login_is_bounded() {
 }
 
 #[test]
-fn r5_3_1_a_malformed_sasl_frame_ends_the_connection_without_a_word() {
+fn r5_3_1_a_malformed_sasl_frame_ends_the_connection_without_a_reply() {
     let amqp = open();
     let empty = sasl_frame(|_| {});
     let two = sasl_frame(|out| {
@@ -307,7 +307,7 @@ fn r2_7_1_channels_stay_below_the_lower_channel_max() {
 }
 
 #[test]
-fn r2_4_5_a_sign_of_life_goes_out_at_half_of_their_idle_time() {
+fn r2_4_5_a_heartbeat_is_sent_at_half_of_their_idle_timeout() {
     let open = Open { container_id: "p", idle_time_out: Some(10_000), ..Open::default() };
     let mut rig = Rig::server_with(config(), open);
     assert_eq!(rig.conn.next_deadline(), Some(5_000));
@@ -326,7 +326,7 @@ fn r2_4_5_a_sign_of_life_goes_out_at_half_of_their_idle_time() {
 }
 
 #[test]
-fn r2_4_5_they_expire_at_twice_what_we_told_unless_we_do_not_read() {
+fn r2_4_5_they_expire_at_twice_our_idle_timeout_unless_we_do_not_read() {
     let mut rig = Rig::server_with(
         ServerConfig { idle_timeout_ms: 3_000, ..config() },
         Open { container_id: "p", ..Open::default() },
@@ -361,7 +361,7 @@ fn r2_4_5_an_idle_time_below_a_second_is_not_allowed_and_0_is_none() {
 }
 
 #[test]
-fn slow_peers_are_cut_at_each_step() {
+fn slow_peers_time_out_at_each_step() {
     let mut rig = Rig::raw_server(config());
     assert_eq!(rig.conn.next_deadline(), Some(5_000));
     rig.feed(b"AMQP");
@@ -415,7 +415,7 @@ fn r2_4_3_after_our_close_nothing_is_sent_and_what_comes_is_dropped() {
 }
 
 #[test]
-fn r2_4_3_behind_their_close_nothing_counts() {
+fn r2_4_3_frames_after_their_close_are_ignored() {
     let mut rig = Rig::server();
     rig.answer = false;
     rig.send(sender("in", 0));
@@ -441,7 +441,7 @@ fn r2_4_3_before_our_open_a_close_is_preceded_by_it() {
 }
 
 #[test]
-fn a_long_sentence_never_hinders_the_close() {
+fn a_long_description_does_not_prevent_the_close() {
     let mut rig = Rig::server_with(config(), Open { container_id: "p", max_frame_size: 512, ..Open::default() });
     let long = "x".repeat(1000);
     rig.conn
@@ -451,7 +451,7 @@ fn a_long_sentence_never_hinders_the_close() {
 }
 
 #[test]
-fn r2_4_2_a_client_may_say_all_at_once() {
+fn r2_4_2_a_client_may_pipeline_the_handshake() {
     let mut rig = Rig::raw_client(ClientConfig { container_id: "c".into(), ..ClientConfig::default() });
     assert_eq!(rig.conn.open(&Open::default(), 0), Err(Misuse::WrongState));
     rig.conn.sasl_init("ANONYMOUS", None, None).unwrap();
@@ -467,7 +467,7 @@ fn r2_4_2_a_client_may_say_all_at_once() {
 }
 
 #[test]
-fn a_client_logs_in_step_by_step_and_hears_a_refusal() {
+fn a_client_logs_in_step_by_step_and_reports_a_refusal() {
     let mut rig = Rig::raw_client(ClientConfig { container_id: "c".into(), ..ClientConfig::default() });
     rig.feed(&SASL_PROTOCOL_HEADER);
     rig.feed(&sasl_frame(|out| {
@@ -485,7 +485,7 @@ fn a_client_logs_in_step_by_step_and_hears_a_refusal() {
 }
 
 #[test]
-fn a_client_tells_a_server_that_speaks_something_else() {
+fn a_client_reports_a_server_with_another_protocol() {
     let mut rig = Rig::raw_client(ClientConfig::default());
     rig.feed(b"AMQP\x00\x00\x09\x01");
     assert_eq!(rig.seen(), ["fault(amqp:connection:framing-error, Header)"]);

@@ -231,7 +231,7 @@ fn r2_6_12_ids_of_the_peer_may_be_any_not_in_use_and_ours_are_consecutive() {
 }
 
 #[test]
-fn r2_7_5_aborted_beats_more_and_payload() {
+fn r2_7_5_aborted_overrides_more_and_payload() {
     let aborted = |t| Transfer { aborted: true, ..t };
     let (mut rig, _) = receiving(|a| a);
     rig.transfer(more(first(0, 0)), "a");
@@ -333,7 +333,7 @@ fn r2_8_7_our_tags_are_short_or_the_callers() {
 }
 
 #[test]
-fn r2_7_6_a_disposition_of_role_receiver_speaks_of_what_we_sent() {
+fn r2_7_6_a_disposition_of_role_receiver_applies_to_what_we_sent() {
     let (mut rig, link) = sending(plain(), |a| a);
     for token in 0..4 {
         send(&mut rig, link, 50 + token);
@@ -531,7 +531,7 @@ fn the_deliveries_of_a_closed_link_are_forgotten() {
 }
 
 #[test]
-fn a_long_error_never_hinders_a_disposition() {
+fn a_long_error_does_not_prevent_a_disposition() {
     let mut rig = Rig::server_with(config(), Open { container_id: "p", max_frame_size: 512, ..Open::default() });
     rig.send(sender("in", 0));
     rig.out();
@@ -565,7 +565,7 @@ fn a_transfer_on_a_link_that_the_peer_receives_on_is_not_allowed() {
 }
 
 #[test]
-fn r4_4_transactional_states_are_told_each_time_with_their_fields() {
+fn r4_4_transactional_states_are_reported_each_time_with_their_fields() {
     let (mut rig, link) = sending(plain(), |a| a);
     send(&mut rig, link, 1);
     let state = DeliveryState::Transactional(TransactionalState { txn_id: b"t", outcome: Some(Outcome::Accepted) });

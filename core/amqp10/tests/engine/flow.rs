@@ -111,7 +111,7 @@ fn r2_7_4_echo_is_answered_once_without_echo() {
 }
 
 #[test]
-fn r2_6_7_available_is_told() {
+fn r2_6_7_available_is_sent() {
     let (mut rig, link) = sending();
     rig.conn.set_available(link, 12).unwrap();
     rig.send(Flow { echo: true, ..link_flow(0, 0, 0) });
@@ -143,7 +143,7 @@ fn r2_6_7_counts_include_settled_and_aborted_deliveries() {
 }
 
 #[test]
-fn r2_6_7_a_delivery_given_up_before_its_first_frame_never_was() {
+fn r2_6_7_a_delivery_aborted_before_its_first_frame_is_not_counted() {
     let (mut rig, link) = sending();
     rig.send(link_flow(0, 0, 5));
     rig.conn.begin_delivery(link, &SendParams::default()).unwrap();
@@ -200,7 +200,7 @@ fn r2_6_7_a_transfer_without_credit_is_a_fault_only_if_it_was_never_granted() {
 }
 
 #[test]
-fn r2_6_7_a_grant_not_yet_told_is_not_credit() {
+fn r2_6_7_a_grant_is_not_credit_until_its_flow_is_sent() {
     let (mut rig, link) = receiving(1);
     rig.transfer(first(0, 0), "a");
     rig.conn.grant(link, 5).unwrap();
@@ -209,7 +209,7 @@ fn r2_6_7_a_grant_not_yet_told_is_not_credit() {
 }
 
 #[test]
-fn r2_6_7_a_grant_counts_from_now_whatever_came_before_it_was_told() {
+fn r2_6_7_a_grant_counts_from_the_call_not_from_its_flow() {
     let (mut rig, link) = receiving(3);
     rig.conn.grant(link, 5).unwrap();
     rig.transfer(first(0, 0), "a");

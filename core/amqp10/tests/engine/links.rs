@@ -241,7 +241,7 @@ fn r2_6_13_no_unsettled_delivery_was_kept_and_the_answer_says_so() {
 }
 
 #[test]
-fn r2_7_5_a_resumed_delivery_is_unknown_here_and_passed_over() {
+fn r2_7_5_a_resumed_delivery_is_unknown_and_ignored() {
     let mut rig = Rig::server();
     rig.send(sender("n", 0));
     rig.out();

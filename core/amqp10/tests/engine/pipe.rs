@@ -144,7 +144,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             todo.iter().map(|(_, mine)| mine.len()).sum::<usize>()
         );
     }
-    world.settle_down();
+    world.run_until_idle();
     world.check_agreement();
     let mut result = Vec::new();
     for (name, _, role, ..) in LINKS {
@@ -158,8 +158,8 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             sender.out,
             receiver.waiting
         );
-        let fates = sender.fate.iter().map(|(number, fate)| (*number, format!("{fate:?}"))).collect();
-        result.push((name.to_owned(), receiver.got.clone(), fates));
+        let outcomes = sender.outcomes.iter().map(|(number, outcome)| (*number, format!("{outcome:?}"))).collect();
+        result.push((name.to_owned(), receiver.got.clone(), outcomes));
     }
     (result, world.client.bytes_out, world.server.bytes_out)
 }

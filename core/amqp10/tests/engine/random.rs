@@ -87,7 +87,7 @@ fn apply(world: &mut World, step: &Step) {
 
 /// Completes everything that is in progress.
 fn finish(world: &mut World) {
-    world.settle_down();
+    world.run_until_idle();
     for _ in 0..1000 {
         let mut moved = false;
         for server in [false, true] {
@@ -102,7 +102,7 @@ fn finish(world: &mut World) {
                 }
             }
         }
-        world.settle_down();
+        world.run_until_idle();
         if !moved {
             break;
         }
@@ -112,25 +112,25 @@ fn finish(world: &mut World) {
             world.side(server).drained(name);
         }
     }
-    world.settle_down();
+    world.run_until_idle();
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn two_engines_never_find_fault_with_each_other(
+    fn two_engines_cause_no_protocol_errors(
         steps in prop::collection::vec(step(), 1..250),
         frames in (512u32..2000, 512u32..2000),
         window in 1u32..12,
     ) {
         let mut world = World::new(frames.0, frames.1, window);
-        world.settle_down();
+        world.run_until_idle();
         for (link, name) in NAMES.iter().enumerate() {
             let role = if link % 2 == 0 { Role::Sender } else { Role::Receiver };
             world.client.attach(link / 2, name, role, SenderSettleMode::Mixed, ReceiverSettleMode::First);
         }
-        world.settle_down();
+        world.run_until_idle();
         for step in &steps {
             apply(&mut world, step);
         }

@@ -138,7 +138,7 @@ fn r4_4_2_an_outcome_in_a_transaction_can_be_given_again_until_the_delivery_is_s
 }
 
 #[test]
-fn in_a_transaction_it_is_told_that_nothing_was_found() {
+fn a_transactional_disposition_that_matches_nothing_is_reported() {
     let mut rig = Rig::server();
     rig.reply = LinkReply { source: source("q"), target: target("here"), ..LinkReply::default() };
     rig.send(receiver("out", 0));
@@ -164,7 +164,7 @@ fn in_a_transaction_it_is_told_that_nothing_was_found() {
 }
 
 #[test]
-fn a_state_that_is_too_long_for_the_peers_frames_loses_its_words_only() {
+fn a_state_too_large_for_the_peers_frames_loses_only_its_description() {
     let (mut rig, link) =
         coordinating(ReceiverSettleMode::First, Open { container_id: "peer", max_frame_size: 512, ..Open::default() });
     let words = "x".repeat(600);
@@ -195,7 +195,7 @@ fn a_state_that_is_too_long_for_the_peers_frames_loses_its_words_only() {
 }
 
 #[test]
-fn neighbors_are_one_range_by_the_number_of_their_state_or_by_what_it_says() {
+fn consecutive_deliveries_merge_by_state_number_or_by_equal_state() {
     let (mut rig, link) = coordinating(ReceiverSettleMode::First, open());
     let of = |txn_id| TransactionalState { txn_id, outcome: Some(Outcome::Accepted) };
     let (one, two) = (DeliveryState::Transactional(of(b"one")), DeliveryState::Transactional(of(b"two")));
@@ -254,7 +254,7 @@ fn an_outcome_of_ours_passes_as_it_is() {
 }
 
 #[test]
-fn r4_4_1_the_state_may_stand_in_any_frame_of_a_posting() {
+fn r4_4_1_the_state_may_be_in_any_frame_of_a_posting() {
     let mut rig = Rig::server();
     rig.send(sender("in", 0));
     rig.out();

@@ -20,13 +20,13 @@ pub(crate) struct End {
     /// Receiver: whole messages, in order.
     pub(crate) got: Vec<u64>,
     /// Receiver: the state that was sent for each message.
-    pub(crate) told: BTreeMap<u32, &'static str>,
+    pub(crate) sent_states: BTreeMap<u32, &'static str>,
     /// Sender: the streamed delivery under way: message and bytes left.
     pub(crate) stream: Option<(u64, VecDeque<u8>)>,
     /// Sender: messages sent and not settled.
     pub(crate) out: BTreeMap<u64, Option<Decision>>,
     /// Sender: the outcome of each message.
-    pub(crate) fate: BTreeMap<u64, Decision>,
+    pub(crate) outcomes: BTreeMap<u64, Decision>,
     /// Sender: the peer has asked for a drain.
     pub(crate) drain: bool,
     /// Sender: the messages begun, in order, except those that were aborted.
@@ -95,10 +95,10 @@ impl Side {
             open: None,
             waiting: Vec::new(),
             got: Vec::new(),
-            told: BTreeMap::new(),
+            sent_states: BTreeMap::new(),
             stream: None,
             out: BTreeMap::new(),
-            fate: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
             drain: false,
             sent: Vec::new(),
             drained: 0,
@@ -238,14 +238,14 @@ impl Side {
                         let known = end.out.remove(&outcome.token).expect("was unsettled");
                         assert_eq!(outcome.repeated, known.is_some());
                         assert!(known.is_none_or(|known| known == outcome.state), "a terminal state is final");
-                        end.fate.insert(outcome.token, outcome.state);
+                        end.outcomes.insert(outcome.token, outcome.state);
                     } else {
                         let known = end.out.get_mut(&outcome.token).expect("was unsettled");
                         assert!(known.is_none());
                         *known = Some(outcome.state);
                         let (session, id) = (end.session, outcome.delivery_id);
                         end.out.remove(&outcome.token);
-                        end.fate.insert(outcome.token, outcome.state);
+                        end.outcomes.insert(outcome.token, outcome.state);
                         assert!(self.conn.settle_outgoing(session, id).unwrap());
                     }
                 }
@@ -378,7 +378,7 @@ impl Side {
             return;
         }
         assert!(self.conn.settle_incoming(end.id, id, Some(&state), !second).unwrap());
-        end.told.insert(id, word);
+        end.sent_states.insert(id, word);
         if second {
             end.waiting[at].1 = true;
         } else {
@@ -442,7 +442,7 @@ impl World {
     }
 
     /// Flushes and pumps until nothing moves.
-    pub(crate) fn settle_down(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         loop {
             self.client.flush();
             self.server.flush();

@@ -289,7 +289,7 @@ fn case_transactional_states_inside_each_other() {
 }
 
 #[test]
-fn case_a_map_full_of_keys_costs_no_square_of_them() {
+fn case_a_map_with_many_keys_is_not_checked_in_quadratic_time() {
     // 200,000 distinct keys in a map just below the size limit of a message head. Comparing all pairs would take
     // minutes.
     let mut bytes = vec![0x00, 0x53, 0x72, 0xd1, 0, 0, 0, 0, 0, 0, 0, 0];

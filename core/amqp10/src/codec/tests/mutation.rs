@@ -209,7 +209,7 @@ fn mutate(seeds: &[Vec<u8>], rounds: usize, target: impl Fn(&[u8])) {
 }
 
 #[test]
-fn a_million_changed_frames_and_messages_do_no_harm() {
+fn a_million_mutated_frames_and_messages_cause_no_panic() {
     on_small_stack(|| {
         mutate(&bodies(), 600_000, fuzz::performative);
         mutate(&messages(), 300_000, fuzz::message);

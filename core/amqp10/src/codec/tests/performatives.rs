@@ -95,7 +95,7 @@ fn part_2_7_3_attach_with_both_termini() {
 }
 
 #[test]
-fn part_4_5_1_attach_to_a_coordinator_and_to_a_stranger() {
+fn part_4_5_1_attach_to_a_coordinator_and_to_an_unknown_target() {
     let mut out = Vec::new();
     let coordinator = Coordinator { capabilities: Symbols::one("amqp:local-transactions") };
     Attach { name: "t", target: Some(coordinator.into()), ..Attach::default() }.encode(&mut out);
@@ -353,7 +353,7 @@ fn part_2_3_2_payload_only_behind_a_transfer() {
 }
 
 #[test]
-fn part_2_3_1_frame_header_limits_are_told_from_its_first_bytes() {
+fn part_2_3_1_frame_header_limits_are_checked_on_its_first_bytes() {
     let parse = |bytes: &[u8]| FrameHeader::parse(bytes, 1000, FrameKind::Amqp);
     assert_eq!(parse(&[]), Ok(None));
     assert_eq!(parse(&[0, 0, 3]), Ok(None));
@@ -376,7 +376,7 @@ fn part_2_3_1_frame_header_limits_are_told_from_its_first_bytes() {
 }
 
 #[test]
-fn part_2_4_5_an_empty_frame_is_a_sign_of_life() {
+fn part_2_4_5_an_empty_frame_is_a_heartbeat() {
     let mut out = Vec::new();
     FrameHeader::encode(&mut out, FrameKind::Amqp, 0, |_| {});
     assert_eq!(out, [0, 0, 0, 8, 2, 0, 0, 0]);

@@ -7,8 +7,8 @@ use crate::codec::{Flow, Role};
 use crate::engine::LinkId;
 use crate::engine::connection::Connection;
 use crate::engine::emit::Kind;
+use crate::engine::params::Misuse;
 use crate::engine::serial::Serial;
-use crate::engine::terms::Misuse;
 
 /// The maximum credit that we issue. Half the range of serial numbers or more would be ambiguous.
 const CREDIT_MAX: u32 = 0x7fff_ffff;
@@ -61,7 +61,7 @@ impl Connection {
         let ours = self.receiving(link)?;
         ours.granted_to = ours.delivery_count.plus(credit.min(CREDIT_MAX));
         ours.drain = false;
-        ours.drain_told = false;
+        ours.drain_sent = false;
         self.links.schedule_flow(link);
         Ok(())
     }
@@ -75,7 +75,7 @@ impl Connection {
     pub fn drain(&mut self, link: LinkId) -> Result<(), Misuse> {
         let ours = self.receiving(link)?;
         ours.drain = true;
-        ours.drain_told = false;
+        ours.drain_sent = false;
         self.links.schedule_flow(link);
         Ok(())
     }
@@ -113,7 +113,7 @@ impl Connection {
         let link = self.usable_link(id)?;
         if link.role != Role::Receiver {
             Err(Misuse::WrongRole)
-        } else if link.state == LinkState::Asked || link.detach_seen.is_some() {
+        } else if link.state == LinkState::AttachReceived || link.detach_seen.is_some() {
             Err(Misuse::WrongState)
         } else {
             Ok(link)
@@ -148,7 +148,7 @@ impl Connection {
         if ours.role != Role::Sender {
             return Err(Misuse::WrongRole);
         }
-        if !ours.live() || ours.outgoing.is_some() {
+        if !ours.is_live() || ours.outgoing.is_some() {
             return Err(Misuse::WrongState);
         }
         let rest = ours.credit_left();

@@ -10,10 +10,10 @@ use crate::codec::{DeliveryState, Role, SenderSettleMode, Transfer, Value};
 use crate::engine::LinkId;
 use crate::engine::connection::Connection;
 use crate::engine::frame::{FIRST_OVERHEAD, FrameWriter, Pieces};
+use crate::engine::params::{Misuse, Piece, SendParams, Sent};
 use crate::engine::serial::Serial;
 use crate::engine::session::Session;
 use crate::engine::tags::{TAG_MAX, Tag};
-use crate::engine::terms::{Misuse, Piece, SendParams, Sent};
 use crate::limits::Limits;
 
 /// The maximum payload of a frame in a chunked delivery, so that other links can send in between.
@@ -133,7 +133,7 @@ impl Link {
 
 impl Connection {
     fn sending(&self, id: LinkId) -> Result<(&Link, &Session), Misuse> {
-        if !self.usable() {
+        if !self.accepts_commands() {
             return Err(Misuse::NotOpen);
         }
         let link = self.links.get(id).filter(|link| link.detach_sent.is_none()).ok_or(Misuse::NoLink)?;
@@ -152,7 +152,7 @@ impl Connection {
     fn sending_mut(&mut self, id: LinkId) -> Result<(&mut Link, &mut Session, &mut FrameWriter, &Limits), Misuse> {
         let session = self.sending(id)?.0.session;
         let link = self.links.get_mut(id).ok_or(Misuse::NoLink)?;
-        Ok((link, self.sessions.get_mut(session).ok_or(Misuse::NoSession)?, &mut self.out, &self.set.limits))
+        Ok((link, self.sessions.get_mut(session).ok_or(Misuse::NoSession)?, &mut self.out, &self.settings.limits))
     }
 
     /// Returns whether a delivery can begin on a sending link now. The link must be attached, have credit and have no
@@ -160,13 +160,13 @@ impl Connection {
     /// below their limits.
     #[must_use]
     pub fn sendable(&self, link: LinkId) -> bool {
-        self.sending(link).is_ok_and(|(link, session)| link.is_sendable(session, &self.out, &self.set.limits))
+        self.sending(link).is_ok_and(|(link, session)| link.is_sendable(session, &self.out, &self.settings.limits))
     }
 
     /// Returns whether the output is below its limit. If not, no link is sendable.
     #[must_use]
     pub fn output_room(&self) -> bool {
-        self.out.len() < self.set.limits.output_bytes
+        self.out.len() < self.settings.limits.output_bytes
     }
 
     /// Returns whether a message of `len` bytes fits the session's window now, as `send` requires. If not, send it in

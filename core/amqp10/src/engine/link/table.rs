@@ -122,7 +122,8 @@ impl Links {
         for id in self.dirty.drain(..) {
             let Some(link) = self.slab.get_mut(id.index, id.generation) else { continue };
             link.dirty = false;
-            let is_due = link.flow_due && !link.midway() && link.detach_sent.is_none() && link.detach_seen.is_none();
+            let is_due =
+                link.flow_due && !link.is_mid_delivery() && link.detach_sent.is_none() && link.detach_seen.is_none();
             if let Some(session) = sessions.get_mut(link.session).filter(|session| is_due && !session.is_ending()) {
                 session.send_flow(Some(link), false, out);
             }

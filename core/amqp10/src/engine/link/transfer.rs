@@ -4,7 +4,7 @@
 
 use alloc::format;
 
-use super::{Link, LinkState, shown};
+use super::{Link, LinkState, clip_name};
 use crate::codec::{ReceiverSettleMode, Role, SenderSettleMode, Transfer};
 use crate::engine::connection::Connection;
 use crate::engine::emit::{Emit, Kind, Part, TransferKind, TransferState};
@@ -44,7 +44,9 @@ impl Connection {
         frame: &[u8],
         body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
-        let Some(session) = self.sessions.recipient(channel, "transfer", &self.set.limits)? else { return Ok(None) };
+        let Some(session) = self.sessions.recipient(channel, "transfer", &self.settings.limits)? else {
+            return Ok(None);
+        };
         let session_id = session.id();
         let found = session.count_incoming().and_then(|due| Ok((due, session.link_on(transfer.handle, "transfer")?)));
         let (flow_due, id) = match found {
@@ -54,7 +56,7 @@ impl Connection {
         //= ^ after our detach, what is in flight on the link is dropped
         let link = self.links.get_mut(id).filter(|link| link.detach_sent.is_none());
         let received =
-            link.map(|link| (link.receive(&mut session.unsettled, self.set.seed, transfer, payload, frame), link));
+            link.map(|link| (link.receive(&mut session.unsettled, self.settings.seed, transfer, payload, frame), link));
         if flow_due {
             self.sessions.mark_dirty(session_id);
         }
@@ -93,15 +95,15 @@ impl Link {
         let first = self.incoming.is_none();
         let mut delivery = match self.incoming.take() {
             Some(mut delivery) => {
-                delivery.goes_on(transfer)?;
+                delivery.check_continuation(transfer)?;
                 delivery
             }
             None => {
                 //= amqp10 2.6.7 (a fault only where the credit was never granted)
-                if self.state == LinkState::Asked || !self.delivery_count.before(self.limit) {
+                if self.state == LinkState::AttachReceived || !self.delivery_count.before(self.limit) {
                     return Err(Fault::new(
                         "amqp:link:transfer-limit-exceeded",
-                        format!("delivery on link \"{}\" exceeds the link credit", shown(&self.name)),
+                        format!("delivery on link \"{}\" exceeds the link credit", clip_name(&self.name)),
                     ));
                 }
                 if self.peer_incomplete && !transfer.resume {
@@ -177,12 +179,12 @@ impl Incoming {
             ignored: transfer.resume,
             size: 0,
         };
-        delivery.settle_by(transfer)?;
+        delivery.apply_settlement(transfer)?;
         Ok(delivery)
     }
 
     /// Checks a continuation frame. Each field must be absent or equal to that of the first frame.
-    fn goes_on(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
+    fn check_continuation(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
         if let Some(id) = transfer.delivery_id
             && Serial(id) != self.id
         {
@@ -199,10 +201,10 @@ impl Incoming {
                 self.format
             )));
         }
-        self.settle_by(transfer)
+        self.apply_settlement(transfer)
     }
 
-    fn settle_by(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
+    fn apply_settlement(&mut self, transfer: &Transfer<'_>) -> Checked<()> {
         match transfer.settled {
             Some(true) => self.settled = true,
             Some(false) if self.settled && !transfer.aborted => {

@@ -77,14 +77,14 @@ impl Sessions {
     }
 
     /// Adds a session on our lowest free channel. Returns `None` if a limit is reached.
-    pub(super) fn insert(&mut self, token: u64, set: &Settings) -> Option<&mut Session> {
-        if self.slab.len() >= set.limits.sessions as usize {
+    pub(super) fn insert(&mut self, token: u64, settings: &Settings) -> Option<&mut Session> {
+        if self.slab.len() >= settings.limits.sessions as usize {
             return None;
         }
-        let max = self.peer_channel_max.min(set.limits.channel_max);
+        let max = self.peer_channel_max.min(settings.limits.channel_max);
         let channel = self.by_our_channel.lowest_free(max.into())? as u16;
         let (index, generation) = self.slab.insert_with(|index, generation| {
-            Session::new(SessionId { index, generation }, channel, token, set.incoming_window)
+            Session::new(SessionId { index, generation }, channel, token, settings.incoming_window)
         });
         self.by_our_channel.insert(channel.into(), SessionId { index, generation });
         self.slab.get_mut(index, generation)
@@ -104,11 +104,11 @@ impl Sessions {
         &mut self,
         channel: u16,
         begin: &Begin<'_>,
-        set: &Settings,
+        settings: &Settings,
         out: &mut FrameWriter,
     ) -> Result<Option<Kind>, Fault> {
-        if channel > set.limits.channel_max {
-            return Err(channel_too_high(channel, set.limits.channel_max));
+        if channel > settings.limits.channel_max {
+            return Err(channel_too_high(channel, settings.limits.channel_max));
         }
         if let Some(old) = self.by_peer_channel.get(channel.into()).and_then(|id| self.get_mut(id)) {
             if !old.end_seen {
@@ -127,7 +127,7 @@ impl Sessions {
                 Fault::new("amqp:invalid-field", text)
             })?
         } else {
-            self.insert(0, set).ok_or_else(|| {
+            self.insert(0, settings).ok_or_else(|| {
                 let text =
                     format!("begin on channel {channel}: the connection has reached its limit of {count} sessions");
                 Fault::new("amqp:resource-limit-exceeded", text)
@@ -135,7 +135,7 @@ impl Sessions {
         };
         session.on_begin(channel, begin);
         if by_peer {
-            session.send_begin(&set.limits, out);
+            session.send_begin(&settings.limits, out);
         }
         let (id, ended) = (session.id, session.end_sent);
         self.by_peer_channel.insert(channel.into(), id);
