@@ -84,7 +84,7 @@ const ORIGINS: [Origin; 2] = [
             },
             File {
                 path: "core/amqp10/src/codec/generated/performatives.rs",
-                about: "What the bodies of frames can be",
+                about: "The performatives that a frame body can hold",
                 holds: Holds::Unions,
             },
         ],
@@ -591,7 +591,7 @@ fn write_composite(
     let _ = writeln!(
         out,
         "/// Decodes it from the start of `bytes`; returns what follows it too.\n///\n\
-         /// # Errors\n/// What is wrong with the bytes, by field.\n\
+         /// # Errors\n/// The bytes are invalid. The error names the field.\n\
          pub fn decode{generic}(bytes: &{bytes} [u8], limits: &Limits) -> Result<(Self, &{bytes} [u8]), DecodeError> {{\n\
          let mut cursor = Cursor::new(bytes);\n\
          let value = Self::read(&mut cursor, Bounds::parsed(limits))?;\n\
@@ -606,7 +606,7 @@ fn write_composite(
     let mutable = if fields.is_empty() { "" } else { "mut " };
     let _ = writeln!(
         out,
-        "/// Reads the list behind the descriptor.\n\
+        "/// Reads the list that follows the descriptor.\n\
          pub(crate) fn read_fields(cursor: &mut Cursor<{any}>, bounds: Bounds) -> Result<Self, DecodeError> {{\n\
          let {mutable}fields = Fields::open(cursor, bounds, Self::NAME)?;"
     );
