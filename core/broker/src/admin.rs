@@ -73,7 +73,8 @@ impl Admin {
             cx.outbox.reply(id, Reply::Refused(Refusal { detail, ..stopping(None) }));
         }
         for id in take(&mut self.emptying).into_keys().chain(waiting).chain(decisions) {
-            cx.outbox.reply(id, Reply::Refused(stopping(queues.end_move(id).map(|progress| progress.moved))));
+            cx.outbox
+                .reply(id, Reply::Refused(stopping(queues.relocator().end_move(id).map(|progress| progress.moved))));
         }
     }
 

@@ -178,7 +178,7 @@ impl Lanes {
             }
             LanesMail::Joining(routing, standing) => {
                 self.topics.set_standing(standing);
-                queues.set_routing(cx, routing);
+                queues.publisher().set_routing(cx, routing);
             }
             LanesMail::Propagate(acknowledgement) => self.topics.propagation.hold(cx, queues, acknowledgement),
             LanesMail::OpenCancelled(link) => self.topics.propagation.cancel(cx, link),

@@ -4,11 +4,11 @@
 //! by mail, so callers need not know where a queue lives.
 
 mod auto_delete;
-mod blocked;
+mod backpressure;
 mod capacity;
 mod clock;
 mod contents;
-mod discards;
+mod driver;
 mod duplicates;
 mod limits;
 mod memory;
@@ -20,7 +20,7 @@ mod publish;
 mod rates;
 mod relocation;
 mod retired;
-mod schedule;
+mod slots;
 mod spans;
 mod staged;
 mod subscribers;
@@ -33,130 +33,258 @@ pub(crate) use relocation::Move;
 pub(crate) use topics::subscribes_to;
 pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers};
 
+use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{AdminMail, Body, QueueDefinition, QueuesMail, Request, TopologyMail};
+use crate::mail::{
+    AdminMail, Answer, Body, LinkRef, LinksMail, Message, OpenStep, QueueDefinition, QueuesMail, Request, TopologyMail,
+};
 use crate::options::Options;
 use crate::storage::Due;
 use crate::topology::{FIRST_RESERVE, Topology};
 use auto_delete::AutoDelete;
-use capacity::{Claim, Producers};
+use backpressure::Backpressure;
+use capacity::Claim;
 use clock::ClockWatch;
-use contents::{Prefixes, ShardContents};
-use duplicates::IdBudget;
-use memory::{Footprint, Memory};
+use contents::Prefixes;
+use driver::Driver;
+use duplicates::{Duplicates, IdBudget};
+use memory::Memory;
 use notices::Notices;
-use overflow::Overflow;
-use packhorse_model::{Map, OnFull, QueueId, QueueKind, Seed, Sequence};
-use packhorse_queue::{self as queue, Backoff, DiscardReason, Discards, Input, Lazy, Queue};
-use packhorse_store::{Loaded, Meta, Recovered, Ticket};
+use operator::Operator;
+use packhorse_model::{OnFull, QueueId, QueueKind, QueueName, Seed, Sequence, TxnId};
+use packhorse_queue::{
+    Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Discards, Effect, Input, Queue, Turn, Window,
+};
+use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
 use paging::Paging;
-use rates::Meter;
-use relocation::Relocations;
+use publish::Publisher;
+use rates::Meters;
+use relocation::Relocator;
 use retired::Retired;
-use schedule::{Schedule, Scheduled};
-use staged::Staged;
-use subscribers::Subscribers;
+use staged::Staging;
+use std::sync::Arc;
+use subscribers::Consumers;
 use temporary::ReservedIds;
-use topics::{Source, Topics};
-use waiting::Waiting;
-use watch::Watch;
+use topics::{Subscriptions, TopicView, Topics, TopicsMut};
+use watch::Watches;
 
 /// Maximum entries per dispatch call, so that links can send and renew credit between calls.
 const DISPATCH_RUN: u32 = 64;
 
-#[derive(Debug)]
-struct QueueSlot {
-    queue: Queue,
-    scheduled: Scheduled,
-    producers: Lazy<Producers>,
-    waiting: Lazy<Waiting>,
-    /// Set while producers without credit keep the queue above its limits.
-    overflow: Option<Box<Overflow>>,
-    watch: Lazy<Watch>,
-    /// Set if the queue fans out.
-    source: Option<Box<Source>>,
-    auto_delete: Option<Box<AutoDelete>>,
-    meter: Option<Box<Meter>>,
-    /// Its share of the entries that [`Paging`] counts as used.
-    resident: u32,
-    footprint: Lazy<Footprint>,
-}
-
+/// Holds the owners of a shard's queue state, and calls them in order. Its methods are of five kinds:
+///
+/// 1. **Views** lend one owner the others that it needs: [`QueueSet::publisher`], [`QueueSet::consumers`],
+///    [`QueueSet::topics`], [`QueueSet::topics_mut`], [`QueueSet::subscriptions`], [`QueueSet::relocator`] and
+///    [`QueueSet::operator`].
+/// 2. **Queries** such as [`QueueSet::get`] and [`QueueSet::demand`] change nothing.
+/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`]) concerns all owners.
+/// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner that they address.
+/// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while [`QueueSet::has_ready`], and then
+///    [`QueueSet::evict_bodies`]. The next turn is due at [`QueueSet::next_deadline`].
 pub(crate) struct QueueSet {
-    slots: slab::Slab<QueueSlot>,
-    by_id: Map<QueueId, usize>,
-    schedule: Schedule,
-    subscribers: Subscribers,
-    relocations: Relocations,
-    staged: Staged,
-    topics: Topics,
-    retired: Retired,
-    reserved_ids: ReservedIds,
-    discards: Discards,
+    driver: Driver,
+    backpressure: Backpressure,
     id_budget: IdBudget,
+    topics: Topics,
+    watches: Watches,
+    auto_delete: AutoDelete,
+    reserved_ids: ReservedIds,
+    prefixes: Prefixes,
+    memory: Memory,
+    meters: Meters,
+    retired: Retired,
     notices: Notices,
     clock: ClockWatch,
-    prefixes: Prefixes,
-    /// Set if the store is paged.
-    paging: Option<Paging>,
-    memory: Memory,
-    /// Memory of the messages that wait for capacity in all queues.
-    waiting_bytes: u64,
-    /// How long a relayed message waits for capacity.
-    relay_timeout_us: u64,
-    /// The overflow allowance of each queue.
-    overflow_bytes: u64,
-    /// Queues that lanes must look at.
-    changed: Vec<QueueId>,
-    /// Reused buffer for the effects of one queue.
-    effects: Vec<queue::Effect>,
 }
 
 impl QueueSet {
     pub(crate) fn new(seed: Seed) -> QueueSet {
-        QueueSet {
-            slots: slab::Slab::new(),
-            by_id: seed.map(),
-            schedule: Schedule::default(),
-            subscribers: Subscribers::new(seed),
-            relocations: Relocations::default(),
-            staged: Staged::default(),
-            topics: Topics::default(),
-            retired: Retired::default(),
-            reserved_ids: ReservedIds::default(),
-            discards: Discards::default(),
+        let mut queues = QueueSet {
+            driver: Driver::new(seed),
+            backpressure: Backpressure::default(),
             id_budget: IdBudget::default(),
+            topics: Topics::default(),
+            watches: Watches::default(),
+            auto_delete: AutoDelete::default(),
+            reserved_ids: ReservedIds::default(),
+            prefixes: Prefixes::default(),
+            memory: Memory::default(),
+            meters: Meters::default(),
+            retired: Retired::default(),
             notices: Notices::default(),
             clock: ClockWatch::default(),
-            prefixes: Prefixes::default(),
-            paging: None,
-            memory: Memory::default(),
-            waiting_bytes: 0,
-            relay_timeout_us: Options::default().block_timeout_ms * 1000,
-            overflow_bytes: Options::default().overflow_bytes,
-            changed: Vec::new(),
-            effects: Vec::new(),
-        }
+        };
+        queues.set_options(&Options::default());
+        queues
     }
 
     pub(crate) fn set_options(&mut self, options: &Options) {
-        self.relay_timeout_us = options.block_timeout_ms.saturating_mul(1000);
-        self.overflow_bytes = options.overflow_bytes;
+        self.backpressure.waiting.set_relay_timeout(options.block_timeout_ms);
+        self.backpressure.overflows.set_allowance(options.overflow_bytes);
+    }
+
+    pub(crate) fn configure_paging(&mut self, cx: &Context, window: Option<Window>) {
+        self.driver.paging = Paging::configure(self.driver.paging.take(), cx, window);
     }
 
     #[inline]
-    fn slot(&self, id: QueueId) -> Option<usize> {
-        self.by_id.get(&id).copied()
+    pub(crate) fn publisher(&mut self) -> Publisher<'_> {
+        let QueueSet { driver, id_budget, backpressure, topics, prefixes, auto_delete, notices, .. } = self;
+        Publisher { driver, id_budget, backpressure, topics, prefixes, auto_delete, notices }
+    }
+
+    #[inline]
+    pub(crate) fn consumers(&mut self) -> Consumers<'_> {
+        Consumers { driver: &mut self.driver, watches: &mut self.watches, topics: &self.topics }
+    }
+
+    pub(crate) fn topics(&self) -> TopicView<'_> {
+        TopicView { topics: &self.topics, driver: &self.driver }
+    }
+
+    pub(crate) fn topics_mut(&mut self) -> TopicsMut<'_> {
+        let QueueSet { topics, driver, prefixes, notices, .. } = self;
+        TopicsMut { topics, driver, prefixes, notices }
+    }
+
+    pub(crate) fn subscriptions(&mut self) -> Subscriptions<'_> {
+        Subscriptions { queues: self }
+    }
+
+    pub(crate) fn relocator(&mut self) -> Relocator<'_> {
+        Relocator { driver: &mut self.driver, notices: &mut self.notices }
+    }
+
+    pub(crate) fn operator(&mut self) -> Operator<'_> {
+        Operator { driver: &mut self.driver }
+    }
+
+    fn staging(&mut self) -> Staging<'_> {
+        Staging { driver: &mut self.driver }
     }
 
     /// Returns a queue of this shard, unless its deletion has begun.
     pub(crate) fn get(&self, id: QueueId) -> Option<&Queue> {
-        self.slot(id).map(|slot| &self.slots[slot].queue)
+        self.driver.slots.get(id)
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Queue> {
-        self.slots.iter().map(|(_, slot)| &slot.queue)
+        self.driver.slots.iter().map(|(_, queue)| queue)
+    }
+
+    pub(crate) fn link_of(&self, consumer: ConsumerId) -> Option<LinkRef> {
+        self.driver.subscribers.link_of(consumer)
+    }
+
+    pub(crate) fn has_consumers(&self) -> bool {
+        !self.driver.subscribers.is_empty()
+    }
+
+    /// Returns whether an unflushed transaction record may name this queue. A deletion must not precede that record.
+    pub(crate) fn has_record_in_flight(&self, id: QueueId) -> bool {
+        self.driver.staged.has_record_in_flight(id)
+    }
+
+    /// Returns this shard's totals since the start of the process.
+    pub(crate) fn discards(&self) -> &Discards {
+        self.notices.discards()
+    }
+
+    pub(crate) fn retired(&self) -> &Retired {
+        &self.retired
+    }
+
+    /// Returns `None` unless consumers are working steadily on a backlog.
+    pub(crate) fn rates(&self, queue: &Queue, now_us: u64) -> Option<Rates> {
+        self.meters.rates(self.driver.slots.find(queue.id())?, queue, now_us)
+    }
+
+    /// Estimates the memory that the queues use outside the body cache.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory.estimate(self.iter().len(), self.id_budget.estimate()) + self.backpressure.waiting.bytes()
+    }
+
+    /// Lists the queues and topics of this shard that have blocked producers.
+    pub(crate) fn blocked(&self) -> impl Iterator<Item = Blocked> {
+        self.backpressure.blocked(&self.driver.slots)
+    }
+
+    /// Counts the producers that wait for a queue. A topic's producers wait for its fullest subscriptions.
+    pub(crate) fn count_blocked(&self, id: QueueId) -> u64 {
+        let Some(slot) = self.driver.slots.find(id) else { return 0 };
+        let is_held_up = |source: &usize| self.driver.slots[*source].is_filled_by(&self.driver.slots[slot]);
+        let slots = self.topics.sources_feeding(slot).filter(is_held_up).chain([slot]);
+        slots.map(|slot| self.backpressure.blocked_links(slot).len() as u64).sum()
+    }
+
+    pub(crate) fn overflow_alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.backpressure.overflows.alarms(&self.driver.slots)
+    }
+
+    pub(crate) fn demand(&self, id: QueueId) -> Option<Demand> {
+        self.driver.slots.find(id).map(|slot| self.watches.demand(slot, &self.driver.slots[slot]))
+    }
+
+    pub(crate) fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
+        if let Some(slot) = self.driver.slots.find(id) {
+            self.watches.set(slot, is_watched, holds_drains);
+        }
+    }
+
+    /// Takes the queues that were created, deleted, or dispatched while watched.
+    pub(crate) fn take_changed(&mut self) -> std::vec::Drain<'_, QueueId> {
+        self.watches.take_changed()
+    }
+
+    /// Lends a queue for something that its consumers and producers cannot notice.
+    pub(crate) fn lend<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> Option<R> {
+        self.driver.slots.find(id).map(|slot| self.driver.lend(cx, slot, act))
+    }
+
+    /// Lends a queue, and schedules its dispatch.
+    pub(crate) fn change<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> Option<R> {
+        self.driver.change(cx, id, act)
+    }
+
+    /// As [`QueueSet::lend`], for matching messages with a peer's demand.
+    pub(crate) fn lend_with_contents<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> Option<R> {
+        self.driver.slots.find(id).map(|slot| self.driver.lend_with_contents(cx, &mut self.prefixes, slot, act))
+    }
+
+    /// Keeps entries in memory until [`QueueSet::unpin`]. Returns whether they are there. If not, the command is
+    /// replaced by `retry` as soon as they are.
+    pub(crate) fn pin(
+        &mut self,
+        cx: &mut Context,
+        command: u64,
+        id: QueueId,
+        sequences: impl IntoIterator<Item = Sequence>,
+        retry: impl FnOnce() -> Command,
+    ) -> bool {
+        let (Some(slot), Some(paging)) = (self.driver.slots.find(id), &mut self.driver.paging) else { return true };
+        paging.pin(cx, command, &mut self.driver.slots[slot], sequences, retry)
+    }
+
+    pub(crate) fn unpin(&mut self, cx: &mut Context, command: u64) {
+        if let Some(id) = self.driver.paging.as_mut().and_then(|paging| paging.unpin(command)) {
+            self.driver.change(cx, id, |queue, _, _| queue.unpin(command));
+        }
     }
 
     /// Adds a new or recovered queue that may use the sequence numbers from `next` to `reserved`.
@@ -173,31 +301,17 @@ impl QueueSet {
         let is_dead_letter_queue = id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
         let mut queue = Queue::new(id, name, (*settings).clone(), next, reserved, is_dead_letter_queue);
         queue.set_policy(policy);
-        queue.set_seed(*self.by_id.hasher());
         queue.remember_ids(cx.config.duplicate_ids);
-        let slot = self.slots.insert(QueueSlot {
-            queue,
-            scheduled: Scheduled::default(),
-            producers: Lazy::default(),
-            waiting: Lazy::default(),
-            overflow: None,
-            watch: Lazy::default(),
-            source: None,
-            auto_delete: None,
-            meter: None,
-            resident: 0,
-            footprint: Lazy::default(),
-        });
-        self.by_id.insert(id, slot);
+        let slot = self.driver.slots.insert(queue);
         if id.kind() == QueueKind::Topic {
-            self.add_topic(cx, slot);
+            self.topics_mut().add_topic(cx, slot);
         } else if id.has_virtual_topic() {
-            self.bind_virtual(cx, slot);
+            self.topics_mut().bind_virtual(cx, slot);
         }
-        if self.slots[slot].queue.policy().auto_delete {
-            self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+        if self.driver.slots[slot].policy().auto_delete {
+            self.driver.slots.wake(slot);
         }
-        self.changed.push(id);
+        self.watches.add_queue(id);
     }
 
     /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record must be durable.
@@ -210,16 +324,18 @@ impl QueueSet {
     /// Restores recovered content to its queue.
     pub(crate) fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
         match recovered {
-            Recovered::Entry(entry) => self.apply_to(cx, entry.key.queue, Input::Recovered(entry)),
+            Recovered::Entry(entry) => self.driver.apply_to(cx, entry.key.queue, Input::Recovered(entry)),
             Recovered::Page(page) => {
-                self.change(cx, page.queue, |queue, turn, _| queue.recover_page(*page, turn));
+                self.driver.change(cx, page.queue, |queue, turn, _| queue.recover_page(*page, turn));
             }
-            Recovered::Producer(producer) => self.apply_to(cx, producer.queue, Input::RecoveredProducer(producer)),
+            Recovered::Producer(producer) => {
+                self.driver.apply_to(cx, producer.queue, Input::RecoveredProducer(producer))
+            }
             Recovered::DuplicateId { queue, id, at_ms } => {
                 self.id_budget.track(queue);
-                self.apply_to(cx, queue, Input::RecoveredId(id, at_ms));
+                self.driver.apply_to(cx, queue, Input::RecoveredId(id, at_ms));
             }
-            Recovered::BranchOp(op) => self.recover_branch_op(cx, op),
+            Recovered::BranchOp(op) => self.staging().recover_branch_op(cx, op),
             Recovered::Origins { queue, run } => drop(self.lend(cx, queue, |queue, _, _| queue.recover_origins(run))),
             other => unreachable!("not the content of a queue: {other:?}"),
         }
@@ -233,25 +349,29 @@ impl QueueSet {
 
     /// As [`QueueSet::delete`], with a more specific explanation for the log.
     fn delete_explained(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason, why: &str) {
-        self.set_paused(cx, id, false);
-        let Some(slot) = self.by_id.remove(&id) else { return };
-        self.report_deletion(cx, slot, reason, why);
+        self.operator().set_paused(cx, id, false);
+        let Some(slot) = self.driver.slots.begin_deletion(id) else { return };
+        self.notices.report_deletion(cx, &mut self.driver.slots[slot], reason, why);
         if id.belongs_to_topics() {
-            self.remove_from_topics(cx, slot);
+            self.topics_mut().remove_from_topics(cx, slot);
         }
-        self.end_overflow(cx, slot);
-        self.apply(cx, slot, Input::Delete);
-        self.end_paging(cx, slot);
-        cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(id, self.slots[slot].queue.purges().collect())));
-        self.retired.add(&self.slots[slot].queue);
-        let QueueSlot { scheduled, mut waiting, mut footprint, .. } = self.slots.remove(slot);
-        self.memory.remove(cx, &mut footprint);
-        self.schedule.remove(slot, &scheduled);
-        self.changed.push(id);
-        self.reject_deleted(cx, id, std::mem::take(&mut *waiting));
-        self.subscribers.remove_queue(cx, slot, id);
-        self.relocations.remove_queue(cx, id);
-        self.staged.remove_queue(cx, id);
+        self.backpressure.overflows.end(cx, slot, id);
+        self.driver.apply(cx, slot, Input::Delete);
+        if let Some(paging) = &mut self.driver.paging {
+            paging.remove_queue(cx, slot, id);
+        }
+        cx.outbox.post(Body::Admin(AdminMail::QueueDeleted(id, self.driver.slots[slot].purges().collect())));
+        self.retired.add(&self.driver.slots[slot]);
+        self.driver.slots.remove(slot);
+        self.memory.remove_queue(cx, slot);
+        self.meters.remove_queue(slot);
+        self.auto_delete.remove_queue(slot);
+        self.watches.remove_queue(slot, id);
+        self.backpressure.capacity.remove_queue(slot);
+        self.backpressure.waiting.remove_queue(cx, &mut self.driver, &mut self.notices, slot, id);
+        self.driver.subscribers.remove_queue(cx, slot, id);
+        self.driver.relocations.remove_queue(cx, id);
+        self.driver.staged.remove_queue(cx, id);
         if id.is_transient() {
             cx.outbox.send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
         } else {
@@ -259,22 +379,63 @@ impl QueueSet {
         }
     }
 
+    /// Handles a probe that has found no producer.
+    fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
+        let Some(slot) = self.driver.slots.find(id) else { return };
+        let queue = &self.driver.slots[slot];
+        let is_subscribed =
+            id.kind() == QueueKind::Topic && self.topics().exact_subscriptions(queue.name()).next().is_some();
+        if self.auto_delete.is_due(slot, queue) && !is_subscribed && !self.has_record_in_flight(id) {
+            cx.outbox.log(Level::Info, None, format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
+            self.delete(cx, id, DiscardReason::QueueDeleted);
+        }
+    }
+
+    fn create_temporary(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        name: QueueName,
+        alias: Option<Arc<str>>,
+        creator: LinkRef,
+        user: Option<&Arc<str>>,
+    ) {
+        let reserved = match &alias {
+            Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user),
+            _ => Ok(()),
+        };
+        match reserved.and_then(|()| topology.define_temporary(cx, name, user)) {
+            Ok(queue) => {
+                let id = queue.id;
+                self.create(cx, topology, queue);
+                cx.outbox.send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
+                cx.outbox.send(creator.shard, OpenStep::TemporaryCreated.of(creator));
+            }
+            Err(error) => cx.outbox.answer(creator, Answer::Ended(error)),
+        }
+    }
+
+    /// Deletes a queue, and logs `why` if it has messages.
+    pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
+        self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
+    }
+
     /// Restores a redelivery delay, if its queue is on this shard.
     pub(crate) fn recover_backoff(&mut self, cx: &mut Context, meta: &Meta) {
         if let Some(backoff) = Backoff::decode(meta) {
-            self.change(cx, backoff.entry.queue, |queue, turn, _| queue.recover_backoff(backoff, turn));
+            self.driver.change(cx, backoff.entry.queue, |queue, turn, _| queue.recover_backoff(backoff, turn));
         }
     }
 
     /// Begins a purge, which ends with [`AdminMail::Purged`].
     pub(crate) fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
-        self.apply_to(cx, id, Input::Purge { token: command });
+        self.driver.apply_to(cx, id, Input::Purge { token: command });
     }
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: QueuesMail) {
         match mail {
             QueuesMail::Request { queue, request } => self.request(cx, queue, request),
-            QueuesMail::Topics(mail) => self.on_topics_mail(cx, topology, mail),
+            QueuesMail::Topics(mail) => self.subscriptions().on_topics_mail(cx, topology, mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary { name, alias, creator, user } => {
                 self.create_temporary(cx, topology, name, alias, creator, user.as_ref())
@@ -285,27 +446,29 @@ impl QueueSet {
                 }
             }
             QueuesMail::DeadLetterRole { queue, is_dead_letter_queue } => {
-                let Some(slot) = self.slot(queue) else { return };
-                self.slots[slot].queue.set_dead_letters(is_dead_letter_queue);
-                self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+                let Some(slot) = self.driver.slots.find(queue) else { return };
+                self.driver.slots[slot].set_dead_letters(is_dead_letter_queue);
+                self.driver.slots.wake(slot);
             }
             QueuesMail::PolicyChanged(id) => {
                 if let Some(policy) = topology.policy(id) {
-                    self.change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
+                    self.driver.change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
                 }
             }
             QueuesMail::NoProducers(id) => self.delete_if_unused(cx, id),
-            QueuesMail::ConnectionClosed(connection) => self.release_connection(cx, connection),
-            QueuesMail::PrefixRead(key, start) => self.on_prefix_read(cx, key, start),
-            QueuesMail::Route(from) => self.route_relocation(cx, topology, from),
-            QueuesMail::Reserve { from, to, entry } => self.reserve(cx, from, to, entry),
-            QueuesMail::Reserved { from, to, level } => self.write_relocation(cx, from, to, level),
-            QueuesMail::NotReserved(from) => self.postpone_relocation(cx, from),
+            QueuesMail::ConnectionClosed(connection) => {
+                self.backpressure.overflows.release_connection(cx, &mut self.driver.slots, connection)
+            }
+            QueuesMail::PrefixRead(key, start) => self.prefixes.on_read(cx, &mut self.driver, key, start),
+            QueuesMail::Route(from) => self.relocator().route_relocation(cx, topology, from),
+            QueuesMail::Reserve { from, to, entry } => self.relocator().reserve(cx, from, to, entry),
+            QueuesMail::Reserved { from, to, level } => self.relocator().write_relocation(cx, from, to, level),
+            QueuesMail::NotReserved(from) => self.relocator().postpone_relocation(cx, from),
             QueuesMail::Release { to, level, arrived: true } => {
-                self.apply_to(cx, to.queue, Input::Arrived { level, sequence: to.sequence });
+                self.driver.apply_to(cx, to.queue, Input::Arrived { level, sequence: to.sequence });
             }
             QueuesMail::Release { to, level, arrived: false } => {
-                self.apply_to(cx, to.queue, Input::Abandon { level, sequence: to.sequence });
+                self.driver.apply_to(cx, to.queue, Input::Abandon { level, sequence: to.sequence });
             }
         }
     }
@@ -317,157 +480,159 @@ impl QueueSet {
         }
         match request {
             Request::Publish(message) => self.publish(cx, id, message),
-            Request::OpenProducer { from, numbering } => self.open_numbered_producer(cx, id, from, numbering),
+            Request::OpenProducer { from, numbering } => {
+                let QueueSet { id_budget: budget, driver, notices, .. } = self;
+                Duplicates { budget, driver, notices }.open_numbered_producer(cx, id, from, numbering);
+            }
             Request::Capacity { from, mean_bytes, bridges } => {
-                self.request_capacity(cx, id, from, Claim { mean_bytes, bridges })
+                let claim = Claim { mean_bytes, bridges };
+                self.backpressure.request_capacity(cx, &mut self.driver.slots, &mut self.notices, id, from, claim);
             }
-            Request::OpenRelay { from } => self.open_relay(id, from),
-            Request::CloseProducer { from } => self.close_producer(cx, id, from),
-            Request::WithholdCommit(answer) => self.withhold_commit(cx, id, answer),
-            Request::PauseIfExhausted(link) => self.pause_if_exhausted(cx, id, link),
-            Request::Subscribe { from, subscription, options } => self.subscribe(cx, id, from, subscription, *options),
-            Request::Credit { consumer, limit, further, drain } => self.set_credit(cx, consumer, limit, further, drain),
-            Request::Halt { consumer, answer_to } => self.halt(cx, consumer, answer_to),
-            Request::Settle { key, outcome, receipt } => self.settle(cx, id, key, outcome, receipt),
-            Request::Retain { consumer } => self.apply_to(cx, id, Input::Retain { consumer }),
-            Request::Redelivered { key } => self.apply_to(cx, id, Input::Redelivered { key }),
-            Request::Expire { key } => self.apply_to(cx, id, Input::Expire { key }),
-            Request::Unreadable { key } => self.apply_to(cx, id, Input::Unreadable { key }),
-            Request::Unsubscribe { consumer, reason } => self.unsubscribe(cx, consumer, reason),
-            Request::StageSettle { txn, key, outcome } => self.stage_settle(cx, id, txn, key, outcome),
-            Request::StageAccept { txn, keys } => self.stage_accept(cx, id, txn, &keys),
-            Request::Gather { txn, operations, purpose } => self.gather(cx, id, txn, operations, purpose),
-            Request::Apply { txn, operations, resolution } => self.resolve_part(cx, id, txn, operations, resolution),
-            Request::DropRefused { txn, operations } => self.drop_refused(cx, id, txn, operations),
+            Request::OpenRelay { from } => {
+                if let Some(slot) = self.driver.slots.find(id) {
+                    self.backpressure.waiting.open_relay(slot, from);
+                }
+            }
+            Request::CloseProducer { from } => {
+                self.backpressure.close_producer(cx, &mut self.driver, &mut self.notices, id, from)
+            }
+            Request::WithholdCommit(answer) => {
+                self.backpressure.overflows.withhold_commit(cx, &mut self.driver.slots, id, answer)
+            }
+            Request::PauseIfExhausted(link) => {
+                if let Some(slot) = self.driver.slots.find(id) {
+                    let queue = &self.driver.slots[slot];
+                    self.backpressure.overflows.pause_if_exhausted(cx, &mut self.notices, slot, queue, link);
+                }
+            }
+            Request::Subscribe { from, subscription, options } => {
+                self.consumers().subscribe(cx, id, from, subscription, *options)
+            }
+            Request::Credit { consumer, limit, further, drain } => {
+                self.consumers().set_credit(cx, consumer, limit, further, drain)
+            }
+            Request::Halt { consumer, answer_to } => self.consumers().halt(cx, consumer, answer_to),
+            Request::Settle { key, outcome, receipt } => self.consumers().settle(cx, id, key, outcome, receipt),
+            Request::Retain { consumer } => self.driver.apply_to(cx, id, Input::Retain { consumer }),
+            Request::Redelivered { key } => self.driver.apply_to(cx, id, Input::Redelivered { key }),
+            Request::Expire { key } => self.driver.apply_to(cx, id, Input::Expire { key }),
+            Request::Unreadable { key } => self.driver.apply_to(cx, id, Input::Unreadable { key }),
+            Request::Unsubscribe { consumer, reason } => self.consumers().unsubscribe(cx, consumer, reason),
+            Request::StageSettle { txn, key, outcome } => self.staging().stage_settle(cx, id, txn, key, outcome),
+            Request::StageAccept { txn, keys } => self.staging().stage_accept(cx, id, txn, &keys),
+            Request::Gather { txn, operations, purpose } => {
+                let slot = self.driver.slots.find(id);
+                if let Some(slot) = slot {
+                    self.backpressure.waiting.remember_fillers(slot, &self.driver.slots[slot]);
+                }
+                self.staging().gather(cx, id, slot, txn, operations, purpose);
+            }
+            Request::Apply { txn, operations, resolution } => {
+                self.staging().resolve_part(cx, id, txn, operations, resolution)
+            }
+            Request::DropRefused { txn, operations } => self.staging().drop_refused(cx, id, txn, operations),
         }
     }
 
-    /// Gives an input to a queue, unless the queue was deleted.
-    fn apply_to(&mut self, cx: &mut Context, id: QueueId, input: Input<'_>) {
-        if let Some(slot) = self.slot(id) {
-            self.apply(cx, slot, input);
-        }
-    }
-
-    /// Gives an input to a queue and runs its effects.
+    /// Publishes a message to a queue of any shard.
     #[inline]
-    fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> queue::Answer {
-        let answer = self.handle(cx, slot, input);
-        if !self.effects.is_empty() {
-            self.run_effects(cx, slot);
-        }
-        answer
+    pub(crate) fn publish(&mut self, cx: &mut Context, id: QueueId, message: Message<'_>) {
+        self.publisher().publish(cx, id, message);
     }
 
-    /// Gives an input to a queue and schedules the queue. The caller must run the effects.
-    fn handle(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> queue::Answer {
-        let QueueSlot { queue, scheduled, .. } = &mut self.slots[slot];
-        let answer = queue.handle(input, &mut cx.storage.turn(cx.now), &mut self.effects);
-        self.schedule.await_durable(slot, scheduled, queue);
-        self.schedule.wake(slot, scheduled);
-        answer
-    }
-
-    fn run_effects(&mut self, cx: &mut Context, slot: usize) {
-        let QueueSlot { ref queue, ref mut source, .. } = self.slots[slot];
-        let mut overlay = None;
-        for effect in self.effects.drain(..) {
-            match effect {
-                queue::Effect::Deliver(deliver) => self.subscribers.deliver(cx, queue, &deliver, overlay.take()),
-                queue::Effect::Overlay(next) => overlay = Some(next),
-                queue::Effect::Load(load) => cx.storage.load(load),
-                queue::Effect::Relocate(relocation) => self.relocations.begin(cx, queue.id(), relocation),
-                queue::Effect::Purged { token, count } => {
-                    self.relocations.settle_removed(cx, queue);
-                    cx.outbox.post(Body::Admin(AdminMail::Purged { id: token, messages: count }));
-                }
-                queue::Effect::Moved { token, .. } => cx.outbox.post(Body::Admin(AdminMail::Moved { id: token })),
-                queue::Effect::Discard(file) => cx.storage.large().abort(file),
-                queue::Effect::Ahead(ops) => self.staged.write_ahead(cx, ops),
-                queue::Effect::Gathered(part) => self.staged.hand_over(cx, queue.id(), *part, source.as_deref_mut()),
-                queue::Effect::Damaged { sequence, .. } => {
-                    let text = format!(
-                        "queue {}: entry {sequence} is damaged: its body failed its checksum or could not be read",
-                        queue.name()
-                    );
-                    cx.outbox.log(Level::Error, None, text);
-                    self.relocations.settle_removed(cx, queue);
-                }
-            }
-        }
+    /// Stages the acknowledgement of several deliveries from a queue of any shard.
+    pub(crate) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
+        self.staging().stage_accept(cx, id, txn, keys);
     }
 
     /// Dispatches each ready queue once.
     pub(crate) fn dispatch(&mut self, cx: &mut Context, topology: &Topology) {
         cx.storage.seal_volatile();
-        for slot in self.schedule.take_ready() {
-            let QueueSlot { queue, waiting, .. } = &mut self.slots[slot];
+        for slot in self.driver.slots.take_ready() {
+            let queue = &self.driver.slots[slot];
             if queue.on_full() == OnFull::DropOldest {
-                waiting.check_dead_letter_queue(cx, topology, queue);
+                self.backpressure.waiting.check_dead_letter_queue(cx, topology, slot, queue);
             }
-            let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
-            let mut has_more = queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
-            self.prefixes.submit_reads(cx);
-            self.run_effects(cx, slot);
-            let is_ordinary = !self.slots[slot].queue.id().belongs_to_topics();
-            let retry_us = if is_ordinary { None } else { self.serve_topics(cx, slot) };
-            has_more |= self.serve_producers(cx, slot);
+            let mut has_more = self.driver.dispatch(cx, &mut self.prefixes, slot);
+            let is_ordinary = !self.driver.slots[slot].id().belongs_to_topics();
+            let retry_us = if is_ordinary { None } else { self.topics_mut().serve_topics(cx, slot) };
+            self.backpressure.overflows.serve(cx, slot, &self.driver.slots[slot]);
+            has_more |= self.backpressure.wants_capacity(slot) && self.publisher().serve_producers(cx, slot);
             if !is_ordinary {
                 // A fan-out may have given bodies to queues that follow in this round.
                 cx.storage.seal_volatile();
             }
-            has_more |= self.page(cx, slot);
-            if self.slots[slot].queue.has_discards() {
-                self.report_discards(cx, slot);
+            let queue = &mut self.driver.slots[slot];
+            has_more |= self.driver.paging.as_mut().is_some_and(|paging| paging.page(cx, slot, queue));
+            if queue.has_discards() {
+                self.notices.report_discards(cx, queue);
             }
-            let QueueSlot { queue, scheduled, producers, watch, auto_delete, meter, footprint, .. } =
-                &mut self.slots[slot];
-            Meter::update(meter, queue, cx.now.mono_us);
-            self.memory.update(cx, slot, queue, footprint);
-            if watch.is_watched {
-                self.changed.push(queue.id());
-            }
+            self.meters.update(slot, queue, cx.now.mono_us);
+            self.memory.update(cx, slot, queue);
+            self.watches.on_dispatched(slot, queue.id());
             let deadline = queue
                 .next_deadline()
                 .into_iter()
-                .chain(producers.next_deadline())
+                .chain(self.backpressure.capacity.next_deadline(slot))
                 .chain(retry_us)
-                .chain(AutoDelete::check(auto_delete, cx, queue))
+                .chain(self.auto_delete.check(cx, slot, queue))
                 .min();
-            self.schedule.dispatched(slot, scheduled, queue, has_more, deadline);
+            self.driver.slots.dispatched(slot, has_more, deadline);
         }
-        self.resize_window();
+        if let Some(paging) = &mut self.driver.paging {
+            paging.resize_window(&mut self.driver.slots);
+        }
     }
 
     pub(crate) fn has_ready(&self) -> bool {
-        self.schedule.has_ready()
+        self.driver.slots.has_ready()
     }
 
     pub(crate) fn on_durable(&mut self, cx: &mut Context, up_to: Ticket) {
-        for slot in self.schedule.take_awaiting() {
-            let QueueSlot { queue, scheduled, .. } = &mut self.slots[slot];
-            if self.schedule.is_durable(slot, scheduled, queue, up_to) {
-                self.apply(cx, slot, Input::Durable { up_to });
+        for slot in self.driver.slots.take_awaiting() {
+            if self.driver.slots.is_durable(slot, up_to) {
+                self.driver.apply(cx, slot, Input::Durable { up_to });
             }
         }
     }
 
     pub(crate) fn on_loaded(&mut self, cx: &mut Context, loaded: &Loaded) {
         let buffer = cx.storage.on_loaded(loaded);
-        self.claim_loaded(cx, loaded);
-        self.apply_to(cx, loaded.load.queue, Input::Loaded { buffer, loaded });
+        if let Some(slot) = self.driver.slots.find(loaded.load.queue) {
+            self.memory.claim_loaded(cx, slot, loaded);
+            self.driver.apply(cx, slot, Input::Loaded { buffer, loaded });
+        }
+    }
+
+    pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
+        cx.storage.on_entries_loaded();
+        let load = loaded.load;
+        let missing = self.driver.change(cx, load.queue, |queue, turn, _| queue.on_page_loaded(loaded, turn));
+        if let (Some(missing @ 1..), Some(queue)) = (missing, self.driver.slots.get(load.queue)) {
+            let text = format!(
+                "queue \"{}\": the store is damaged: {missing} messages with sequence numbers up to {} are missing",
+                queue.name(),
+                load.last
+            );
+            cx.outbox.log(Level::Error, None, text);
+        }
     }
 
     /// Brings the body cache back within its budget.
     pub(crate) fn evict_bodies(&mut self, cx: &mut Context) {
-        self.release_unclaimed_bodies(cx);
+        cx.storage.release_unclaimed(|level, key, buffer, copy| {
+            self.driver
+                .slots
+                .find(key.queue)
+                .is_none_or(|slot| self.driver.slots[slot].vacate(level, key.sequence, buffer, copy))
+        });
         cx.storage.evict(|level, key, buffer, batch| {
-            let slot = self.slot(key.queue)?;
-            let spilled = self.slots[slot].queue.spill(level, key.sequence, buffer)?;
-            self.slots[slot].queue.register(batch);
-            self.relocations.mark_spilled(key);
-            if self.paging.is_some() {
-                self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+            let slot = self.driver.slots.find(key.queue)?;
+            let spilled = self.driver.slots[slot].spill(level, key.sequence, buffer)?;
+            self.driver.slots[slot].register(batch);
+            self.driver.relocations.mark_spilled(key);
+            if self.driver.paging.is_some() {
+                self.driver.slots.wake(slot);
             }
             Some(spilled)
         });
@@ -475,18 +640,34 @@ impl QueueSet {
 
     /// Returns when [`QueueSet::tick`] next has work, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let timer = self.schedule.next_deadline().map(|at_us| self.clock.limit(at_us));
+        let timer = self.driver.slots.next_deadline().map(|at_us| self.clock.limit(at_us));
         timer.into_iter().chain(self.notices.next_deadline()).chain(self.memory.next_deadline()).min()
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.topics.begin_turn();
-        self.clock.check(cx, self.schedule.next_deadline().is_some());
-        while let Some(slot) = self.schedule.pop_expired(cx.now.mono_us) {
-            self.schedule.wake(slot, &mut self.slots[slot].scheduled);
-        }
+        self.clock.check(cx, self.driver.slots.next_deadline().is_some());
+        self.driver.slots.wake_expired(cx.now.mono_us);
         self.notices.tick(cx);
-        self.shrink_idle(cx);
+        self.memory.shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
+            self.backpressure.capacity.shrink(slot);
+            self.backpressure.waiting.shrink(slot);
+            self.meters.shrink(slot);
+            self.watches.shrink(slot);
+        });
+    }
+
+    pub(crate) fn excuse_rollbacks(&mut self) {
+        for slot in self.driver.slots.occupied() {
+            self.driver.slots[slot].excuse_rollbacks();
+        }
+    }
+
+    /// Ends the dispatch marks of all queues, as the last step of a graceful shutdown.
+    pub(crate) fn clear_marks(&mut self, cx: &mut Context) {
+        for slot in self.driver.slots.occupied() {
+            self.driver.lend(cx, slot, |queue, turn, _| queue.clear_marks(turn));
+        }
     }
 
     /// Logs the counts that rate limiting has held back, before a shutdown.
@@ -496,12 +677,12 @@ impl QueueSet {
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {
         [
-            ("subscribers", self.subscribers.len() + self.topics.transient_len()),
-            ("bytes that wait for capacity", self.waiting_bytes as usize),
-            ("staged parts", self.staged.len()),
+            ("subscribers", self.driver.subscribers.len() + self.topics.transient_len()),
+            ("bytes that wait for capacity", self.backpressure.waiting.bytes() as usize),
+            ("staged parts", self.driver.staged.len()),
             (
                 "producers of limited queues",
-                self.slots.iter().map(|(_, slot)| slot.producers.len() + slot.waiting.relays.len()).sum(),
+                self.backpressure.capacity.count_producers() + self.backpressure.waiting.count_relays(),
             ),
         ]
     }

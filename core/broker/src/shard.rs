@@ -142,8 +142,8 @@ impl<S: Store> Shard<S> {
                     Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, &meta),
                     Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
                     Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
-                    Some(MetaKind::Publisher) => queues.recover_publisher(&meta),
-                    Some(MetaKind::Paused) => queues.recover_paused(&meta),
+                    Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
+                    Some(MetaKind::Paused) => queues.operator().recover_paused(&meta),
                     Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
                     Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
                     Some(kind) => peers.recover(cx, kind, &meta),
@@ -166,7 +166,7 @@ impl<S: Store> Shard<S> {
             let Owners { cx, topology, queues, lanes, .. } = &mut self.owners;
             lanes.configure_topics(cx, topology);
             topology.resolve_default_dead_letter_queue(cx);
-            queues.restore_subscriptions(cx, topology);
+            queues.subscriptions().restore_subscriptions(cx, topology);
             lanes.route_topics(cx, topology, queues, &Pattern::any());
             self.owners.deliver_events(&mut self.connections);
             self.owners.peers.update_join(&mut self.owners.cx);
@@ -271,7 +271,7 @@ impl<S: Store> Shard<S> {
         owners.deliver_all(connections);
         owners.lanes.update_topics(&mut owners.cx, &mut owners.topology, &mut owners.queues);
         owners.lanes.end_turn(&mut owners.cx, &mut owners.queues);
-        owners.queues.answer_drains(&mut owners.cx);
+        owners.queues.consumers().answer_drains(&mut owners.cx);
         owners.deliver_all(connections);
         owners.cx.storage.set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
@@ -294,7 +294,7 @@ impl<S: Store> Shard<S> {
         }
         // Messages may still arrive from other shards and from the backlogs of lost producers.
         if matches!(self.phase, Phase::Returning { .. } | Phase::Flushing | Phase::Stopped) {
-            queues.store_waiting(cx);
+            queues.publisher().store_waiting(cx);
         }
         if let Phase::Returning { until_us } = self.phase
             && !queues.has_ready()

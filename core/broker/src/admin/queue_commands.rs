@@ -56,7 +56,7 @@ impl Executor<'_> {
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
         for (interrupted, _) in self.admin.emptying.extract_if(.., |_, source| *source == queue) {
-            let detail = match self.queues.end_move(interrupted) {
+            let detail = match self.queues.relocator().end_move(interrupted) {
                 Some(progress) => format!("the queue was deleted after {} of its messages were moved", progress.moved),
                 None => {
                     let purged = purges.iter().find(|(id, _)| *id == interrupted).map_or(0, |(_, purged)| *purged);
@@ -71,8 +71,9 @@ impl Executor<'_> {
     pub(super) fn delete_unused(&mut self, id: QueueId, receipt: Receipt) {
         if let Some(queue) = self.queues.get(id) {
             let (subject, messages) = (format!("{} \"{}\"", id.kind(), queue.name()), queue.stats().depth);
-            let is_in_use = self.queues.has_subscribers(id)
-                || id.kind() == QueueKind::Topic && self.queues.exact_subscriptions(queue.name()).next().is_some()
+            let is_in_use = self.queues.topics().has_subscribers(id)
+                || id.kind() == QueueKind::Topic
+                    && self.queues.topics().exact_subscriptions(queue.name()).next().is_some()
                 || queue.transactions().next().is_some()
                 || self.admin.emptying.values().any(|source| *source == id);
             if is_in_use {
@@ -113,7 +114,7 @@ impl Executor<'_> {
             Ok(target) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &name);
                 self.admin.emptying.insert(id, source);
-                self.queues.begin_move(self.cx, id, source, target, limit, strip_ttl);
+                self.queues.relocator().begin_move(self.cx, id, source, target, limit, strip_ttl);
             }
             Err(_) => {
                 self.check_implicit_creation(name.as_str())?;
@@ -125,7 +126,7 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_moved(&mut self, id: u64) -> Step {
-        let Some((source, progress)) = self.admin.emptying.remove(&id).zip(self.queues.end_move(id)) else {
+        let Some((source, progress)) = self.admin.emptying.remove(&id).zip(self.queues.relocator().end_move(id)) else {
             return Ok(None);
         };
         if progress.is_selective {

@@ -22,7 +22,7 @@ impl Executor<'_> {
             TopicCommand::List { after, limit } => {
                 let all = self.topology.directory().topics(after.as_deref());
                 let visible = all.filter(|topic| self.is_visible(user, topic.name.as_str()));
-                page(visible.filter_map(|topic| self.queues.topic_report(topic.id)), limit, TopicReply::Topics)
+                page(visible.filter_map(|topic| self.queues.topics().topic_report(topic.id)), limit, TopicReply::Topics)
             }
             TopicCommand::Get(name) => {
                 let name = self.topic_name(&name)?;
@@ -77,7 +77,7 @@ impl Executor<'_> {
     }
 
     pub(super) fn report_topic(&self, name: &QueueName, new: bool) -> Step {
-        let report = self.topic_id(name).and_then(|topic| self.queues.topic_report(topic));
+        let report = self.topic_id(name).and_then(|topic| self.queues.topics().topic_report(topic));
         reply(TopicReply::Topic(report.ok_or_else(|| no_topic(name))?, new))
     }
 
@@ -99,7 +99,8 @@ impl Executor<'_> {
                 format!("in-doubt transactions publish to topic \"{name}\"; decide them first (packhorse tx list)");
             return Err(conflict("topic-in-doubt", detail));
         }
-        let backlogs: Vec<_> = self.queues.exact_subscriptions(name).map(|queue| self.backlog(queue)).collect();
+        let backlogs: Vec<_> =
+            self.queues.topics().exact_subscriptions(name).map(|queue| self.backlog(queue)).collect();
         let (subscriptions, messages) = (backlogs.len(), stats.depth + stats.staged + backlogs.iter().sum::<u64>());
         if !force && (subscriptions > 0 || messages > 0) {
             let detail = format!(
@@ -155,7 +156,7 @@ impl Executor<'_> {
         let topic = Pattern::of_topic(&self.topic_name(&definition.topic)?);
         self.need_on_topic(user, Right::Receive, topic.as_name())?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
-        let (queue, new) = match self.queues.find_subscription(self.topology, &key) {
+        let (queue, new) = match self.queues.topics().find_subscription(self.topology, &key) {
             Some((queue, current)) if current.takes_same_messages(&wanted) => (queue, false),
             Some(_) => {
                 let detail = format!("{key} exists with another topic or filter; delete it first");
@@ -165,7 +166,7 @@ impl Executor<'_> {
                 if topic.has_wildcards() {
                     check_new_name(topic.as_name())?;
                 }
-                (self.queues.create_subscription(self.cx, self.topology, user, &wanted)?, true)
+                (self.queues.subscriptions().create_subscription(self.cx, self.topology, user, &wanted)?, true)
             }
             None => {
                 let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
@@ -192,11 +193,11 @@ impl Executor<'_> {
             );
             return Err(conflict("subscription-in-use", detail));
         }
-        if !force && self.queues.is_active_elsewhere(queue) {
+        if !force && self.queues.topics().is_active_elsewhere(queue) {
             let detail = format!("subscription \"{name}\" has a consumer on another node; close that first");
             return Err(conflict("subscription-in-use", detail));
         }
-        self.queues.end_subscription(self.cx, self.topology, queue, DiscardReason::Unsubscribed);
+        self.queues.subscriptions().end_subscription(self.cx, self.topology, queue, DiscardReason::Unsubscribed);
         self.reply_when_stored(id, TopicReply::Deleted(name, messages))
     }
 
@@ -229,11 +230,12 @@ impl Executor<'_> {
         let lasting = self.topology.directory().topics(None).filter(|topic| !topic.id.is_transient());
         TopicTotals {
             temporary_destinations: self.topology.directory().count_temporary() as u64,
-            first: lasting.filter_map(|topic| self.queues.topic_report(topic.id)).take(limit).collect(),
+            first: lasting.filter_map(|topic| self.queues.topics().topic_report(topic.id)).take(limit).collect(),
             topics: self.topology.directory().topics(None).count() as u64,
-            subscriptions: self.queues.bindings().count() as u64,
-            durable_subscriptions: self.queues.bindings().filter(|(_, binding)| binding.is_durable()).count() as u64,
-            subscription_messages: self.queues.bindings().map(|(queue, _)| self.backlog(queue)).sum(),
+            subscriptions: self.queues.topics().bindings().count() as u64,
+            durable_subscriptions: self.queues.topics().bindings().filter(|(_, binding)| binding.is_durable()).count()
+                as u64,
+            subscription_messages: self.queues.topics().bindings().map(|(queue, _)| self.backlog(queue)).sum(),
         }
     }
 

@@ -188,10 +188,10 @@ impl Forwarders {
         topic: &QueueName,
     ) -> Vec<QueueId> {
         let mut local = BTreeSet::from([Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))]);
-        local.extend(queues.bindings_of(topic).map(|binding| audience_of(cx, binding)));
+        local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
         let mut ways = interests.ways(cx, topic, |_| true);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
-        let keys: BTreeSet<_> = queues.bindings_of(topic).filter_map(Binding::digest).collect();
+        let keys: BTreeSet<_> = queues.topics().bindings_of(topic).filter_map(Binding::digest).collect();
         let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
         local.extend(also_here.map(|(audience, _)| *audience));
         ways.retain(|audience, _| !local.contains(audience));
@@ -202,14 +202,14 @@ impl Forwarders {
             ways.keys().for_each(|audience| self.require(cx, topology, queues, topic, *audience));
             let is_missing =
                 |(audience, way): (&Audience, &Way<'_>)| way.durable && self.find(topic, *audience).is_none();
-            queues.set_lacks_forwarder(source, ways.iter().any(is_missing));
+            queues.topics_mut().set_lacks_forwarder(source, ways.iter().any(is_missing));
         }
         let mut changed = Vec::new();
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let (forwarder, way) = (self.by_id.get_mut(&id).expect("the indexes agree"), ways.get(&audience));
             let selectors = way.and_then(parse_selectors).unwrap_or_default();
-            queues.feed_forwarder(id, way.and(source), selectors, way.and_then(|way| way.cluster_key));
-            queues.deliver_forwarded(cx, id, local.get(&audience).copied());
+            queues.topics_mut().feed_forwarder(id, way.and(source), selectors, way.and_then(|way| way.cluster_key));
+            queues.topics_mut().deliver_forwarded(cx, id, local.get(&audience).copied());
             let Forwarder { role, next_hop, is_kept, .. } = *forwarder;
             (forwarder.role, forwarder.next_hop, forwarder.is_kept) = match way {
                 Some(way) => (
@@ -249,7 +249,9 @@ impl Forwarders {
         for (&old, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let Some(key) = key_of(old).filter(|_| !ways.contains_key(&old) && !local.contains(&old)) else { continue };
             let next_hop = self.by_id[&id].next_hop;
-            if next_hop.is_none() && queues.bindings_of(topic).any(|it| it.is_durable() && it.digest() == Some(key)) {
+            if next_hop.is_none()
+                && queues.topics().bindings_of(topic).any(|it| it.is_durable() && it.digest() == Some(key))
+            {
                 local.insert(old);
                 continue;
             }

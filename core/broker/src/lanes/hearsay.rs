@@ -83,7 +83,7 @@ impl Hearsay {
             }
         }
         let mut bytes = 0;
-        let names = queues.virtual_queues().take(MAX_VIRTUAL_QUEUES).take_while(|name| {
+        let names = queues.topics().virtual_queues().take(MAX_VIRTUAL_QUEUES).take_while(|name| {
             bytes += name.as_str().len();
             bytes <= 4 * MAX_LIST_BYTES
         });

@@ -284,7 +284,7 @@ impl Interests {
                 && terms.covers(topic)
                 && cx.access.rights(principal, topic.as_str()).contains(Right::Send)
         };
-        let local = queues.bindings().map(|(_, binding)| local_interest(cx, binding));
+        let local = queues.topics().bindings().map(|(_, binding)| local_interest(cx, binding));
         let mut wanted: Vec<_> = local.chain(self.relayed_to(cx, session)).map(extend).collect();
         wanted.retain(|interest| {
             interest.hops <= interest.max_hops && (has_wildcards(interest) || is_carried(&interest.topic))

@@ -121,7 +121,7 @@ impl Propagation {
     }
 
     pub(super) fn hold(&mut self, cx: &mut Context, queues: &QueueSet, acknowledgement: Box<Acknowledgement>) {
-        if queues.is_propagated(acknowledgement.queue) {
+        if queues.topics().is_propagated(acknowledgement.queue) {
             cx.when_durable(acknowledgement.due);
         } else {
             self.own.push(cx, None, acknowledgement);
@@ -161,7 +161,7 @@ impl Propagation {
         let mut late_node = None;
         while let Some((acknowledgement, late)) = self.own.pop(cx, outlets, self.is_connecting) {
             late_node = late_node.or(late);
-            queues.set_propagated(acknowledgement.queue);
+            queues.topics_mut().set_propagated(acknowledgement.queue);
             cx.when_durable(acknowledgement.due);
         }
         if let Some(node) = late_node {

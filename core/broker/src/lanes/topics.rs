@@ -67,7 +67,8 @@ impl Env<'_> {
             QueueKind::Queue => Some(session.clone()),
             _ if !session.carries_topics => None,
             QueueKind::Forwarder => Some(self.shared.forwarders.get(self.id)?.view_of(session)),
-            _ => (session.is_cluster() && self.queues.may_pair(self.id, session.peer())).then(|| session.clone()),
+            _ => (session.is_cluster() && self.queues.topics().may_pair(self.id, session.peer()))
+                .then(|| session.clone()),
         }
     }
 }
@@ -125,7 +126,7 @@ impl Lanes {
             topics.sent_standing.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session| is_up(*session));
             let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
-            queues.retain_nodes(cx, topology, &nodes.map(|session| session.peer()).collect());
+            queues.subscriptions().retain_nodes(cx, topology, &nodes.map(|session| session.peer()).collect());
             self.route_topics(cx, topology, queues, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
@@ -139,7 +140,7 @@ impl Lanes {
 
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let (topics, mut work) = (&mut self.topics, 0);
-        let names = LazyCell::new(|| queues.named_subscriptions(MAX_LIST_BYTES));
+        let names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES));
         for session in
             self.shared.outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>()
         {
@@ -147,7 +148,7 @@ impl Lanes {
             let mut wanted = if receives { topics.interests.wanted_from(cx, queues, &session) } else { Vec::new() };
             // Any other way to the same audience is better than one into a draining node.
             wanted.iter_mut().for_each(|interest| interest.interrupted |= self.shared.draining);
-            work += wanted.len().max(queues.bindings().count());
+            work += wanted.len().max(queues.topics().bindings().count());
             // The names go first, because they say which of the interests are no-local.
             if session.is_cluster() && topics.sent_names.get(&session.id) != Some(&*names) {
                 self.shared.outlets.send(Some(session.id), &Frame::Topic(TopicFrame::Named(names.clone())));
@@ -155,7 +156,8 @@ impl Lanes {
             }
             if topics.sent.get(&session.id) != Some(&wanted) {
                 let hands_over = self.shared.draining && session.is_cluster();
-                for (_, binding) in queues.bindings().filter(|(_, binding)| hands_over && binding.is_durable()) {
+                for (_, binding) in queues.topics().bindings().filter(|(_, binding)| hands_over && binding.is_durable())
+                {
                     self.shared
                         .outlets
                         .send(Some(session.id), &Frame::Topic(TopicFrame::Handover(binding.encode().into())));
@@ -236,14 +238,14 @@ impl Lanes {
                 self.on_forwarder_advert(cx, topology, queues, from, audience, advert)
             }
             TopicFrame::Unsubscribed { key } if from.is_cluster() => {
-                let named = queues.bindings().find(|(_, binding)| binding.digest() == Some(key));
-                if let Some(id) = named.map(|(id, _)| id).filter(|id| !queues.has_subscribers(*id)) {
+                let named = queues.topics().bindings().find(|(_, binding)| binding.digest() == Some(key));
+                if let Some(id) = named.map(|(id, _)| id).filter(|id| !queues.topics().has_subscribers(*id)) {
                     self.topics.removing.insert(key);
-                    queues.end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
+                    queues.subscriptions().end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
                 }
             }
             TopicFrame::Named(names) if from.is_cluster() => {
-                for id in queues.set_names_of(cx, topology, from.peer(), names) {
+                for id in queues.subscriptions().set_names_of(cx, topology, from.peer(), names) {
                     self.stations.entry(id).or_default().invalidate_pairings();
                     self.shared.agenda.push(id);
                 }
@@ -284,10 +286,10 @@ impl Lanes {
 /// Creates a durable subscription of a draining node here. Lanes then bring its messages.
 fn take_over(cx: &mut Context, topology: &mut Topology, queues: &mut QueueSet, from: &Session, definition: &[u8]) {
     let Ok(ref binding @ Binding { key: Some(ref key), .. }) = Binding::decode(definition) else { return };
-    if !key.durable || queues.find_subscription(topology, key).is_some() {
+    if !key.durable || queues.topics().find_subscription(topology, key).is_some() {
         return;
     }
-    if let Err(error) = queues.create_subscription(cx, topology, &from.principal, binding) {
+    if let Err(error) = queues.subscriptions().create_subscription(cx, topology, &from.principal, binding) {
         cx.outbox.log(Level::Warn, None, format!("cannot take over {key} from a draining node: {}", error.text));
     } else if !binding.topic.has_wildcards() && topology.directory().topic(binding.topic.as_str()).is_none() {
         topology.require_address(cx, &from.principal, Address::Topic(binding.topic.as_name().clone()), Waiter::Nobody);

@@ -29,10 +29,10 @@ impl Broker<'_> {
     /// Returns whether the producer's messages would now reach the subscriptions of `nodes`. If not, that is arranged.
     pub(crate) fn require_routes(&mut self, producer: &Producer, nodes: Vec<OtherNode>) -> bool {
         let topic = producer.route.queue;
-        if !self.queues.reaches_all(self.topology, topic, &nodes) {
+        if !self.queues.topics().reaches_all(self.topology, topic, &nodes) {
             self.cx.outbox.post(Body::Lanes(LanesMail::Missed(nodes)));
             return false;
         }
-        !self.queues.awaits_routes(topic)
+        !self.queues.topics().awaits_routes(topic)
     }
 }

@@ -3,35 +3,37 @@
 //! A queue does not know its producers. When its delay is over, a probe visits the links of each shard in turn, and
 //! returns only if none has a producer.
 
-use super::{QueueSet, QueueSlot};
+use super::slots::PerSlot;
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{Body, LinksMail};
-use packhorse_model::{QueueId, QueueKind, ShardId};
-use packhorse_queue::{DiscardReason, Queue};
+use packhorse_model::ShardId;
+use packhorse_queue::Queue;
 
 /// Lets the link that created a queue attach to it, and limits the rate of probes.
 const MIN_DELAY_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
-pub(super) struct AutoDelete {
+struct Unused {
     /// When the queue was found unused or was last probed, in monotonic microseconds.
     since_us: Option<u64>,
     /// The queue has been unused since a probe left.
     is_probed: bool,
 }
 
+#[derive(Debug, Default)]
+pub(super) struct AutoDelete(PerSlot<Unused>);
+
 impl AutoDelete {
     /// Looks at the queue after a dispatch. Returns when to look again.
     #[inline]
-    pub(super) fn check(state: &mut Option<Box<AutoDelete>>, cx: &mut Context, queue: &Queue) -> Option<u64> {
+    pub(super) fn check(&mut self, cx: &mut Context, slot: usize, queue: &Queue) -> Option<u64> {
         if !queue.policy().auto_delete {
-            *state = None;
+            self.remove_queue(slot);
             return None;
         }
-        let state = state.get_or_insert_default();
+        let state = self.0.get_or_default(slot);
         if !is_deletable(queue) {
-            **state = AutoDelete::default();
+            *state = Unused::default();
             return None;
         }
         let delay_us = queue.policy().auto_delete_delay_ms.max(MIN_DELAY_MS) * 1000;
@@ -42,22 +44,27 @@ impl AutoDelete {
         }
         Some(*since_us + delay_us)
     }
+
+    /// Restarts the delay of a topic, whose messages may pass without ever entering its queue.
+    #[inline]
+    pub(super) fn mark_used(&mut self, slot: usize) {
+        if let Some(state) = self.0.get_mut(slot) {
+            *state = Unused::default();
+        }
+    }
+
+    /// Returns whether the queue has stayed unused since a probe left.
+    pub(super) fn is_due(&self, slot: usize, queue: &Queue) -> bool {
+        self.0.get(slot).is_some_and(|state| state.is_probed) && is_deletable(queue)
+    }
+
+    #[inline]
+    pub(super) fn remove_queue(&mut self, slot: usize) {
+        self.0.remove(slot);
+    }
 }
 
 #[inline]
 fn is_deletable(queue: &Queue) -> bool {
     queue.policy().auto_delete && !queue.dead_letters() && queue.is_unused()
-}
-
-impl QueueSet {
-    /// Handles a probe that has found no producer.
-    pub(super) fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
-        let Some(QueueSlot { queue, auto_delete, .. }) = self.slot(id).map(|slot| &self.slots[slot]) else { return };
-        let is_subscribed = id.kind() == QueueKind::Topic && self.exact_subscriptions(queue.name()).next().is_some();
-        let is_probed = auto_delete.as_ref().is_some_and(|state| state.is_probed);
-        if is_probed && !is_subscribed && is_deletable(queue) && !self.has_record_in_flight(id) {
-            cx.outbox.log(Level::Info, None, format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
-            self.delete(cx, id, DiscardReason::QueueDeleted);
-        }
-    }
 }

@@ -4,13 +4,13 @@
 //! offered an *overdraft* up to twice the limits. A link takes it only for a transaction that may be part of a
 //! deadlock. Messages beyond twice the limits are handled in [`super::waiting`].
 
-use super::limits::describe_full;
-use super::notices::Notice;
-use super::waiting::Waiting;
-use super::{QueueSet, QueueSlot, capacity_for_peers};
+use super::capacity_for_peers;
+use super::driver::Driver;
+use super::notices::Notices;
+use super::slots::PerSlot;
+use super::waiting::{Waiting, WaitingMessages};
 use crate::context::Context;
 use crate::mail::{Answer, LinkRef, Overdraft, ProducerSignal};
-use packhorse_model::QueueId;
 use packhorse_queue::{Empty, Queue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl Claim {
 
 /// The producers of one queue with limits. Producers of other queues never ask for capacity.
 #[derive(Debug, Default)]
-pub(super) struct Producers {
+struct Producers {
     links: BTreeSet<LinkRef>,
     /// Producers that wait for capacity.
     blocked: BTreeMap<LinkRef, Claim>,
@@ -48,24 +48,12 @@ impl Empty for Producers {
 }
 
 impl Producers {
-    pub(super) fn is_unused(&self) -> bool {
+    fn is_unused(&self) -> bool {
         self.len() == 0 && self.check_at_us.is_none()
     }
 
-    pub(super) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.links.len() + self.blocked.len()
-    }
-
-    pub(super) fn contains(&self, link: LinkRef) -> bool {
-        self.links.contains(&link)
-    }
-
-    pub(super) fn blocked(&self) -> impl Iterator<Item = LinkRef> {
-        self.blocked.keys().copied()
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.check_at_us
     }
 
     /// Answers all blocked producers if the queue has capacity again.
@@ -104,55 +92,85 @@ impl Producers {
     }
 }
 
-impl QueueSet {
-    pub(super) fn request_capacity(&mut self, cx: &mut Context, id: QueueId, from: LinkRef, claim: Claim) {
-        // The links of a deleted queue are about to end.
-        let Some(slot) = self.slot(id) else { return };
-        let QueueSlot { queue, producers, waiting, scheduled, .. } = &mut self.slots[slot];
-        self.schedule.wake(slot, scheduled);
+#[derive(Debug, Default)]
+pub(super) struct Capacity(PerSlot<Producers>);
+
+impl Capacity {
+    pub(super) fn count_producers(&self) -> usize {
+        self.0.iter().map(|(_, producers)| producers.len()).sum()
+    }
+
+    #[inline]
+    pub(super) fn is_unused(&self, slot: usize) -> bool {
+        self.0[slot].is_unused()
+    }
+
+    pub(super) fn blocked(&self, slot: usize) -> impl Iterator<Item = LinkRef> {
+        self.0[slot].blocked.keys().copied()
+    }
+
+    pub(super) fn next_deadline(&self, slot: usize) -> Option<u64> {
+        self.0[slot].check_at_us
+    }
+
+    /// Gives a producer its share. Returns `false` if there is none, and the producer is blocked until there is.
+    pub(super) fn request(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        queue: &Queue,
+        waiting: &Waiting,
+        from: LinkRef,
+        claim: Claim,
+    ) -> bool {
+        let producers = &mut self.0[slot];
         let is_new = producers.links.insert(from);
         let count = producers.links.len() as u64;
         // A new producer may stay idle with its credit. Giving the n-th one 1/n² keeps the sum below twice the limit.
         let share = claim.share(queue, if is_new { count * count } else { count });
         if let Some(share) = share.filter(|_| waiting.is_empty()) {
-            return cx.outbox.answer(from, Answer::Producer(ProducerSignal::Capacity { share }));
+            cx.outbox.answer(from, Answer::Producer(ProducerSignal::Capacity { share }));
+            return true;
         }
         producers.blocked.insert(from, claim);
-        if let Some(limit) = queue.full() {
-            self.notices.record(cx, Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));
+        false
+    }
+
+    pub(super) fn close_producer(&mut self, slot: usize, link: LinkRef) {
+        if let Some(producers) = self.0.get_mut(slot) {
+            producers.links.remove(&link);
+            producers.blocked.remove(&link);
         }
     }
 
-    pub(super) fn close_producer(&mut self, cx: &mut Context, id: QueueId, from: LinkRef) {
-        let Some(slot) = self.slot(id) else { return };
-        let QueueSlot { queue, producers, waiting, .. } = &mut self.slots[slot];
-        waiting.relays.remove(&from);
-        producers.links.remove(&from);
-        producers.blocked.remove(&from);
-        // A link also leaves when the limits are removed, and then its messages are about to be admitted.
-        if queue.limited() {
-            self.reject_waiting_of(cx, slot, from);
-        }
+    pub(super) fn shrink(&mut self, slot: usize) {
+        self.0.remove_if(slot, Producers::is_unused);
     }
 
-    /// Passes free capacity on after a dispatch, first to waiting messages and then to blocked producers.
-    /// Returns whether the queue needs another dispatch.
-    pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
-        let now_us = cx.now.mono_us;
-        if self.slots[slot].overflow.is_some() {
-            self.serve_overflow(cx, slot);
-        }
-        if self.slots[slot].producers.is_unused() && self.slots[slot].waiting.is_idle() {
-            return false;
-        }
-        let admitted = self.admit_waiting(cx, slot);
-        let check_is_due = self.slots[slot].producers.check_at_us.take_if(|at_us| *at_us <= now_us).is_some();
-        let rejected = check_is_due && self.reject_stalled(cx, slot);
-        let QueueSlot { queue, producers, waiting, .. } = &mut self.slots[slot];
+    pub(super) fn remove_queue(&mut self, slot: usize) {
+        self.0.remove(slot);
+    }
+
+    /// Passes on the capacity that waiting messages have left, where `admitted` says whether any took some. Returns
+    /// whether the queue needs another dispatch.
+    pub(super) fn serve(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        waiting: &mut WaitingMessages,
+        slot: usize,
+        admitted: bool,
+    ) -> bool {
+        let (producers, now_us) = (&mut self.0[slot], cx.now.mono_us);
+        let check_is_due = producers.check_at_us.take_if(|at_us| *at_us <= now_us).is_some();
+        let rejected =
+            check_is_due && waiting.reject_stalled(cx, driver, notices, slot, |link| producers.links.contains(&link));
+        let (queue, waiting) = (&driver.slots[slot], waiting.of(slot));
         if waiting.is_empty() {
             producers.unblock(cx, queue);
         }
-        if admitted && !waiting.relays.is_empty() {
+        if admitted && waiting.has_relays() {
             producers.let_queue_up(cx);
         }
         if check_is_due {

@@ -1,14 +1,14 @@
 //! Lets a queue read the fields of its messages: from the body cache, or from the start of a large message's file.
 
-use super::{QueueSet, QueueSlot};
+use super::driver::Driver;
 use crate::content::{self, FIELDS_BYTES, Location, MessageFields};
 use crate::context::Context;
 use crate::storage::{Client, Ring};
 use bytes::Bytes;
 use packhorse_lane::Route;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, Content, EntryKey, LargeId, Origin, QueueId, QueueName};
-use packhorse_queue::{Contents, Effect, Inspected, Queue, Turn};
+use packhorse_model::{BrokerId, Content, EntryKey, LargeId, Origin, QueueName};
+use packhorse_queue::{Contents, Inspected, Queue, Turn};
 use packhorse_selector::Fields;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -53,6 +53,21 @@ impl Prefixes {
             self.submit_reads(cx);
         }
         self.cached.get(&file).map(Box::as_ref)
+    }
+
+    pub(super) fn on_read(&mut self, cx: &mut Context, driver: &mut Driver, key: EntryKey, start: Option<Bytes>) {
+        let Some(read) = self.reading.remove(&key) else { return };
+        let start = start.filter(|start| start.len() as u64 == read.whole.min(read.limit.into()));
+        if let Some(start) = &start {
+            let length = content::fields_length(start);
+            if length.is_none() && read.limit < FIELDS_BYTES {
+                self.request(key, Read { limit: FIELDS_BYTES, ..read });
+                return self.submit_reads(cx);
+            }
+            self.insert(read.file, &start[..length.unwrap_or(start.len())]);
+        }
+        driver
+            .change(cx, key.queue, |queue, turn, out| queue.on_prefix_loaded(key.sequence, start.is_some(), turn, out));
     }
 
     fn request(&mut self, key: EntryKey, read: Read) {
@@ -110,42 +125,5 @@ impl Contents for ShardContents<'_> {
 
     fn has_visited(&self, origin: &Origin, broker: BrokerId) -> bool {
         Route::decode(&origin.route).is_ok_and(|route| route.hops_to(broker).is_some())
-    }
-}
-
-impl QueueSet {
-    /// As [`QueueSet::lend`], for matching messages with a peer's demand.
-    pub(crate) fn lend_with_contents<R>(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> Option<R> {
-        let slot = self.slot(id)?;
-        let QueueSlot { queue, scheduled, .. } = &mut self.slots[slot];
-        let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
-        let result = act(queue, &mut contents, &mut turn, &mut self.effects);
-        self.schedule.await_durable(slot, scheduled, queue);
-        if queue.take_dispatch_request() {
-            self.schedule.wake(slot, scheduled);
-        }
-        self.run_effects(cx, slot);
-        self.prefixes.submit_reads(cx);
-        self.request_page(cx, slot);
-        Some(result)
-    }
-
-    pub(super) fn on_prefix_read(&mut self, cx: &mut Context, key: EntryKey, start: Option<Bytes>) {
-        let Some(read) = self.prefixes.reading.remove(&key) else { return };
-        let start = start.filter(|start| start.len() as u64 == read.whole.min(read.limit.into()));
-        if let Some(start) = &start {
-            let length = content::fields_length(start);
-            if length.is_none() && read.limit < FIELDS_BYTES {
-                self.prefixes.request(key, Read { limit: FIELDS_BYTES, ..read });
-                return self.prefixes.submit_reads(cx);
-            }
-            self.prefixes.insert(read.file, &start[..length.unwrap_or(start.len())]);
-        }
-        self.change(cx, key.queue, |queue, turn, out| queue.on_prefix_loaded(key.sequence, start.is_some(), turn, out));
     }
 }

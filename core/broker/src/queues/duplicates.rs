@@ -1,8 +1,9 @@
 //! Duplicate detection by producer number or duplicate id (`docs/decisions/0013-numbered-producers.md`).
 
-use super::QueueSet;
-use super::notices::Notice;
-use super::publish::Rejection;
+use super::driver::Driver;
+use super::limits::Rejection;
+use super::notices::{Notice, Notices};
+use super::slots::Slots;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OpenStep};
@@ -33,9 +34,43 @@ impl IdBudget {
     pub(super) fn estimate(&self) -> u64 {
         self.counted as u64 + u64::from(self.added)
     }
+
+    /// Counts the ids now and then. While there are too many, the queue with the most forgets its older half.
+    fn enforce(&mut self, cx: &Context, slots: &mut Slots, slot: usize) {
+        let limit = cx.config.all_duplicate_ids.max(1);
+        self.track(slots[slot].id());
+        if self.added < limit.div_ceil(16).min(1_024) {
+            return;
+        }
+        self.added = 0;
+        let now_ms = cx.broker_ms();
+        let mut counts = BinaryHeap::new();
+        self.queues.retain(|id| {
+            let Some(slot) = slots.find(*id) else { return false };
+            counts.push((slots[slot].ids_known(now_ms), slot));
+            true
+        });
+        let mut total: usize = counts.iter().map(|(count, _)| count).sum();
+        while total > limit as usize
+            && let Some((count, slot)) = counts.pop()
+        {
+            let queue = &mut slots[slot];
+            queue.forget_half_of_ids();
+            let left = queue.ids_known(now_ms);
+            total -= count - left;
+            counts.push((left, slot));
+        }
+        self.counted = total;
+    }
 }
 
-impl QueueSet {
+pub(super) struct Duplicates<'a> {
+    pub(super) budget: &'a mut IdBudget,
+    pub(super) driver: &'a mut Driver,
+    pub(super) notices: &'a mut Notices,
+}
+
+impl Duplicates<'_> {
     pub(super) fn open_numbered_producer(
         &mut self,
         cx: &mut Context,
@@ -43,11 +78,12 @@ impl QueueSet {
         link: LinkRef,
         numbering: Numbering,
     ) {
-        let Some(slot) = self.slot(id) else {
+        let Some(slot) = self.driver.slots.find(id) else {
             return cx.outbox.answer(link, Answer::Ended(Error::deleted_while_opening()));
         };
         let Numbering { producer, lowest, next } = numbering;
-        if let queue::Answer::Floor(floor) = self.apply(cx, slot, Input::OpenProducer { producer, lowest, next }) {
+        if let queue::Answer::Floor(floor) = self.driver.apply(cx, slot, Input::OpenProducer { producer, lowest, next })
+        {
             cx.when_durable(Due::mail(
                 link.shard,
                 OpenStep::ProducerRegistered { queue: id, floor: Some(floor) }.of(link),
@@ -55,8 +91,21 @@ impl QueueSet {
         }
     }
 
+    /// Returns whether the message passes duplicate detection. If not, it has been answered.
+    pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) -> bool {
+        match self.is_duplicate(cx, slot, identity, message.completion) {
+            Ok(false) => return true,
+            Ok(true) => self.drop_duplicate(cx, slot, identity, message),
+            Err(rejection) => {
+                let id = self.driver.slots[slot].id();
+                rejection.send(cx, self.driver, self.notices, id, message);
+            }
+        }
+        false
+    }
+
     /// Returns whether the queue has stored this message before. Fails if the queue cannot tell.
-    pub(super) fn is_duplicate(
+    fn is_duplicate(
         &mut self,
         cx: &mut Context,
         slot: usize,
@@ -64,13 +113,13 @@ impl QueueSet {
         completion: Completion,
     ) -> Result<bool, Rejection> {
         let txn = if let Completion::Stage(txn) = completion { Some(txn) } else { None };
-        let queue::Answer::Known(known) = self.apply(cx, slot, Input::Look { identity: *identity, txn }) else {
+        let queue::Answer::Known(known) = self.driver.apply(cx, slot, Input::Look { identity: *identity, txn }) else {
             unreachable!("a queue answers a lookup with what it knows")
         };
         let (kind, cause, problem) = match known {
             Known::New => {
                 if let Identity::Id(_) = identity {
-                    self.enforce_id_budget(cx, slot);
+                    self.budget.enforce(cx, &mut self.driver.slots, slot);
                 }
                 return Ok(false);
             }
@@ -95,9 +144,9 @@ impl QueueSet {
 
     /// Completes the publish of a duplicate without storing it. The confirm waits until the original is durable.
     #[cold]
-    pub(super) fn drop_duplicate(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) {
+    fn drop_duplicate(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) {
         cx.storage.discard(&message.payload);
-        self.notices.record(cx, Some(self.slots[slot].queue.name()), Notice::Duplicate, || match identity {
+        self.notices.record(cx, Some(self.driver.slots[slot].name()), Notice::Duplicate, || match identity {
             Identity::Number(_) => "the producer sent the same message number before".into(),
             Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
         });
@@ -105,41 +154,12 @@ impl QueueSet {
             Completion::Enqueue { from, confirm: Some(tag) } => cx.storage.confirm(from, tag, &mut cx.outbox),
             Completion::Enqueue { confirm: None, .. } => {}
             Completion::Stage(txn) => {
-                self.apply(
+                self.driver.apply(
                     cx,
                     slot,
                     Input::StageDuplicate { txn, identity: *identity, bytes: message.payload.length() },
                 );
             }
         }
-    }
-
-    /// Counts the ids now and then. While there are too many, the queue with the most forgets its older half.
-    fn enforce_id_budget(&mut self, cx: &Context, slot: usize) {
-        let limit = cx.config.all_duplicate_ids.max(1);
-        let budget = &mut self.id_budget;
-        budget.track(self.slots[slot].queue.id());
-        if budget.added < limit.div_ceil(16).min(1_024) {
-            return;
-        }
-        budget.added = 0;
-        let now_ms = cx.broker_ms();
-        let mut counts = BinaryHeap::new();
-        budget.queues.retain(|id| {
-            let Some(&slot) = self.by_id.get(id) else { return false };
-            counts.push((self.slots[slot].queue.ids_known(now_ms), slot));
-            true
-        });
-        let mut total: usize = counts.iter().map(|(count, _)| count).sum();
-        while total > limit as usize
-            && let Some((count, slot)) = counts.pop()
-        {
-            let queue = &mut self.slots[slot].queue;
-            queue.forget_half_of_ids();
-            let left = queue.ids_known(now_ms);
-            total -= count - left;
-            counts.push((left, slot));
-        }
-        budget.counted = total;
     }
 }

@@ -1,38 +1,78 @@
-//! Limits on publishing: which messages a queue refuses.
+//! Limits on publishing: which messages a queue refuses, and how their producers learn of it.
 
-use super::QueueSet;
-use super::publish::Rejection;
+use super::driver::Driver;
+use super::notices::{Notice, Notices};
+use super::staged::fail_for_deletion;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Completion, Message};
-use packhorse_model::QueueKind;
-use packhorse_queue::{Limit, Queue};
+use crate::mail::{Answer, Completion, HomeInput, Message, Pacing};
+use packhorse_model::{QueueId, QueueKind};
+use packhorse_queue::{Input, Limit, Queue};
 use packhorse_txn::Cause;
 
-impl QueueSet {
-    /// Checks a message against the limits of its queue, the disk, and the memory for transactions.
-    #[inline]
-    pub(super) fn check_limits(&self, cx: &Context, slot: usize, message: &Message<'_>) -> Result<(), Rejection> {
-        let queue = &self.slots[slot].queue;
-        if queue.limited()
-            && let Some(limit) = queue.refuses(message.payload.length())
-        {
-            return Err(Rejection {
-                error: Error::new(ErrorKind::Full, describe_full(queue, limit)),
-                cause: Cause::Full,
-            });
-        }
-        // The link has checked what cannot be refused, and its shard may have learned of free space before this one.
-        if !cx.storage.has_space_for(&message.head, &message.payload) && !message.pacing.is_unrefusable() {
-            return Err(Rejection { error: Error::disk_full(), cause: Cause::OperationFailed });
-        }
-        if let Completion::Stage(_) = message.completion
-            && !cx.storage.cache().may_pin(message.payload.bytes_in_memory())
-        {
-            return Err(Rejection { error: Cause::Memory.into(), cause: Cause::Memory });
-        }
-        Ok(())
+/// Why a queue does not take a message.
+pub(super) struct Rejection {
+    /// Sent to the producer, outside a transaction.
+    pub(super) error: Error,
+    /// Sent to the home, inside a transaction.
+    pub(super) cause: Cause,
+}
+
+impl Rejection {
+    pub(super) fn deleted() -> Rejection {
+        Rejection { error: Error::deleted(), cause: Cause::QueueGone }
     }
+
+    /// Drops a message for queue `id`, and tells its producer or its transaction's home.
+    #[cold]
+    pub(super) fn send(
+        self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        id: QueueId,
+        message: &Message<'_>,
+    ) {
+        let Rejection { error, cause } = self;
+        cx.storage.discard(&message.payload);
+        let name = driver.slots.get(id).map(Queue::name);
+        if let Completion::Enqueue { confirm: None, .. } = message.completion {
+            notices.record(cx, name, Notice::Dropped, || error.text.clone());
+        } else if matches!(error.kind, ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined) {
+            notices.record(cx, name, Notice::Rejected, || error.text.clone());
+        }
+        match message.completion {
+            Completion::Enqueue { from, confirm: Some(tag) } => cx.outbox.answer(from, Answer::Rejected { tag, error }),
+            Completion::Enqueue { .. } if message.pacing == Pacing::Credit => {}
+            Completion::Enqueue { from, .. } => cx.outbox.answer(from, Answer::Discarded(error)),
+            Completion::Stage(txn) if cause == Cause::QueueGone => fail_for_deletion(cx, id, txn),
+            Completion::Stage(txn) => {
+                // The failure must reach the home before the part that this operation may complete.
+                cx.outbox.tell_home(HomeInput::Failed { txn, cause });
+                driver.apply_to(cx, id, Input::StageRefused { txn });
+            }
+        }
+    }
+}
+
+/// Checks a message against the limits of its queue, the disk, and the memory for transactions.
+#[inline]
+pub(super) fn check_limits(cx: &Context, queue: &Queue, message: &Message<'_>) -> Result<(), Rejection> {
+    if queue.limited()
+        && let Some(limit) = queue.refuses(message.payload.length())
+    {
+        return Err(Rejection { error: Error::new(ErrorKind::Full, describe_full(queue, limit)), cause: Cause::Full });
+    }
+    // The link has checked what cannot be refused, and its shard may have learned of free space before this one.
+    if !cx.storage.has_space_for(&message.head, &message.payload) && !message.pacing.is_unrefusable() {
+        return Err(Rejection { error: Error::disk_full(), cause: Cause::OperationFailed });
+    }
+    if let Completion::Stage(_) = message.completion
+        && !cx.storage.cache().may_pin(message.payload.bytes_in_memory())
+    {
+        return Err(Rejection { error: Cause::Memory.into(), cause: Cause::Memory });
+    }
+    Ok(())
 }
 
 #[cold]

@@ -1,11 +1,11 @@
-//! Rate-limited log lines for things that can happen to every message.
+//! Rate-limited log lines for things that can happen to every message, and the counts of discarded messages.
 //!
 //! The first occurrence per queue is logged at once. Further ones are counted and logged once per interval.
 
 use crate::context::Context;
 use crate::io::Level;
 use packhorse_model::{QueueName, Reason};
-use packhorse_queue::DiscardReason;
+use packhorse_queue::{DiscardReason, Discards, Queue};
 use std::collections::BTreeMap;
 
 const INTERVAL_US: u64 = 10_000_000;
@@ -52,6 +52,8 @@ pub(super) struct Notices {
     /// When the current interval ends, in monotonic microseconds.
     interval_end_us: u64,
     has_unlogged: bool,
+    /// The totals belong to the shard, so they outlive their queues.
+    discards: Discards,
 }
 
 impl Notices {
@@ -65,7 +67,7 @@ impl Notices {
         self.record_many(cx, queue, notice, 1, detail);
     }
 
-    pub(super) fn record_many(
+    fn record_many(
         &mut self,
         cx: &mut Context,
         queue: Option<&QueueName>,
@@ -92,6 +94,46 @@ impl Notices {
         }
     }
 
+    pub(super) fn discards(&self) -> &Discards {
+        &self.discards
+    }
+
+    pub(super) fn record_discards(
+        &mut self,
+        cx: &mut Context,
+        queue: &Queue,
+        reason: DiscardReason,
+        count: u64,
+        why: &str,
+    ) {
+        if count > 0 {
+            self.discards.add(reason, count);
+            self.record_many(cx, Some(queue.name()), Notice::Discarded(reason), count, || explain(reason, why));
+        }
+    }
+
+    /// Reports what a queue has discarded since its last dispatch.
+    #[cold]
+    pub(super) fn report_discards(&mut self, cx: &mut Context, queue: &mut Queue) {
+        for (reason, count) in queue.take_discards().iter() {
+            self.record_discards(cx, queue, reason, count, reason.description());
+        }
+    }
+
+    /// Reports the messages of a queue that is being deleted.
+    pub(super) fn report_deletion(&mut self, cx: &mut Context, queue: &mut Queue, reason: DiscardReason, why: &str) {
+        self.report_discards(cx, queue);
+        let stats = queue.stats();
+        let count = stats.depth + stats.staged - queue.rolling_back();
+        if queue.id().is_transient() {
+            self.record_discards(cx, queue, reason, count, why);
+        } else if count > 0 {
+            // This happens once per stored queue, so the rate limit must not hide its name.
+            self.discards.add(reason, count);
+            log(cx, Some(queue.name()), Notice::Discarded(reason), &format!("count: {count}"), &explain(reason, why));
+        }
+    }
+
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.has_unlogged.then_some(self.interval_end_us)
     }
@@ -114,9 +156,8 @@ impl Notices {
     }
 }
 
-/// Logs a notice regardless of the rate limit.
-pub(super) fn log_now(cx: &mut Context, queue: &QueueName, notice: Notice, count: u64, detail: &str) {
-    log(cx, Some(queue), notice, &format!("count: {count}"), detail);
+fn explain(reason: DiscardReason, why: &str) -> String {
+    format!("reason {}: {why}", reason.as_str())
 }
 
 fn log(cx: &mut Context, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {

@@ -1,6 +1,6 @@
 //! Operators' changes to a queue of this shard: pausing it, and inserting and deleting single messages.
 
-use super::QueueSet;
+use super::driver::Driver;
 use super::limits::describe_full;
 use crate::command::NewMessage;
 use crate::context::Context;
@@ -11,12 +11,16 @@ use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
 use packhorse_queue::{Enqueue, Input, Limit, Queue};
 use packhorse_store::{Meta, MetaKind, Op};
 
-impl QueueSet {
+pub(crate) struct Operator<'a> {
+    pub(super) driver: &'a mut Driver,
+}
+
+impl Operator<'_> {
     pub(crate) fn set_paused(&mut self, cx: &mut Context, id: QueueId, paused: bool) {
-        if self.get(id).map(Queue::is_paused) != Some(!paused) {
+        if self.driver.slots.get(id).map(Queue::is_paused) != Some(!paused) {
             return;
         }
-        self.change(cx, id, |queue, _, _| queue.set_paused(paused));
+        self.driver.change(cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
             let (key, value) = (Bytes::copy_from_slice(&id.0.to_be_bytes()), paused.then(|| Bytes::from_static(&[1])));
             cx.storage.batch().push(Op::meta(MetaKind::Paused, key, value));
@@ -25,18 +29,19 @@ impl QueueSet {
 
     pub(crate) fn recover_paused(&mut self, meta: &Meta) {
         if let Ok(key) = meta.key[..].try_into()
-            && let Some(slot) = self.slot(QueueId(u64::from_be_bytes(key)))
+            && let Some(slot) = self.driver.slots.find(QueueId(u64::from_be_bytes(key)))
         {
-            self.slots[slot].queue.set_paused(true);
+            self.driver.slots[slot].set_paused(true);
         }
     }
 
     /// Returns how many of the entries could be deleted.
     pub(crate) fn delete_entries(&mut self, cx: &mut Context, id: QueueId, sequences: &[Sequence]) -> u64 {
-        let Some(slot) = self.slot(id) else { return 0 };
-        let deleted =
-            self.change(cx, id, |queue, turn, _| sequences.iter().filter(|at| queue.delete_entry(**at, turn)).count());
-        self.relocations.settle_removed(cx, &self.slots[slot].queue);
+        let Some(slot) = self.driver.slots.find(id) else { return 0 };
+        let deleted = self
+            .driver
+            .change(cx, id, |queue, turn, _| sequences.iter().filter(|at| queue.delete_entry(**at, turn)).count());
+        self.driver.relocations.settle_removed(cx, &self.driver.slots[slot]);
         deleted.unwrap_or(0) as u64
     }
 
@@ -51,9 +56,9 @@ impl QueueSet {
     ) -> Result<(), Error> {
         let slot = self.slot_with_capacity(id, payload.length()).inspect_err(|_| cx.storage.discard(&payload))?;
         let mut head = head.for_queue(id);
-        self.slots[slot].queue.apply_default_times(&mut head);
+        self.driver.slots[slot].apply_default_times(&mut head);
         let (content, stored) = cx.storage.keep(payload, head.persistent());
-        let entered = self.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
+        let entered = self.driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
         let sequence = entered.sequence().expect("an enqueued entry has a sequence number");
         if stored.is_none() {
             cx.storage.register_volatile(content, head.level(), EntryKey { queue: id, sequence });
@@ -61,14 +66,15 @@ impl QueueSet {
         let overlay =
             message.dead_letter.map(|letter| Box::new(Overlay { dead_letter: Some(letter), ..Overlay::default() }));
         if overlay.is_some() || message.deliveries > 0 {
-            self.lend(cx, id, |queue, turn, _| queue.restore_history(sequence, message.deliveries, overlay, turn));
+            self.driver
+                .lend(cx, slot, |queue, turn, _| queue.restore_history(sequence, message.deliveries, overlay, turn));
         }
         Ok(())
     }
 
     fn slot_with_capacity(&self, id: QueueId, length: u64) -> Result<usize, Error> {
-        let slot = self.slot(id).ok_or_else(Error::deleted)?;
-        let queue = &self.slots[slot].queue;
+        let slot = self.driver.slots.find(id).ok_or_else(Error::deleted)?;
+        let queue = &self.driver.slots[slot];
         if queue.takes(length) && queue.share(1, length).is_some() {
             return Ok(slot);
         }

@@ -3,15 +3,14 @@
 //! Not reading such a producer would also stop the other queues and the acknowledgements of its connection. A full queue
 //! therefore stores the excess, up to an *allowance*, and slows the producer down by withholding its answers.
 
-use super::limits::describe_full;
-use super::notices::Notice;
-use super::publish::Rejection;
-use super::{QueueSet, QueueSlot};
+use super::limits::{Rejection, describe_full};
+use super::notices::{Notice, Notices};
+use super::slots::{PerSlot, Slots};
 use crate::command::{Alarm, ClientId};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, Completion, LinkRef, LinksMail, Message, Pacing, Pause, TxnAnswer};
-use packhorse_model::{ConnectionId, OnFull, QueueId};
+use packhorse_model::{ConnectionId, QueueId};
 use packhorse_queue::{Limit, Queue};
 use packhorse_txn::Cause;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,7 +41,7 @@ impl Withheld {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Overflow {
+struct Overflow {
     /// The messages and bytes that have overflowed so far.
     total: (u64, u64),
     /// Each answer with the total before it. Later messages do not delay an answer, so no producer starves.
@@ -61,7 +60,7 @@ impl Overflow {
     }
 
     /// Adds the links that wait for a confirm or are paused, and the other connections that wait for a commit.
-    pub(super) fn add_blocked(&self, links: &mut BTreeSet<ClientId>) {
+    fn add_blocked(&self, links: &mut BTreeSet<ClientId>) {
         links.extend(self.paused.values().map(|link| link.id()));
         for (_, answer) in &self.withheld {
             if let Withheld::Confirm(link, _) = answer {
@@ -101,7 +100,7 @@ impl Overflow {
 }
 
 /// Returns whether a producer with credit would get none.
-fn blocks(queue: &Queue) -> bool {
+pub(super) fn blocks(queue: &Queue) -> bool {
     queue.limited() && queue.share(1, 1).is_none()
 }
 
@@ -113,30 +112,31 @@ fn describe_exhausted(queue: &Queue, allowance: u64) -> String {
     format!("{}, and its overflow allowance is used up (limits.overflow_bytes = {allowance})", describe(queue))
 }
 
-impl QueueSet {
-    #[inline(never)]
-    pub(super) fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
-        let queue = &self.slots[slot].queue;
-        let (id, is_full) = (queue.id(), blocks(queue));
-        if message.pacing == Pacing::Refusable
-            && queue.on_full() == OnFull::Block
-            && queue.never_fits(message.payload.length())
-        {
-            return self.reject_at_ceiling(cx, slot, &message);
-        }
-        let checked = self.check_limits(cx, slot, &message);
-        match checked.and_then(|()| if is_full { self.add_excess(cx, slot, &mut message) } else { Ok(()) }) {
-            Ok(()) => self.accept(cx, slot, message),
-            Err(rejection) => self.reject(cx, id, &message, rejection),
-        }
+#[derive(Debug, Default)]
+pub(super) struct Overflows {
+    /// Set while producers without credit keep a queue above its limits.
+    queues: PerSlot<Overflow>,
+    /// The allowance of each queue, in bytes.
+    allowance: u64,
+}
+
+impl Overflows {
+    pub(super) fn set_allowance(&mut self, bytes: u64) {
+        self.allowance = bytes;
     }
 
     /// Charges a message to the allowance, and takes over its confirm.
     #[cold]
-    fn add_excess(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) -> Result<(), Rejection> {
-        let QueueSlot { queue, overflow, scheduled, .. } = &mut self.slots[slot];
-        let (overflow, allowance) = (overflow.get_or_insert_default(), self.overflow_bytes);
-        self.schedule.wake(slot, scheduled);
+    pub(super) fn add_excess(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        notices: &mut Notices,
+        slot: usize,
+        message: &mut Message<'_>,
+    ) -> Result<(), Rejection> {
+        slots.wake(slot);
+        let (queue, overflow, allowance) = (&slots[slot], self.queues.get_or_default(slot), self.allowance);
         let used = overflow.used_bytes(queue);
         if used >= allowance {
             overflow.is_exhausted = true;
@@ -152,77 +152,85 @@ impl QueueSet {
             overflow.withheld.push_back((overflow.total, Withheld::Confirm(*from, tag)));
         }
         overflow.total = (overflow.total.0 + 1, overflow.total.1 + message.payload.length());
-        self.notices.record(cx, Some(queue.name()), Notice::Overflowed, || describe(queue));
+        notices.record(cx, Some(queue.name()), Notice::Overflowed, || describe(queue));
         if let Completion::Enqueue { from, .. } = message.completion
             && used >= allowance
         {
-            let id = queue.id();
-            self.pause_if_exhausted(cx, id, from);
+            self.pause_if_exhausted(cx, notices, slot, queue, from);
         }
         Ok(())
     }
 
-    pub(super) fn pause_if_exhausted(&mut self, cx: &mut Context, id: QueueId, link: LinkRef) {
-        if let Some(slot) = self.slot(id)
-            && let QueueSlot { queue, overflow: Some(overflow), .. } = &mut self.slots[slot]
+    pub(super) fn pause_if_exhausted(
+        &mut self,
+        cx: &mut Context,
+        notices: &mut Notices,
+        slot: usize,
+        queue: &Queue,
+        link: LinkRef,
+    ) {
+        if let Some(overflow) = self.queues.get_mut(slot)
             && overflow.is_exhausted
             && overflow.paused.insert(link.connection, link).is_none()
         {
-            cx.outbox.send(link.shard, Body::Links(LinksMail::Pause(link, Pause::Queue(id))));
-            self.notices
-                .record(cx, Some(queue.name()), Notice::Paused, || describe_exhausted(queue, self.overflow_bytes));
+            cx.outbox.send(link.shard, Body::Links(LinksMail::Pause(link, Pause::Queue(queue.id()))));
+            notices.record(cx, Some(queue.name()), Notice::Paused, || describe_exhausted(queue, self.allowance));
         }
     }
 
-    pub(super) fn withhold_commit(&mut self, cx: &mut Context, id: QueueId, answer: Box<TxnAnswer>) {
-        let Some(slot) = self.slot(id).filter(|slot| blocks(&self.slots[*slot].queue)) else {
+    pub(super) fn withhold_commit(&mut self, cx: &mut Context, slots: &mut Slots, id: QueueId, answer: Box<TxnAnswer>) {
+        let Some(slot) = slots.find(id).filter(|slot| blocks(&slots[*slot])) else {
             return cx.outbox.answer_txn(*answer);
         };
-        let QueueSlot { overflow, scheduled, .. } = &mut self.slots[slot];
-        let overflow = overflow.get_or_insert_default();
+        let overflow = self.queues.get_or_default(slot);
         overflow.withheld.push_back((overflow.total, Withheld::Commit(answer)));
-        self.schedule.wake(slot, scheduled);
+        slots.wake(slot);
     }
 
     /// Releases answers and connections after a dispatch, as far as the queue has shrunk.
-    #[cold]
-    pub(super) fn serve_overflow(&mut self, cx: &mut Context, slot: usize) {
-        let QueueSlot { queue, overflow: Some(overflow), .. } = &mut self.slots[slot] else { return };
+    #[inline]
+    pub(super) fn serve(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
+        let Some(overflow) = self.queues.get_mut(slot) else { return };
         if !blocks(queue) {
-            return self.end_overflow(cx, slot);
+            return self.end(cx, slot, queue.id());
         }
         overflow.release_due(cx, queue);
         // The margin keeps connections from pausing again with every message.
-        if overflow.used_bytes(queue) < self.overflow_bytes - self.overflow_bytes / 8 {
+        if overflow.used_bytes(queue) < self.allowance - self.allowance / 8 {
             overflow.resume(cx, queue.id());
         }
     }
 
-    pub(super) fn end_overflow(&mut self, cx: &mut Context, slot: usize) {
-        if let Some(mut overflow) = self.slots[slot].overflow.take() {
-            overflow.resume(cx, self.slots[slot].queue.id());
+    /// Releases all answers and connections that wait for a queue.
+    #[cold]
+    pub(super) fn end(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
+        if let Some(mut overflow) = self.queues.remove(slot) {
+            overflow.resume(cx, queue);
             overflow.withheld.into_iter().for_each(|(_, answer)| answer.release(cx));
         }
     }
 
     /// Stops withholding the answers of a closed connection, which would otherwise still count as blocked.
-    pub(super) fn release_connection(&mut self, cx: &mut Context, connection: ConnectionId) {
-        for (slot, QueueSlot { overflow, scheduled, .. }) in &mut self.slots {
-            let Some(overflow) = overflow else { continue };
+    pub(super) fn release_connection(&mut self, cx: &mut Context, slots: &mut Slots, connection: ConnectionId) {
+        for (slot, overflow) in self.queues.iter_mut() {
             overflow.paused.remove(&connection);
             let is_closed = |(_, answer): &(_, Withheld)| answer.connection() == connection;
             if overflow.withheld.iter().any(is_closed) {
                 let (closed, open): (VecDeque<_>, _) = overflow.withheld.drain(..).partition(is_closed);
                 overflow.withheld = open;
                 closed.into_iter().for_each(|(_, answer)| answer.release(cx));
-                self.schedule.wake(slot, scheduled);
+                slots.wake(slot);
             }
         }
     }
 
-    pub(crate) fn overflow_alarms(&self) -> impl Iterator<Item = Alarm> {
-        self.slots.iter().filter_map(|(_, QueueSlot { queue, overflow, .. })| {
-            let (overflow, allowance) = (overflow.as_ref()?, self.overflow_bytes);
+    pub(super) fn add_blocked(&self, slot: usize, links: &mut BTreeSet<ClientId>) {
+        self.queues.get(slot).into_iter().for_each(|overflow| overflow.add_blocked(links));
+    }
+
+    pub(super) fn alarms(&self, slots: &Slots) -> impl Iterator<Item = Alarm> {
+        self.queues.iter().filter_map(|(slot, overflow)| {
+            let (queue, allowance) = (&slots[slot], self.allowance);
             if overflow.is_exhausted {
                 let effect = "sends are refused, and connections that send asynchronously are paused";
                 let text = format!("{}: {effect}", describe_exhausted(queue, allowance));

@@ -3,14 +3,12 @@
 //! All queues get the same window. It halves when they use more than the budget together, and doubles when they use
 //! little, so shallow queues never page for the sake of deep ones.
 
-use super::{QueueSet, QueueSlot};
+use super::slots::Slots;
 use crate::command::Command;
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{AdminMail, Body};
 use packhorse_model::{QueueId, Sequence};
-use packhorse_queue::Window;
-use packhorse_store::LoadedEntries;
+use packhorse_queue::{Queue, Window};
 use std::collections::BTreeMap;
 
 /// Each resident entry stands for this much of the memory budget, and takes about a tenth of it.
@@ -24,50 +22,56 @@ pub(super) struct Paging {
     window: Window,
     /// The largest window, which is half of the budget.
     max_entries: u64,
-    /// The sum of the queues' resident entries, each counted up to the window.
+    /// The resident entries of each slot, counted up to the window.
+    resident: Vec<u32>,
+    /// The sum of `resident`.
     used: u64,
     /// Commands that have pinned entries, by id. The command is kept while it waits for them.
     pins: BTreeMap<u64, (QueueId, Option<Command>)>,
 }
 
-impl QueueSet {
+impl Paging {
     /// Lets queues page if the store can, with the given largest window or one that follows from the memory budget.
-    pub(crate) fn configure_paging(&mut self, cx: &Context, window: Option<Window>) {
+    pub(super) fn configure(old: Option<Paging>, cx: &Context, window: Option<Window>) -> Option<Paging> {
         let budget = cx.config.memory_bytes / u64::from(cx.config.shards) / BUDGET_BYTES_PER_ENTRY;
         let window = window.unwrap_or(Window::new((budget / 2).clamp(PAGE_ENTRIES, u32::MAX.into()), PAGE_ENTRIES));
-        let (used, pins) = self.paging.take().map(|paging| (paging.used, paging.pins)).unwrap_or_default();
-        self.paging = cx.storage.is_paged().then_some(Paging { window, max_entries: window.entries, used, pins });
+        let (resident, used, pins) = old.map(|old| (old.resident, old.used, old.pins)).unwrap_or_default();
+        cx.storage.is_paged().then_some(Paging { window, max_entries: window.entries, resident, used, pins })
     }
 
     /// Follows a queue's dispatch. Returns whether it has more to do at once.
     #[inline]
-    pub(super) fn page(&mut self, cx: &mut Context, slot: usize) -> bool {
-        let (Some(paging), QueueSlot { queue, resident, .. }) = (&mut self.paging, &mut self.slots[slot]) else {
-            return false;
-        };
-        let has_more = queue.page_out(paging.window, &mut cx.storage.turn(cx.now));
-        let now = queue.resident().min(paging.window.entries) as u32;
-        paging.used = paging.used + u64::from(now) - u64::from(std::mem::replace(resident, now));
-        self.request_page(cx, slot);
+    pub(super) fn page(&mut self, cx: &mut Context, slot: usize, queue: &mut Queue) -> bool {
+        let has_more = queue.page_out(self.window, &mut cx.storage.turn(cx.now));
+        self.count(slot, queue.resident());
+        self.request_page(cx, queue);
         has_more
+    }
+
+    #[inline]
+    fn count(&mut self, slot: usize, resident: u64) {
+        if self.resident.len() <= slot {
+            self.resident.resize(slot + 1, 0);
+        }
+        let now = resident.min(self.window.entries) as u32;
+        self.used = self.used + u64::from(now) - u64::from(std::mem::replace(&mut self.resident[slot], now));
     }
 
     /// Submits the load that a queue waits for, and resumes the commands whose entries it has loaded.
     #[inline]
-    pub(super) fn request_page(&mut self, cx: &mut Context, slot: usize) {
-        let (Some(paging), queue) = (&mut self.paging, &mut self.slots[slot].queue) else { return };
-        if let Some((load, after)) = queue.take_page_load(paging.window) {
+    pub(super) fn request_page(&mut self, cx: &mut Context, queue: &mut Queue) {
+        if let Some((load, after)) = queue.take_page_load(self.window) {
             cx.storage.load_entries(load, after);
         }
-        if !paging.pins.is_empty() && !queue.is_loading_pins() {
-            paging.resume_commands(cx, queue.id());
+        if !self.pins.is_empty() && !queue.is_loading_pins() {
+            self.resume_commands(cx, queue.id());
         }
     }
 
     /// Adapts the window to what the queues use.
     #[inline]
-    pub(super) fn resize_window(&mut self) {
-        let Some(Paging { window, max_entries, used, .. }) = &mut self.paging else { return };
+    pub(super) fn resize_window(&mut self, slots: &mut Slots) {
+        let Paging { window, max_entries, used, .. } = self;
         if *used / 2 > *max_entries && window.entries > window.page_entries.div_ceil(MIN_WINDOW_DIVISOR) {
             window.entries /= 2;
         } else if *used < *max_entries / 4 && window.entries < *max_entries {
@@ -75,70 +79,45 @@ impl QueueSet {
         } else {
             return;
         }
-        *used = 0;
-        for (slot, QueueSlot { queue, resident, scheduled, .. }) in &mut self.slots {
-            *resident = queue.resident().min(window.entries) as u32;
-            *used += u64::from(*resident);
-            if queue.resident() > window.entries {
-                self.schedule.wake(slot, scheduled);
+        for slot in slots.occupied() {
+            self.count(slot, slots[slot].resident());
+            if slots[slot].resident() > self.window.entries {
+                slots.wake(slot);
             }
         }
     }
 
-    pub(crate) fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
-        cx.storage.on_entries_loaded();
-        let load = loaded.load;
-        let missing = self.change(cx, load.queue, |queue, turn, _| queue.on_page_loaded(loaded, turn));
-        if let (Some(missing @ 1..), Some(queue)) = (missing, self.get(load.queue)) {
-            let text = format!(
-                "queue \"{}\": the store is damaged: {missing} messages with sequence numbers up to {} are missing",
-                queue.name(),
-                load.last
-            );
-            cx.outbox.log(Level::Error, None, text);
-        }
-    }
-
-    /// Keeps entries in memory until [`QueueSet::unpin`]. Returns whether they are there. If not, the command is
-    /// replaced by `retry` as soon as they are.
-    pub(crate) fn pin(
+    /// Keeps entries in memory for a command. Returns whether they are there.
+    pub(super) fn pin(
         &mut self,
         cx: &mut Context,
         command: u64,
-        id: QueueId,
+        queue: &mut Queue,
         sequences: impl IntoIterator<Item = Sequence>,
         retry: impl FnOnce() -> Command,
     ) -> bool {
-        let slot = self.slot(id);
-        let (Some(slot), Some(paging)) =
-            (slot, self.paging.as_mut().filter(|paging| !paging.pins.contains_key(&command)))
-        else {
+        if self.pins.contains_key(&command) {
             return true;
-        };
-        let queue = &mut self.slots[slot].queue;
+        }
         queue.pin(command, sequences);
         let must_wait = queue.is_loading_pins();
-        paging.pins.insert(command, (id, must_wait.then(retry)));
-        self.request_page(cx, slot);
+        self.pins.insert(command, (queue.id(), must_wait.then(retry)));
+        self.request_page(cx, queue);
         !must_wait
     }
 
-    pub(crate) fn unpin(&mut self, cx: &mut Context, command: u64) {
-        if let Some((id, _)) = self.paging.as_mut().and_then(|paging| paging.pins.remove(&command)) {
-            self.change(cx, id, |queue, _, _| queue.unpin(command));
-        }
+    /// Forgets a command. Returns the queue in which it has pinned entries.
+    pub(super) fn unpin(&mut self, command: u64) -> Option<QueueId> {
+        self.pins.remove(&command).map(|(queue, _)| queue)
     }
 
     /// Precedes the removal of a queue. Waiting commands then find that it is gone.
-    pub(super) fn end_paging(&mut self, cx: &mut Context, slot: usize) {
-        let (Some(paging), QueueSlot { queue, resident, .. }) = (&mut self.paging, &self.slots[slot]) else { return };
-        paging.used -= u64::from(*resident);
-        paging.resume_commands(cx, queue.id());
-        paging.pins.retain(|_, (id, _)| *id != queue.id());
+    pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
+        self.count(slot, 0);
+        self.resume_commands(cx, queue);
+        self.pins.retain(|_, (id, _)| *id != queue);
     }
-}
 
-impl Paging {
     #[cold]
     fn resume_commands(&mut self, cx: &mut Context, queue: QueueId) {
         for (&id, (_, command)) in self.pins.iter_mut().filter(|(_, (other, _))| *other == queue) {

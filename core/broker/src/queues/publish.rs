@@ -1,34 +1,43 @@
 //! The one publish path: route, check duplicates, check limits, keep the body, enqueue or stage, confirm.
 
-use super::notices::Notice;
-use super::staged::fail_for_deletion;
-use super::{QueueSet, QueueSlot, forward};
+use super::auto_delete::AutoDelete;
+use super::backpressure::Backpressure;
+use super::contents::Prefixes;
+use super::driver::Driver;
+use super::duplicates::{Duplicates, IdBudget};
+use super::limits::{Rejection, check_limits};
+use super::notices::Notices;
+use super::overflow::blocks;
+use super::staged::Staging;
+use super::topics::{Topics, TopicsMut};
+use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
-use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Request};
+use crate::mail::{Answer, Completion, Message, Pacing, Request};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
 use packhorse_queue::{Enqueue, Input};
-use packhorse_txn::Cause;
 
-/// Why a queue does not take a message.
-pub(super) struct Rejection {
-    /// Sent to the producer, outside a transaction.
-    pub(super) error: Error,
-    /// Sent to the home, inside a transaction.
-    pub(super) cause: Cause,
+/// Takes messages through the owners that may hold them back or refuse them.
+pub(crate) struct Publisher<'a> {
+    pub(super) driver: &'a mut Driver,
+    pub(super) id_budget: &'a mut IdBudget,
+    pub(super) backpressure: &'a mut Backpressure,
+    pub(super) topics: &'a mut Topics,
+    pub(super) prefixes: &'a mut Prefixes,
+    pub(super) auto_delete: &'a mut AutoDelete,
+    pub(super) notices: &'a mut Notices,
 }
 
-impl QueueSet {
+impl Publisher<'_> {
     /// Publishes a message to a queue of any shard.
     pub(crate) fn publish(&mut self, cx: &mut Context, id: QueueId, mut message: Message<'_>) {
         message.head = message.head.for_queue(id);
         if !cx.owns(id) {
             return forward(cx, id, Request::Publish(message.into_owned()));
         }
-        let Some(slot) = self.slot(id) else {
-            return self.reject(cx, id, &message, Rejection { error: Error::deleted(), cause: Cause::QueueGone });
+        let Some(slot) = self.driver.slots.find(id) else {
+            return Rejection::deleted().send(cx, self.driver, self.notices, id, &message);
         };
-        if self.awaits_routes(id) {
+        if self.topics.awaits_routes(id) {
             return self.defer(cx, slot, message);
         }
         self.publish_to(cx, slot, message);
@@ -39,16 +48,48 @@ impl QueueSet {
         if !self.is_new(cx, slot, &message) {
             return;
         }
-        let QueueSlot { queue, waiting, .. } = &self.slots[slot];
         if message.pacing != Pacing::Credit {
             return self.admit_without_credit(cx, slot, message);
         }
-        if waiting.holds_back(queue, &message) { self.hold(cx, slot, message) } else { self.admit(cx, slot, message) }
+        let waiting = &mut self.backpressure.waiting;
+        if waiting.of(slot).holds_back(&self.driver.slots[slot], &message) {
+            waiting.hold(cx, self.driver, self.notices, slot, message)
+        } else {
+            self.admit(cx, slot, message)
+        }
+    }
+
+    /// Passes free capacity on after a dispatch, first to waiting messages and then to blocked producers.
+    /// Returns whether the queue needs another dispatch.
+    pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
+        let mut admitted = 0;
+        while admitted < DISPATCH_RUN
+            && let Some(message) =
+                self.backpressure.waiting.pop_admitted(slot, &self.driver.slots[slot], cx.now.mono_us)
+        {
+            self.publish_waited(cx, slot, message);
+            admitted += 1;
+        }
+        let Backpressure { capacity, waiting, .. } = self.backpressure;
+        capacity.serve(cx, self.driver, self.notices, waiting, slot, admitted > 0)
+    }
+
+    /// Stores the settled messages that wait, before a shutdown. Their producers will not send them again.
+    pub(crate) fn store_waiting(&mut self, cx: &mut Context) {
+        self.refuse_deferred(cx);
+        if self.backpressure.waiting.bytes() == 0 {
+            return;
+        }
+        for slot in self.driver.slots.occupied() {
+            while let Some(message) = self.backpressure.waiting.pop_settled(slot) {
+                self.publish_waited(cx, slot, message);
+            }
+        }
     }
 
     /// Continues with a message that has waited for capacity. A duplicate of it may have been stored meanwhile.
     #[cold]
-    pub(super) fn publish_waited(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+    fn publish_waited(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         if self.is_new(cx, slot, &message) {
             self.admit(cx, slot, message);
         }
@@ -58,39 +99,60 @@ impl QueueSet {
     #[inline]
     fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
         let Some(identity) = &message.identity else { return true };
-        match self.is_duplicate(cx, slot, identity, message.completion) {
-            Ok(false) => return true,
-            Ok(true) => self.drop_duplicate(cx, slot, identity, message),
-            Err(rejection) => self.reject(cx, self.slots[slot].queue.id(), message, rejection),
-        }
-        false
+        Duplicates { budget: self.id_budget, driver: self.driver, notices: self.notices }
+            .is_new(cx, slot, identity, message)
     }
 
     #[inline]
     fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
-        let queue = &self.slots[slot].queue;
+        let queue = &self.driver.slots[slot];
         let id = queue.id();
         if queue.limited() && queue.on_full() == OnFull::Block && queue.never_fits(message.payload.length()) {
-            return self.reject_at_ceiling(cx, slot, &message);
+            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, self.notices, slot, &message);
         }
-        if let Err(rejection) = self.check_limits(cx, slot, &message) {
-            return self.reject(cx, id, &message, rejection);
+        if let Err(rejection) = check_limits(cx, queue, &message) {
+            return rejection.send(cx, self.driver, self.notices, id, &message);
         }
         self.accept(cx, slot, message);
     }
 
+    #[inline(never)]
+    fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        let queue = &self.driver.slots[slot];
+        let (id, is_full) = (queue.id(), blocks(queue));
+        if message.pacing == Pacing::Refusable
+            && queue.on_full() == OnFull::Block
+            && queue.never_fits(message.payload.length())
+        {
+            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, self.notices, slot, &message);
+        }
+        let mut checked = check_limits(cx, queue, &message);
+        if is_full && checked.is_ok() {
+            checked =
+                self.backpressure.overflows.add_excess(cx, &mut self.driver.slots, self.notices, slot, &mut message);
+        }
+        match checked {
+            Ok(()) => self.accept(cx, slot, message),
+            Err(rejection) => rejection.send(cx, self.driver, self.notices, id, &message),
+        }
+    }
+
     /// Stages a message that has passed all checks, or enqueues and confirms it.
     #[inline(always)]
-    pub(super) fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
-        let queue = &self.slots[slot].queue;
+    fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        let queue = &self.driver.slots[slot];
         queue.apply_default_times(&mut message.head);
         super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
         match message.completion {
-            Completion::Stage(txn) => self.stage(cx, slot, txn, message),
+            Completion::Stage(txn) => Staging { driver: self.driver }.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
                 let must_wait = match queue.id().kind() {
-                    QueueKind::Topic => self.publish_to_topic(cx, slot, message),
-                    _ => self.enqueue(cx, slot, message),
+                    QueueKind::Topic => {
+                        self.auto_delete.mark_used(slot);
+                        let Publisher { driver, topics, prefixes, notices, .. } = self;
+                        TopicsMut { topics, driver, prefixes, notices }.publish_to_topic(cx, slot, message)
+                    }
+                    _ => enqueue(cx, self.driver, slot, message),
                 };
                 match confirm {
                     Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
@@ -100,62 +162,30 @@ impl QueueSet {
             }
         }
     }
+}
 
-    /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
-    #[inline(always)]
-    pub(super) fn enqueue(&mut self, cx: &mut Context, mut slot: usize, message: Message<'_>) -> bool {
-        let Message { head, payload, identity, .. } = message;
-        let planted_fault = |fault| identity.is_none() && planted(fault);
-        if cx.storage.cache().is_short() && planted_fault(Planted::DropWhenFull) {
-            return false;
-        }
-        if planted_fault(Planted::WrongQueue) {
-            let other = self.slots.iter().find(|(index, other)| *index != slot && !other.queue.dead_letters());
-            slot = other.map_or(slot, |(index, _)| index);
-        }
-        let persistent = head.persistent();
-        let (content, stored) = cx.storage.keep(payload, persistent);
-        let entered = self.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
-        if stored.is_none() {
-            let sequence = entered.sequence().expect("an enqueued entry has a sequence number");
-            cx.storage.register_volatile(
-                content,
-                head.level(),
-                EntryKey { queue: self.slots[slot].queue.id(), sequence },
-            );
-        }
-        if let Some(identity) = identity {
-            // The identity shares the message's batch, so a crash keeps both or neither.
-            self.apply(cx, slot, Input::Identify { identity, persistent });
-        }
-        persistent && !planted_fault(Planted::ConfirmEarly)
+/// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
+#[inline(always)]
+pub(super) fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: Message<'_>) -> bool {
+    let Message { head, payload, identity, .. } = message;
+    let planted_fault = |fault| identity.is_none() && planted(fault);
+    if cx.storage.cache().is_short() && planted_fault(Planted::DropWhenFull) {
+        return false;
     }
-
-    #[cold]
-    pub(super) fn reject(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        message: &Message<'_>,
-        Rejection { error, cause }: Rejection,
-    ) {
-        cx.storage.discard(&message.payload);
-        let name = self.slot(id).map(|slot| self.slots[slot].queue.name());
-        if let Completion::Enqueue { confirm: None, .. } = message.completion {
-            self.notices.record(cx, name, Notice::Dropped, || error.text.clone());
-        } else if matches!(error.kind, ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined) {
-            self.notices.record(cx, name, Notice::Rejected, || error.text.clone());
-        }
-        match message.completion {
-            Completion::Enqueue { from, confirm: Some(tag) } => cx.outbox.answer(from, Answer::Rejected { tag, error }),
-            Completion::Enqueue { .. } if message.pacing == Pacing::Credit => {}
-            Completion::Enqueue { from, .. } => cx.outbox.answer(from, Answer::Discarded(error)),
-            Completion::Stage(txn) if cause == Cause::QueueGone => fail_for_deletion(cx, id, txn),
-            Completion::Stage(txn) => {
-                // The failure must reach the home before the part that this operation may complete.
-                cx.outbox.tell_home(HomeInput::Failed { txn, cause });
-                self.apply_to(cx, id, Input::StageRefused { txn });
-            }
-        }
+    if planted_fault(Planted::WrongQueue) {
+        let other = driver.slots.iter().find(|(index, other)| *index != slot && !other.dead_letters());
+        slot = other.map_or(slot, |(index, _)| index);
     }
+    let persistent = head.persistent();
+    let (content, stored) = cx.storage.keep(payload, persistent);
+    let entered = driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
+    if stored.is_none() {
+        let sequence = entered.sequence().expect("an enqueued entry has a sequence number");
+        cx.storage.register_volatile(content, head.level(), EntryKey { queue: driver.slots[slot].id(), sequence });
+    }
+    if let Some(identity) = identity {
+        // The identity shares the message's batch, so a crash keeps both or neither.
+        driver.apply(cx, slot, Input::Identify { identity, persistent });
+    }
+    persistent && !planted_fault(Planted::ConfirmEarly)
 }

@@ -1,6 +1,6 @@
 //! Measures how fast messages enter and leave a queue while it has a backlog, to tell a slow consumer from a stuck one.
 
-use super::QueueSet;
+use super::slots::PerSlot;
 use crate::command::Rates;
 use packhorse_queue::Queue;
 
@@ -24,7 +24,7 @@ struct Sample {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Meter {
+struct Meter {
     /// The starts of the previous and the current window.
     windows: [Sample; 2],
     /// The latest step, or `None` while there is no backlog.
@@ -32,23 +32,6 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Call this after each dispatch.
-    #[inline]
-    pub(super) fn update(meter: &mut Option<Box<Meter>>, queue: &Queue, now_us: u64) {
-        match (queue.totals_during_backlog(), meter) {
-            (None, Some(meter)) => meter.latest = None,
-            (Some(totals), Some(meter)) => meter.record(totals, now_us),
-            (Some(totals), meter) if queue.consumer_demand().0 > 0 => {
-                meter.insert(Box::default()).record(totals, now_us)
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.latest.is_none()
-    }
-
     #[inline]
     fn record(&mut self, (enqueued, acknowledged): (u64, u64), at_us: u64) {
         let mut sample = Sample { at_us, enqueued, acknowledged, steps: 0 };
@@ -78,9 +61,30 @@ impl Meter {
     }
 }
 
-impl QueueSet {
-    /// Returns `None` unless consumers are working steadily on a backlog.
-    pub(crate) fn rates(&self, queue: &Queue, now_us: u64) -> Option<Rates> {
-        self.slots[self.slot(queue.id())?].meter.as_ref()?.rates(queue.totals_during_backlog()?.0, now_us)
+#[derive(Debug, Default)]
+pub(super) struct Meters(PerSlot<Meter>);
+
+impl Meters {
+    /// Call this after each dispatch.
+    #[inline]
+    pub(super) fn update(&mut self, slot: usize, queue: &Queue, now_us: u64) {
+        match (queue.totals_during_backlog(), self.0.get_mut(slot)) {
+            (None, Some(meter)) => meter.latest = None,
+            (Some(totals), Some(meter)) => meter.record(totals, now_us),
+            (Some(totals), None) if queue.consumer_demand().0 > 0 => self.0.get_or_default(slot).record(totals, now_us),
+            _ => {}
+        }
+    }
+
+    pub(super) fn rates(&self, slot: usize, queue: &Queue, now_us: u64) -> Option<Rates> {
+        self.0.get(slot)?.rates(queue.totals_during_backlog()?.0, now_us)
+    }
+
+    pub(super) fn shrink(&mut self, slot: usize) {
+        self.0.remove_if(slot, |meter| meter.latest.is_none());
+    }
+
+    pub(super) fn remove_queue(&mut self, slot: usize) {
+        self.0.remove(slot);
     }
 }

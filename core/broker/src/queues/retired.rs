@@ -27,9 +27,3 @@ impl Retired {
         self.latency.add(&queue.latency());
     }
 }
-
-impl super::QueueSet {
-    pub(crate) fn retired(&self) -> &Retired {
-        &self.retired
-    }
-}

@@ -4,9 +4,10 @@
 
 mod pieces;
 
+use super::driver::Driver;
+use super::forward;
 use super::subscribers::merge_earlier_annotations;
 use super::topics::Source;
-use super::{QueueSet, QueueSlot, forward};
 use crate::context::Context;
 use crate::mail::{ClientKey, HomeInput, Message, Request};
 use packhorse_model::{Content, EntryKey, Outcome, Purpose, QueueId, Recent, Resolution, Sequence, ShardId, TxnId};
@@ -59,6 +60,11 @@ impl Staged {
 
     pub(super) fn contains(&self, queue: QueueId, txn: TxnId) -> bool {
         self.parts.get(&(queue, txn)).is_some()
+    }
+
+    /// Returns whether an unflushed transaction record may name this queue. A deletion must not precede that record.
+    pub(super) fn has_record_in_flight(&self, id: QueueId) -> bool {
+        self.stages(id).any(|(_, stage)| stage == Stage::HandedOver)
     }
 
     fn stages(&self, queue: QueueId) -> impl Iterator<Item = (TxnId, Stage)> {
@@ -162,21 +168,25 @@ fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
     cx.outbox.tell_home(HomeInput::Gathered { txn, queue, answer });
 }
 
-impl QueueSet {
-    /// Returns whether an unflushed transaction record may name this queue. A deletion must not precede that record.
-    pub(crate) fn has_record_in_flight(&self, id: QueueId) -> bool {
-        self.staged.stages(id).any(|(_, stage)| stage == Stage::HandedOver)
-    }
+/// Adds operations to parts, and gathers and resolves the parts for their homes.
+pub(super) struct Staging<'a> {
+    pub(super) driver: &'a mut Driver,
+}
 
+impl Staging<'_> {
     #[inline]
     pub(super) fn stage(&mut self, cx: &mut Context, slot: usize, txn: TxnId, message: Message<'_>) {
         let Message { head, payload, identity, publisher, .. } = message;
-        let (id, kind) = (self.slots[slot].queue.id(), Kind::of(&head));
-        let part = self.staged.part(id, txn);
+        let (id, kind) = (self.driver.slots[slot].id(), Kind::of(&head));
+        let part = self.driver.staged.part(id, txn);
         part.publisher = publisher;
         let content = part.edit(cx, |pieces, _| pieces.add(head.level(), kind, payload));
-        if !self.apply(cx, slot, Input::StageEnqueue { txn, head, content, identity: identity.as_ref() }).settled() {
-            self.staged.remove_last(cx, id, txn, kind, content);
+        if !self
+            .driver
+            .apply(cx, slot, Input::StageEnqueue { txn, head, content, identity: identity.as_ref() })
+            .settled()
+        {
+            self.driver.staged.remove_last(cx, id, txn, kind, content);
         }
     }
 
@@ -189,7 +199,7 @@ impl QueueSet {
         mut outcome: Outcome,
     ) {
         if outcome != Outcome::Acknowledge
-            && let Some(queue) = self.get(id)
+            && let Some(queue) = self.driver.slots.get(id)
         {
             merge_earlier_annotations(queue, key, &mut outcome);
         }
@@ -197,7 +207,7 @@ impl QueueSet {
     }
 
     /// Stages the acknowledgement of several deliveries from a queue of any shard.
-    pub(crate) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
+    pub(super) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
         if cx.owns(id) {
             self.stage_removal(cx, id, txn, Input::StageAccept { txn, keys });
         } else {
@@ -206,24 +216,31 @@ impl QueueSet {
     }
 
     fn stage_removal(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, input: Input<'_>) {
-        let Some(slot) = self.slot(id) else {
+        let Some(slot) = self.driver.slots.find(id) else {
             return fail_for_deletion(cx, id, txn);
         };
         // A failure must reach the home before the part that this operation may complete.
-        if !self.handle(cx, slot, input).settled() {
+        if !self.driver.handle(cx, slot, input).settled() {
             cx.outbox.tell_home(HomeInput::Failed { txn, cause: Cause::Stale });
         }
-        self.run_effects(cx, slot);
+        self.driver.run_effects(cx, slot);
     }
 
-    pub(super) fn gather(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, operations: u64, purpose: Purpose) {
-        let Some(slot) = self.slot(id) else {
+    /// Asks queue `id` for a transaction's part. It has no slot if it was deleted.
+    pub(super) fn gather(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        slot: Option<usize>,
+        txn: TxnId,
+        operations: u64,
+        purpose: Purpose,
+    ) {
+        let Some(slot) = slot else {
             return hand_over_deleted(cx, id, txn);
         };
-        self.staged.part(id, txn).stage = Stage::Requested;
-        let QueueSlot { queue, waiting, .. } = &mut self.slots[slot];
-        waiting.remember_fillers(queue);
-        self.apply(cx, slot, Input::Gather { txn, operations, purpose });
+        self.driver.staged.part(id, txn).stage = Stage::Requested;
+        self.driver.apply(cx, slot, Input::Gather { txn, operations, purpose });
     }
 
     pub(super) fn resolve_part(
@@ -234,20 +251,20 @@ impl QueueSet {
         operations: u64,
         resolution: Resolution,
     ) {
-        let buffers = self.staged.resolve(cx, id, txn, resolution);
-        self.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
+        let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
+        self.driver.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
     }
 
     pub(super) fn drop_refused(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, operations: u64) {
-        let Some(slot) = self.slot(id) else { return };
-        if self.apply(cx, slot, Input::DropRefused { txn, operations }).settled() {
-            self.staged.remove(cx, id, txn);
+        let Some(slot) = self.driver.slots.find(id) else { return };
+        if self.driver.apply(cx, slot, Input::DropRefused { txn, operations }).settled() {
+            self.driver.staged.remove(cx, id, txn);
         }
     }
 
     pub(super) fn recover_branch_op(&mut self, cx: &mut Context, op: Box<RecoveredOp>) {
-        let Some(slot) = self.slot(op.queue) else { return };
-        self.staged.part(op.queue, op.txn).stage = Stage::Prepared;
-        self.apply(cx, slot, Input::RecoveredOp(op));
+        let Some(slot) = self.driver.slots.find(op.queue) else { return };
+        self.driver.staged.part(op.queue, op.txn).stage = Stage::Prepared;
+        self.driver.apply(cx, slot, Input::RecoveredOp(op));
     }
 }

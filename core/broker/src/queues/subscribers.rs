@@ -1,6 +1,8 @@
 //! The consumers of this shard's queues: subscriptions, credit, deliveries and settlements.
 
-use super::{POLL_WAIT_MS, QueueSet, QueueSlot};
+use super::driver::Driver;
+use super::topics::{TopicView, Topics};
+use super::watch::{POLL_WAIT_MS, Watches};
 use crate::content;
 use crate::context::Context;
 use crate::error::Error;
@@ -52,6 +54,14 @@ impl Subscribers {
         Some(subscriber)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    pub(super) fn link_of(&self, consumer: ConsumerId) -> Option<LinkRef> {
+        self.by_id.get(&consumer).map(|subscriber| subscriber.link)
+    }
+
     pub(super) fn links_of(&self, slot: usize) -> impl Iterator<Item = LinkRef> {
         self.by_queue.range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0))).map(|(_, id)| self.by_id[id].link)
     }
@@ -91,20 +101,16 @@ impl Subscribers {
     }
 }
 
-impl QueueSet {
-    pub(crate) fn link_of(&self, consumer: ConsumerId) -> Option<LinkRef> {
-        self.subscribers.by_id.get(&consumer).map(|subscriber| subscriber.link)
-    }
+/// Serves the requests of consumers.
+pub(crate) struct Consumers<'a> {
+    pub(super) driver: &'a mut Driver,
+    pub(super) watches: &'a mut Watches,
+    pub(super) topics: &'a Topics,
+}
 
-    pub(crate) fn has_consumers(&self) -> bool {
-        !self.subscribers.by_id.is_empty()
-    }
-
-    /// Ends the dispatch marks of all queues, as the last step of an orderly stop.
-    pub(crate) fn clear_marks(&mut self, cx: &mut Context) {
-        for slot in self.slots.iter().map(|(slot, _)| slot).collect::<Vec<_>>() {
-            self.lend_slot(cx, slot, |queue, turn, _| queue.clear_marks(turn));
-        }
+impl Consumers<'_> {
+    fn topics(&self) -> TopicView<'_> {
+        TopicView { topics: self.topics, driver: self.driver }
     }
 
     pub(super) fn subscribe(
@@ -115,23 +121,23 @@ impl QueueSet {
         subscription: Subscription,
         options: ConsumerOptions,
     ) {
-        let Some(slot) = self.slot(id) else {
+        let Some(slot) = self.driver.slots.find(id) else {
             return cx.outbox.answer(from, Answer::Ended(Error::deleted_while_opening()));
         };
-        let consumer = self.subscribers.insert(from, slot, subscription);
+        let consumer = self.driver.subscribers.insert(from, slot, subscription);
         let Subscription { pre_settled, browses, bridges } = subscription;
-        self.slots[slot].watch.demand.bridges += u64::from(bridges);
-        self.apply(
+        self.watches.demand_mut(slot).bridges += u64::from(bridges);
+        self.driver.apply(
             cx,
             slot,
             if browses { Input::Browse { consumer } } else { Input::Subscribe { consumer, pre_settled } },
         );
-        self.slots[slot].queue.set_consumer_options(consumer, options);
+        self.driver.slots[slot].set_consumer_options(consumer, options);
         let subscribed = OpenStep::Subscribed { queue: id, consumer }.of(from);
-        if id.kind() == QueueKind::Subscription && self.subscribers.links_of(slot).nth(1).is_none() {
-            self.announce_activity(cx, id);
+        if id.kind() == QueueKind::Subscription && self.driver.subscribers.links_of(slot).nth(1).is_none() {
+            self.topics().announce_activity(cx, id);
         }
-        if cx.must_propagate(id) && !browses && !self.is_propagated(id) {
+        if cx.must_propagate(id) && !browses && !self.topics().is_propagated(id) {
             cx.when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
             // The subscription may be new.
@@ -142,8 +148,8 @@ impl QueueSet {
     }
 
     pub(super) fn unsubscribe(&mut self, cx: &mut Context, consumer: ConsumerId, reason: CloseReason) {
-        let Some(subscriber) = self.subscribers.remove(consumer) else { return };
-        let demand = &mut self.slots[subscriber.slot].watch.demand;
+        let Some(subscriber) = self.driver.subscribers.remove(consumer) else { return };
+        let demand = self.watches.demand_mut(subscriber.slot);
         demand.credit -= u64::from(subscriber.further);
         demand.bridges -= u64::from(subscriber.subscription.bridges);
         demand.stopped |= reason == CloseReason::Shutdown;
@@ -153,39 +159,33 @@ impl QueueSet {
             CloseReason::Stolen | CloseReason::Shutdown => Input::Evict { consumer },
             _ => Input::Unsubscribe { consumer, lost: reason != CloseReason::Clean },
         };
-        self.apply(cx, subscriber.slot, input);
-        let id = self.slots[subscriber.slot].queue.id();
-        if id.kind() == QueueKind::Subscription && !self.has_subscribers(id) {
-            self.announce_activity(cx, id);
+        self.driver.apply(cx, subscriber.slot, input);
+        let id = self.driver.slots[subscriber.slot].id();
+        if id.kind() == QueueKind::Subscription && !self.topics().has_subscribers(id) {
+            self.topics().announce_activity(cx, id);
             if id.is_transient() {
                 cx.outbox.post(TopicsMail::EndUnused(id, None).into());
             }
         }
     }
 
-    pub(crate) fn excuse_rollbacks(&mut self) {
-        self.slots.iter_mut().for_each(|(_, slot)| slot.queue.excuse_rollbacks());
-    }
-
     pub(super) fn set_credit(&mut self, cx: &mut Context, consumer: ConsumerId, limit: u64, further: u32, drain: bool) {
-        let Some(subscriber) = self.subscribers.by_id.get_mut(&consumer) else { return };
+        let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else { return };
         let (slot, consumes) = (subscriber.slot, !subscriber.subscription.browses);
         if consumes {
-            let demand = &mut self.slots[slot].watch.demand;
+            let demand = self.watches.demand_mut(slot);
             demand.credit =
                 demand.credit + u64::from(further) - u64::from(std::mem::replace(&mut subscriber.further, further));
         }
         if drain {
-            self.subscribers.drains.insert(consumer, (limit, cx.now.mono_ms()));
+            self.driver.subscribers.drains.insert(consumer, (limit, cx.now.mono_ms()));
         } else {
-            self.subscribers.drains.remove(&consumer);
+            self.driver.subscribers.drains.remove(&consumer);
         }
-        self.apply(cx, slot, Input::Credit { consumer, limit });
-        let QueueSlot { queue, watch, .. } = &mut self.slots[slot];
+        self.driver.apply(cx, slot, Input::Credit { consumer, limit });
+        let queue = &mut self.driver.slots[slot];
         queue.expect_credit(consumer, further);
-        if (watch.is_watched || drain) && consumes && queue.credit_of(consumer) > 0 {
-            watch.note_credit(cx.now.mono_ms(), drain);
-        }
+        self.watches.note_credit(slot, cx.now.mono_ms(), drain, || consumes && queue.credit_of(consumer) > 0);
     }
 
     #[cold]
@@ -196,26 +196,26 @@ impl QueueSet {
 
     /// Answers the drains of consumers that have used their credit or that the queue has nothing for.
     pub(crate) fn answer_drains(&mut self, cx: &mut Context) {
-        if self.subscribers.drains.is_empty() {
+        if self.driver.subscribers.drains.is_empty() {
             return;
         }
-        let mut drains = std::mem::take(&mut self.subscribers.drains);
+        let mut drains = std::mem::take(&mut self.driver.subscribers.drains);
         drains.retain(|&consumer, &mut (limit, since_ms)| {
-            let Subscriber { link, slot, subscription, .. } = self.subscribers.by_id[&consumer];
-            let QueueSlot { queue, scheduled, watch, .. } = &self.slots[slot];
-            let is_held = (watch.holds_drains || self.awaits_fan_out(slot))
+            let Subscriber { link, slot, subscription, .. } = self.driver.subscribers.by_id[&consumer];
+            let queue = &self.driver.slots[slot];
+            let is_held = (self.watches.holds_drains(slot) || self.topics().awaits_fan_out(slot))
                 && !subscription.browses
                 && cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
             // A matching queue may stay busy with other consumers' messages.
-            let is_busy = scheduled.is_ready() && (subscription.browses || !queue.is_matching());
+            let is_busy = self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
             let waits = queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
             if !waits {
-                self.apply(cx, slot, Input::Credit { consumer, limit: 0 });
+                self.driver.apply(cx, slot, Input::Credit { consumer, limit: 0 });
                 cx.outbox.answer(link, Answer::Drained { limit });
             }
             waits
         });
-        self.subscribers.drains = drains;
+        self.driver.subscribers.drains = drains;
     }
 
     #[inline]
@@ -227,13 +227,13 @@ impl QueueSet {
         mut outcome: Outcome,
         receipt: Option<Receipt>,
     ) {
-        let settled = self.slot(id).is_some_and(|slot| {
-            merge_earlier_annotations(&self.slots[slot].queue, key, &mut outcome);
-            self.apply(cx, slot, Input::Settle { key, outcome }).settled()
+        let settled = self.driver.slots.find(id).is_some_and(|slot| {
+            merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
+            self.driver.apply(cx, slot, Input::Settle { key, outcome }).settled()
         });
         // A dead letter's settlement is complete only when the entry is in the dead-letter queue.
         if let Some(receipt) = receipt
-            && !(settled && self.relocations.hold_receipt(id, key, receipt))
+            && !(settled && self.driver.relocations.hold_receipt(id, key, receipt))
         {
             cx.when_durable(Due::Settled(receipt));
         }

@@ -1,12 +1,7 @@
-//! Creates and deletes the transient queues behind temporary destinations.
+//! Keeps one user from creating temporary destinations under the names of another.
 
-use super::QueueSet;
-use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Body, LinkRef, LinksMail, OpenStep};
-use crate::topology::Topology;
-use packhorse_model::{DuplicateId, QueueId, QueueName};
-use packhorse_queue::DiscardReason;
+use packhorse_model::DuplicateId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -26,7 +21,7 @@ pub(super) struct ReservedIds {
 
 impl ReservedIds {
     /// Reserves the connection id in `alias` for `user`. Fails if it belongs to another user.
-    fn reserve(&mut self, alias: &str, user: Option<&Arc<str>>) -> Result<(), Error> {
+    pub(super) fn reserve(&mut self, alias: &str, user: Option<&Arc<str>>) -> Result<(), Error> {
         let id = DuplicateId::of(alias.rsplit_once(':').map_or(alias, |(id, _)| id).as_bytes());
         match (self.users.get(&id).cloned(), user) {
             (Some(holder), _) if Some(&holder) != user => {
@@ -46,37 +41,6 @@ impl ReservedIds {
             _ => {}
         }
         Ok(())
-    }
-}
-
-impl QueueSet {
-    pub(super) fn create_temporary(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        name: QueueName,
-        alias: Option<Arc<str>>,
-        creator: LinkRef,
-        user: Option<&Arc<str>>,
-    ) {
-        let reserved = match &alias {
-            Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user),
-            _ => Ok(()),
-        };
-        match reserved.and_then(|()| topology.define_temporary(cx, name, user)) {
-            Ok(queue) => {
-                let id = queue.id;
-                self.create(cx, topology, queue);
-                cx.outbox.send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
-                cx.outbox.send(creator.shard, OpenStep::TemporaryCreated.of(creator));
-            }
-            Err(error) => cx.outbox.answer(creator, Answer::Ended(error)),
-        }
-    }
-
-    /// Deletes a queue, and logs `why` if it has messages.
-    pub(crate) fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
-        self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
     }
 }
 

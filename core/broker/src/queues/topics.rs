@@ -11,7 +11,11 @@ mod overlaps;
 mod publishers;
 mod subscriptions;
 
-use super::{QueueSet, QueueSlot};
+pub(crate) use subscriptions::Subscriptions;
+
+use super::contents::Prefixes;
+use super::driver::Driver;
+use super::notices::Notices;
 use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, TopicsMail};
@@ -69,12 +73,6 @@ pub(super) struct Source {
     unrouted: u64,
     /// The part of `unrouted` that the next dispatch reports as discarded.
     unreported: u64,
-}
-
-impl Source {
-    pub(super) fn take_unreported(&mut self) -> u64 {
-        std::mem::take(&mut self.unreported)
-    }
 }
 
 #[derive(Debug)]
@@ -136,15 +134,27 @@ impl Topics {
     }
 }
 
-impl QueueSet {
+/// Connects sources with targets, and passes messages from the former to the latter.
+pub(crate) struct TopicsMut<'a> {
+    pub(super) topics: &'a mut Topics,
+    pub(super) driver: &'a mut Driver,
+    pub(super) prefixes: &'a mut Prefixes,
+    pub(super) notices: &'a mut Notices,
+}
+
+impl TopicsMut<'_> {
+    fn view(&self) -> TopicView<'_> {
+        TopicView { topics: self.topics, driver: self.driver }
+    }
+
     pub(super) fn add_topic(&mut self, cx: &mut Context, slot: usize) {
         self.open_source(slot, None);
-        announce(cx, Pattern::of_topic(self.slots[slot].queue.name()));
+        announce(cx, Pattern::of_topic(self.driver.slots[slot].name()));
     }
 
     /// Subscribes a new or recovered queue to its virtual topic.
     pub(super) fn bind_virtual(&mut self, cx: &mut Context, slot: usize) {
-        if let Some(topic) = virtual_topic_of(self.slots[slot].queue.name()) {
+        if let Some(topic) = virtual_topic_of(self.driver.slots[slot].name()) {
             self.topics.virtual_queues.insert(slot);
             self.bind(
                 cx,
@@ -155,21 +165,29 @@ impl QueueSet {
         }
     }
 
+    /// Reports the messages that a topic or forwarder could give to no subscription.
+    #[cold]
+    fn report_unrouted(&mut self, cx: &mut Context, slot: usize) {
+        let count = self.driver.sources.get_mut(slot).map_or(0, |source| std::mem::take(&mut source.unreported));
+        let reason = DiscardReason::Unrouted;
+        self.notices.record_discards(cx, &self.driver.slots[slot], reason, count, reason.description());
+    }
+
     fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
-        let name = self.slots[slot].queue.name().clone();
-        self.slots[slot].queue.set_fans_out(true);
-        self.slots[slot].source = Some(Box::new(Source { audience, ..Source::default() }));
+        let name = self.driver.slots[slot].name().clone();
+        self.driver.slots[slot].set_fans_out(true);
+        self.driver.sources.insert(slot, Box::new(Source { audience, ..Source::default() }));
         for subscription in self.topics.subscriptions_of(&name).collect::<Vec<_>>() {
             self.connect_subscription(slot, subscription, 0);
         }
         self.topics.sources.insert((name, slot));
-        self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+        self.driver.slots.wake(slot);
     }
 
     fn close_source(&mut self, cx: &mut Context, slot: usize) {
         self.report_unrouted(cx, slot);
-        let Some(mut source) = self.slots[slot].source.take() else { return };
-        let queue = &mut self.slots[slot].queue;
+        let Some(mut source) = self.driver.sources.remove(slot) else { return };
+        let queue = &mut self.driver.slots[slot];
         queue.set_fans_out(false);
         source.publishers.retain(cx, queue.id(), |_| false);
         for target in source.targets.keys() {
@@ -192,7 +210,7 @@ impl QueueSet {
         }
         for source in self.topics.sources_of(&pattern) {
             let since =
-                if gets_backlog || served.contains(&source) { 0 } else { self.slots[source].queue.next_sequence() };
+                if gets_backlog || served.contains(&source) { 0 } else { self.driver.slots[source].next_sequence() };
             self.connect_subscription(source, slot, since);
         }
         announce(cx, pattern);
@@ -201,7 +219,7 @@ impl QueueSet {
     /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.
     fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> BTreeSet<usize> {
         let of_key = self.topics.stand_ins.iter().filter(|(_, other)| **other == key).map(|(slot, _)| *slot);
-        let slots: Vec<_> = of_key.filter(|slot| subscribes_to(pattern, self.slots[*slot].queue.name())).collect();
+        let slots: Vec<_> = of_key.filter(|slot| subscribes_to(pattern, self.driver.slots[*slot].name())).collect();
         let sources = slots.iter().filter_map(|slot| self.topics.feeds.get(slot)).flatten().copied().collect();
         slots.into_iter().for_each(|slot| self.disconnect(slot));
         sources
@@ -222,11 +240,11 @@ impl QueueSet {
     }
 
     fn connect_subscription(&mut self, source: usize, slot: usize, since: Sequence) {
-        if self.topics.is_preceded(slot, self.slots[source].queue.name()) {
+        if self.topics.is_preceded(slot, self.driver.slots[source].name()) {
             return;
         }
-        let (binding, id) = (&self.topics.bindings[&slot], self.slots[slot].queue.id());
-        let audience = self.slots[source].source.as_ref().and_then(|source| source.audience);
+        let (binding, id) = (&self.topics.bindings[&slot], self.driver.slots[slot].id());
+        let audience = self.driver.sources.get(source).and_then(|source| source.audience);
         if audience.is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience)) {
             let selectors = Vec::from_iter(binding.selector.clone());
             self.connect(source, slot, Target { id, selectors, no_local: binding.no_local, since });
@@ -247,7 +265,7 @@ impl QueueSet {
     }
 
     fn source_mut(&mut self, slot: usize) -> &mut Source {
-        self.slots[slot].source.as_mut().expect("the queue fans out")
+        self.driver.sources.get_mut(slot).expect("the queue fans out")
     }
 
     /// Forgets a topic, subscription or forwarder that is being deleted. A topic takes its subscriptions with it.
@@ -255,14 +273,16 @@ impl QueueSet {
         self.close_source(cx, slot);
         self.unbind(cx, slot);
         self.topics.ended.remove(&slot);
-        let queue = &self.slots[slot].queue;
+        let queue = &self.driver.slots[slot];
         if self.topics.forwarders.remove(&(queue.name().clone(), slot)) && self.topics.deferred.lacks_forwarders() {
             announce(cx, Pattern::any());
         }
         if queue.id().kind() == QueueKind::Topic {
             self.topics.deferred.forget(queue.id());
-            let ends =
-                self.exact_subscriptions(queue.name()).map(|id| TopicsMail::End(id, DiscardReason::TopicDeleted));
+            let ends = self
+                .view()
+                .exact_subscriptions(queue.name())
+                .map(|id| TopicsMail::End(id, DiscardReason::TopicDeleted));
             ends.for_each(|end| cx.outbox.post(end.into()));
             announce(cx, Pattern::of_topic(queue.name()));
         }
@@ -270,9 +290,9 @@ impl QueueSet {
 
     /// Makes a forwarder deliver to the local subscriptions of `audience`, or stop that.
     pub(crate) fn deliver_forwarded(&mut self, cx: &mut Context, forwarder: QueueId, audience: Option<Audience>) {
-        match (self.slot(forwarder), audience) {
+        match (self.driver.slots.find(forwarder), audience) {
             (Some(slot), None) => self.close_source(cx, slot),
-            (Some(slot), Some(_)) if self.slots[slot].source.is_none() => self.open_source(slot, audience),
+            (Some(slot), Some(_)) if self.driver.sources.get(slot).is_none() => self.open_source(slot, audience),
             _ => {}
         }
     }
@@ -285,55 +305,70 @@ impl QueueSet {
         selectors: Vec<Arc<Selector>>,
         cluster_key: Option<u64>,
     ) {
-        let Some(slot) = self.slot(id) else { return };
+        let Some(slot) = self.driver.slots.find(id) else { return };
         self.disconnect(slot);
-        self.topics.forwarders.insert((self.slots[slot].queue.name().clone(), slot));
-        if let Some(source) = topic.and_then(|topic| self.slot(topic)) {
+        self.topics.forwarders.insert((self.driver.slots[slot].name().clone(), slot));
+        if let Some(source) = topic.and_then(|topic| self.driver.slots.find(topic)) {
             let no_local = cluster_key.and_then(|key| self.topics.elsewhere.no_local(key));
             self.connect(source, slot, Target { id, selectors, no_local, since: 0 });
             self.topics.stand_ins.extend(cluster_key.map(|key| (slot, key)));
         }
     }
+}
 
-    pub(crate) fn binding(&self, id: QueueId) -> Option<&Binding> {
-        self.topics.bindings.get(&self.slot(id)?).map(Arc::as_ref)
+/// Answers questions about topics and subscriptions.
+#[derive(Clone, Copy)]
+pub(crate) struct TopicView<'a> {
+    pub(super) topics: &'a Topics,
+    pub(super) driver: &'a Driver,
+}
+
+impl<'a> TopicView<'a> {
+    pub(crate) fn has_subscribers(self, id: QueueId) -> bool {
+        self.driver.slots.find(id).is_some_and(|slot| self.driver.subscribers.links_of(slot).next().is_some())
+    }
+
+    pub(crate) fn binding(self, id: QueueId) -> Option<&'a Binding> {
+        self.topics.bindings.get(&self.driver.slots.find(id)?).map(Arc::as_ref)
     }
 
     /// Returns all subscriptions.
-    pub(crate) fn bindings(&self) -> impl Iterator<Item = (QueueId, &Binding)> {
-        let all = self.topics.bindings.iter().map(|(slot, binding)| (self.slots[*slot].queue.id(), &**binding));
+    pub(crate) fn bindings(self) -> impl Iterator<Item = (QueueId, &'a Binding)> {
+        let all = self.topics.bindings.iter().map(move |(slot, binding)| (self.driver.slots[*slot].id(), &**binding));
         all.filter(|(id, _)| !id.has_virtual_topic())
     }
 
-    pub(crate) fn virtual_queues(&self) -> impl Iterator<Item = &QueueName> {
-        self.topics.virtual_queues.iter().map(|slot| self.slots[*slot].queue.name())
+    pub(crate) fn virtual_queues(self) -> impl Iterator<Item = &'a QueueName> {
+        self.topics.virtual_queues.iter().map(move |slot| self.driver.slots[*slot].name())
     }
 
     /// Returns the subscriptions that get the messages of `topic`.
-    pub(crate) fn bindings_of(&self, topic: &QueueName) -> impl Iterator<Item = &Binding> {
-        let slots = self.topics.subscriptions_of(topic).filter(|slot| !self.topics.virtual_queues.contains(slot));
-        slots.map(|slot| &*self.topics.bindings[&slot])
+    pub(crate) fn bindings_of(self, topic: &QueueName) -> impl Iterator<Item = &'a Binding> {
+        let slots = self.topics.subscriptions_of(topic).filter(move |slot| !self.topics.virtual_queues.contains(slot));
+        slots.map(move |slot| &*self.topics.bindings[&slot])
     }
 
     /// Returns the subscriptions that name `topic` without a wildcard.
-    pub(crate) fn exact_subscriptions(&self, topic: &QueueName) -> impl Iterator<Item = QueueId> {
+    pub(crate) fn exact_subscriptions(self, topic: &QueueName) -> impl Iterator<Item = QueueId> {
         slots_named(&self.topics.exact, topic)
-            .map(|slot| self.slots[slot].queue.id())
+            .map(move |slot| self.driver.slots[slot].id())
             .filter(|id| !id.has_virtual_topic())
     }
 
-    pub(crate) fn topic_report(&self, id: QueueId) -> Option<TopicReport> {
-        let QueueSlot { queue, source, .. } = &self.slots[self.slot(id)?];
-        let (Source { targets, published, unrouted, .. }, stats) = (source.as_deref()?, queue.stats());
+    pub(crate) fn topic_report(self, id: QueueId) -> Option<TopicReport> {
+        let slot = self.driver.slots.find(id)?;
+        let queue = &self.driver.slots[slot];
+        let (Source { targets, published, unrouted, .. }, stats) = (self.driver.sources.get(slot)?, queue.stats());
         let of_kind = |kind| targets.iter().filter(move |(_, target)| target.id.kind() == kind);
-        let forwarders = slots_named(&self.topics.forwarders, queue.name()).map(|slot| &self.slots[slot]);
+        let forwarders = slots_named(&self.topics.forwarders, queue.name())
+            .filter(move |slot| self.driver.sources.get(*slot).is_none());
         Some(TopicReport {
             name: queue.name().to_string(),
             subscriptions: of_kind(QueueKind::Subscription).chain(of_kind(QueueKind::Queue)).count() as u64,
             published_total: *published,
             unrouted_total: *unrouted,
             pending: stats.depth + stats.staged,
-            forwarding: forwarders.filter(|slot| slot.source.is_none()).map(|slot| slot.queue.occupancy().0).sum(),
+            forwarding: forwarders.map(move |slot| self.driver.slots[slot].occupancy().0).sum(),
         })
     }
 }

@@ -7,9 +7,10 @@
 //! The credit of a *relay*, a producer without an address, ignores the queue. Its messages wait at the limits already,
 //! and only for a while.
 
-use super::limits::describe_full;
-use super::publish::Rejection;
-use super::{DISPATCH_RUN, QueueSet, QueueSlot};
+use super::driver::Driver;
+use super::limits::{Rejection, describe_full};
+use super::notices::Notices;
+use super::slots::PerSlot;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message};
@@ -54,7 +55,7 @@ pub(super) struct Waiting {
     messages: BTreeMap<u64, Message<'static>>,
     /// The arrival numbers of each sender's messages, and their arrival times in monotonic microseconds.
     senders: BTreeMap<Sender, VecDeque<(u64, u64)>>,
-    pub(super) relays: BTreeSet<LinkRef>,
+    relays: BTreeSet<LinkRef>,
     /// When a message was last admitted.
     admitted_at_us: u64,
     /// When transactions were last failed to break a deadlock.
@@ -91,7 +92,11 @@ impl Waiting {
         self.is_empty() && self.failed.is_empty() && self.fillers.is_empty()
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub(super) fn has_relays(&self) -> bool {
+        !self.relays.is_empty()
+    }
+
+    fn is_unused(&self) -> bool {
         self.is_idle() && self.relays.is_empty() && !self.drops_may_fail
     }
 
@@ -113,21 +118,6 @@ impl Waiting {
         self.fillers.iter().copied()
     }
 
-    /// Call this before a transaction commits or prepares. Transactions that fill the queue together all keep their
-    /// overdraft, so that the result for the others does not depend on which one ends first.
-    pub(super) fn remember_fillers(&mut self, queue: &Queue) {
-        if queue.limited() && queue.share(1, 1).is_none() && queue.open_work(0).fills {
-            self.fillers = queue.transactions().collect();
-        }
-    }
-
-    /// Looks up whether a queue that drops its oldest messages can rely on its dead-letter queue.
-    pub(super) fn check_dead_letter_queue(&mut self, cx: &Context, topology: &Topology, queue: &Queue) {
-        let target = topology.directory().by_name(topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
-        self.drops_may_fail =
-            queue.jammed() || target.and_then(|target| topology.route(target.id)).is_some_and(|route| route.limited);
-    }
-
     /// Returns whether a message does not fit now, but may later.
     fn lacks_capacity(&self, queue: &Queue, message: &Message<'_>) -> bool {
         let length = message.payload.length();
@@ -145,7 +135,7 @@ impl Waiting {
         matches!(message.completion, Completion::Stage(txn) if self.failed.contains(&txn))
     }
 
-    /// Returns whether a new message must go to [`QueueSet::hold`] instead of the queue.
+    /// Returns whether a new message must go to [`WaitingMessages::hold`] instead of the queue.
     #[inline]
     pub(super) fn holds_back(&self, queue: &Queue, message: &Message<'_>) -> bool {
         !self.is_empty() || (queue.limited() && (self.lacks_capacity(queue, message) || self.has_failed(message)))
@@ -218,103 +208,176 @@ fn memory_of(message: &Message<'_>) -> u64 {
     message.payload.bytes_in_memory() + OVERHEAD_BYTES
 }
 
-impl QueueSet {
+/// The waiting messages of all queues of a shard.
+#[derive(Debug, Default)]
+pub(super) struct WaitingMessages {
+    queues: PerSlot<Waiting>,
+    /// The memory of all messages.
+    bytes: u64,
+    /// How long a relayed message waits for capacity.
+    relay_timeout_us: u64,
+}
+
+impl WaitingMessages {
+    pub(super) fn set_relay_timeout(&mut self, timeout_ms: u64) {
+        self.relay_timeout_us = timeout_ms.saturating_mul(1000);
+    }
+
+    #[inline]
+    pub(super) fn of(&self, slot: usize) -> &Waiting {
+        &self.queues[slot]
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn count_relays(&self) -> usize {
+        self.queues.iter().map(|(_, waiting)| waiting.relays.len()).sum()
+    }
+
+    pub(super) fn open_relay(&mut self, slot: usize, link: LinkRef) {
+        self.queues[slot].relays.insert(link);
+    }
+
+    /// Forgets a producer, and rejects its unsettled messages, because its close is answered only after them.
+    pub(super) fn close_producer(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        slot: usize,
+        link: LinkRef,
+    ) {
+        self.queues[slot].relays.remove(&link);
+        // A link also leaves when the limits are removed, and then its messages are about to be admitted.
+        if driver.slots[slot].limited() {
+            while self.reject_oldest(cx, driver, notices, slot, Sender::Link(link)) {}
+        }
+    }
+
+    /// Call this before a transaction commits or prepares. Transactions that fill the queue together all keep their
+    /// overdraft, so that the result for the others does not depend on which one ends first.
+    pub(super) fn remember_fillers(&mut self, slot: usize, queue: &Queue) {
+        if queue.limited() && queue.share(1, 1).is_none() && queue.open_work(0).fills {
+            self.queues[slot].fillers = queue.transactions().collect();
+        }
+    }
+
+    /// Looks up whether a queue that drops its oldest messages can rely on its dead-letter queue.
+    pub(super) fn check_dead_letter_queue(&mut self, cx: &Context, topology: &Topology, slot: usize, queue: &Queue) {
+        let target = topology.directory().by_name(topology.dead_letter_target(cx, queue.id(), Reason::Overflow));
+        self.queues[slot].drops_may_fail =
+            queue.jammed() || target.and_then(|target| topology.route(target.id)).is_some_and(|route| route.limited);
+    }
+
     /// Makes a message wait, or rejects it if that is pointless or the memory for waiting messages is used up.
     #[cold]
-    pub(super) fn hold(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
-        let QueueSlot { waiting, scheduled, .. } = &mut self.slots[slot];
+    pub(super) fn hold(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        slot: usize,
+        message: Message<'_>,
+    ) {
+        let waiting = &mut self.queues[slot];
         let budget = cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(cx.config.shards);
-        if waiting.has_failed(&message) || self.waiting_bytes + memory_of(&message) > budget {
-            return self.reject_at_ceiling(cx, slot, &message);
+        if waiting.has_failed(&message) || self.bytes + memory_of(&message) > budget {
+            return self.reject_at_ceiling(cx, driver, notices, slot, &message);
         }
-        self.waiting_bytes += memory_of(&message);
+        self.bytes += memory_of(&message);
         let sender = Sender::of(&message);
         let link_credit =
             (cx.config.link_credit_bytes / message.payload.length().max(1)).min(cx.config.link_credit_max.into());
         waiting.push(message.into_owned(), cx.now.mono_us);
-        self.schedule.wake(slot, scheduled);
+        driver.slots.wake(slot);
         if waiting.is_relay(sender) && waiting.senders[&sender].len() as u64 > (link_credit / 2).max(1) {
-            self.reject_oldest(cx, slot, sender);
+            self.reject_oldest(cx, driver, notices, slot, sender);
         }
     }
 
-    pub(super) fn open_relay(&mut self, id: QueueId, link: LinkRef) {
-        if let Some(slot) = self.slot(id) {
-            self.slots[slot].waiting.relays.insert(link);
-        }
+    /// Returns whether the sender had a message to reject.
+    fn reject_oldest(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        slot: usize,
+        sender: Sender,
+    ) -> bool {
+        self.pop(slot, sender).map(|message| self.reject_at_ceiling(cx, driver, notices, slot, &message)).is_some()
     }
 
-    fn reject_oldest(&mut self, cx: &mut Context, slot: usize, sender: Sender) {
-        if let Some(message) = self.pop_waiting(slot, sender) {
-            self.reject_at_ceiling(cx, slot, &message);
-        }
+    fn pop(&mut self, slot: usize, sender: Sender) -> Option<Message<'static>> {
+        self.queues.get_mut(slot)?.pop(sender).inspect(|message| self.bytes -= memory_of(message))
     }
 
-    fn pop_waiting(&mut self, slot: usize, sender: Sender) -> Option<Message<'static>> {
-        self.slots[slot].waiting.pop(sender).inspect(|message| self.waiting_bytes -= memory_of(message))
+    /// Takes the first message of a queue, if it fits now.
+    pub(super) fn pop_admitted(&mut self, slot: usize, queue: &Queue, now_us: u64) -> Option<Message<'static>> {
+        let message = self.pop(slot, self.queues[slot].next_sender(queue)?)?;
+        self.queues[slot].admitted_at_us = now_us;
+        Some(message)
     }
 
-    /// Publishes a run of waiting messages that fit now. Returns whether there were any.
-    pub(super) fn admit_waiting(&mut self, cx: &mut Context, slot: usize) -> bool {
-        for count in 0..DISPATCH_RUN {
-            let QueueSlot { queue, waiting, .. } = &self.slots[slot];
-            let sender = waiting.next_sender(queue);
-            let Some(message) = sender.and_then(|sender| self.pop_waiting(slot, sender)) else { return count > 0 };
-            self.slots[slot].waiting.admitted_at_us = cx.now.mono_us;
-            self.publish_waited(cx, slot, message);
-        }
-        true
-    }
-
-    /// Stores the settled messages that wait, before a shutdown. Their producers will not send them again.
-    pub(crate) fn store_waiting(&mut self, cx: &mut Context) {
-        self.refuse_deferred(cx);
-        if self.waiting_bytes == 0 {
-            return;
-        }
-        let slots = self.slots.iter().filter(|(_, slot)| !slot.waiting.is_empty());
-        for slot in slots.map(|(slot, _)| slot).collect::<Vec<_>>() {
-            while let Some(message) = self.pop_waiting(slot, Sender::Settled) {
-                self.publish_waited(cx, slot, message);
-            }
-        }
+    /// Takes the first message of a queue that was sent settled, whether or not it fits.
+    pub(super) fn pop_settled(&mut self, slot: usize) -> Option<Message<'static>> {
+        self.pop(slot, Sender::Settled)
     }
 
     /// Rejects the messages of senders that must stop waiting. Returns whether there were any.
     #[cold]
-    pub(super) fn reject_stalled(&mut self, cx: &mut Context, slot: usize) -> bool {
-        let QueueSlot { queue, waiting, producers, .. } = &mut self.slots[slot];
+    pub(super) fn reject_stalled(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        slot: usize,
+        is_attached: impl Fn(LinkRef) -> bool,
+    ) -> bool {
+        let (queue, waiting) = (&driver.slots[slot], &mut self.queues[slot]);
         waiting.failed.retain(|txn| queue.is_open(*txn));
         waiting.fillers.retain(|txn| queue.is_open(*txn));
-        let stalled = waiting.stalled(queue, cx.now.mono_us, |link| producers.contains(link));
+        let stalled = waiting.stalled(queue, cx.now.mono_us, is_attached);
         let timed_out = waiting.timed_out(cx.now.mono_us, self.relay_timeout_us);
-        timed_out.iter().for_each(|sender| self.reject_oldest(cx, slot, *sender));
-        stalled.iter().for_each(|sender| self.reject_sender(cx, slot, *sender));
+        for &sender in &timed_out {
+            self.reject_oldest(cx, driver, notices, slot, sender);
+        }
+        for &sender in &stalled {
+            while self.reject_oldest(cx, driver, notices, slot, sender) {}
+        }
         !stalled.is_empty() || !timed_out.is_empty()
     }
 
-    /// Rejects the unsettled messages of a link that closes, because its close is answered only after them.
-    pub(super) fn reject_waiting_of(&mut self, cx: &mut Context, slot: usize, link: LinkRef) {
-        self.reject_sender(cx, slot, Sender::Link(link));
-    }
-
-    fn reject_sender(&mut self, cx: &mut Context, slot: usize, sender: Sender) {
-        while let Some(message) = self.pop_waiting(slot, sender) {
-            self.reject_at_ceiling(cx, slot, &message);
-        }
+    pub(super) fn shrink(&mut self, slot: usize) {
+        self.queues.remove_if(slot, Waiting::is_unused);
     }
 
     /// Rejects the messages that waited for a queue that is now deleted.
-    pub(super) fn reject_deleted(&mut self, cx: &mut Context, id: QueueId, waiting: Waiting) {
-        for message in waiting.messages.into_values() {
-            self.waiting_bytes -= memory_of(&message);
-            self.reject(cx, id, &message, Rejection { error: Error::deleted(), cause: Cause::QueueGone });
+    pub(super) fn remove_queue(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        slot: usize,
+        id: QueueId,
+    ) {
+        for message in self.queues.remove(slot).into_iter().flat_map(|waiting| waiting.messages.into_values()) {
+            self.bytes -= memory_of(&message);
+            Rejection::deleted().send(cx, driver, notices, id, &message);
         }
     }
 
     #[cold]
-    pub(super) fn reject_at_ceiling(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) {
-        let QueueSlot { queue, waiting, scheduled, .. } = &mut self.slots[slot];
+    pub(super) fn reject_at_ceiling(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        slot: usize,
+        message: &Message<'_>,
+    ) {
+        let queue = &driver.slots[slot];
         let (id, length) = (queue.id(), message.payload.length());
         let text = match queue.settings().limits.max_bytes {
             Some(max) if queue.never_fits(length) => format!(
@@ -326,12 +389,12 @@ impl QueueSet {
         };
         let error = Error::new(ErrorKind::Full, text);
         match message.completion {
-            Completion::Stage(txn) => drop(waiting.failed.insert(txn)),
+            Completion::Stage(txn) => drop(self.queues[slot].failed.insert(txn)),
             // The producer expects a queue that blocks to lose nothing, and has no other way to learn of this.
             Completion::Enqueue { from, confirm: None } => cx.outbox.answer(from, Answer::Ended(error.clone())),
             Completion::Enqueue { .. } => {}
         }
-        self.schedule.wake(slot, scheduled);
-        self.reject(cx, id, message, Rejection { error, cause: Cause::Full });
+        driver.slots.wake(slot);
+        Rejection { error, cause: Cause::Full }.send(cx, driver, notices, id, message);
     }
 }

@@ -1,21 +1,20 @@
 //! What lanes see of the queues: which have changed, and what their consumers want.
 
-use super::{QueueSet, QueueSlot};
-use crate::context::Context;
+use super::slots::PerSlot;
 use packhorse_model::{OnFull, QueueId};
-use packhorse_queue::{Effect, Empty, Queue, Turn};
+use packhorse_queue::{Empty, Queue};
 
 /// The longest time that a consumer's drain waits for messages from other brokers.
 pub(crate) const POLL_WAIT_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+struct Watch {
     /// The queue is reported after each dispatch.
-    pub(super) is_watched: bool,
+    is_watched: bool,
     /// Another broker may have messages, so an empty queue does not complete a drain.
-    pub(super) holds_drains: bool,
+    holds_drains: bool,
     /// Holds the part that the queue does not know.
-    pub(super) demand: Demand,
+    demand: Demand,
 }
 
 impl Empty for Watch {
@@ -37,18 +36,9 @@ impl Empty for Watch {
 }
 
 impl Watch {
-    pub(super) fn is_unused(&self) -> bool {
+    fn is_unused(&self) -> bool {
         let Demand { bridges, credit, polls, stopped, .. } = self.demand;
         !self.is_watched && !self.holds_drains && !stopped && bridges + credit + polls == 0
-    }
-
-    /// A drain is held until the lanes have seen it.
-    pub(super) fn note_credit(&mut self, now_ms: u64, drain: bool) {
-        self.demand.credited_ms = Some(now_ms);
-        if drain {
-            (self.demand.polls, self.demand.polled_ms, self.holds_drains) =
-                (self.demand.polls + 1, now_ms, self.is_watched);
-        }
     }
 }
 
@@ -82,72 +72,73 @@ pub(crate) fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     messages.into_iter().chain(bytes.map(|bytes| bytes.div_ceil(mean_bytes.max(1)))).min().unwrap_or(u64::MAX)
 }
 
-impl QueueSet {
-    /// Takes the queues that were created, deleted, or dispatched while watched.
-    pub(crate) fn take_changed(&mut self) -> std::vec::Drain<'_, QueueId> {
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    queues: PerSlot<Watch>,
+    /// Queues that lanes must look at.
+    changed: Vec<QueueId>,
+}
+
+impl Watches {
+    pub(super) fn add_queue(&mut self, id: QueueId) {
+        self.changed.push(id);
+    }
+
+    pub(super) fn remove_queue(&mut self, slot: usize, id: QueueId) {
+        self.queues.remove(slot);
+        self.changed.push(id);
+    }
+
+    #[inline]
+    pub(super) fn on_dispatched(&mut self, slot: usize, id: QueueId) {
+        if self.queues[slot].is_watched {
+            self.changed.push(id);
+        }
+    }
+
+    pub(super) fn take_changed(&mut self) -> std::vec::Drain<'_, QueueId> {
         self.changed.drain(..)
     }
 
-    pub(crate) fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
-        if let Some(slot) = self.slot(id) {
-            let watch = &mut self.slots[slot].watch;
-            (watch.is_watched, watch.holds_drains) = (is_watched, holds_drains);
-            watch.release_if(Watch::is_unused);
+    pub(super) fn set(&mut self, slot: usize, is_watched: bool, holds_drains: bool) {
+        let watch = &mut self.queues[slot];
+        (watch.is_watched, watch.holds_drains) = (is_watched, holds_drains);
+        self.shrink(slot);
+    }
+
+    pub(super) fn shrink(&mut self, slot: usize) {
+        self.queues.remove_if(slot, Watch::is_unused);
+    }
+
+    pub(super) fn holds_drains(&self, slot: usize) -> bool {
+        self.queues[slot].holds_drains
+    }
+
+    /// Returns the part of the demand that the queue does not know, for its subscribers to update.
+    pub(super) fn demand_mut(&mut self, slot: usize) -> &mut Demand {
+        &mut self.queues[slot].demand
+    }
+
+    /// Records that a consumer has granted credit. A drain is held until the lanes have seen it.
+    pub(super) fn note_credit(&mut self, slot: usize, now_ms: u64, drain: bool, has_credit: impl FnOnce() -> bool) {
+        if !((drain || self.queues[slot].is_watched) && has_credit()) {
+            return;
+        }
+        let Watch { is_watched, holds_drains, demand } = &mut self.queues[slot];
+        demand.credited_ms = Some(now_ms);
+        if drain {
+            (demand.polls, demand.polled_ms, *holds_drains) = (demand.polls + 1, now_ms, *is_watched);
         }
     }
 
-    pub(crate) fn demand(&self, id: QueueId) -> Option<Demand> {
-        let QueueSlot { queue, watch, .. } = &self.slots[self.slot(id)?];
+    pub(super) fn demand(&self, slot: usize, queue: &Queue) -> Demand {
         // Nothing leaves, and other brokers send nothing for consumers that cannot get it.
         if queue.is_paused() {
-            return Some(Demand { stopped: true, ..Demand::default() });
+            return Demand { stopped: true, ..Demand::default() };
         }
         let (consumers, credit) = queue.consumer_demand();
         let selects = queue.has_selector_demand() && queue.exclusive_consumer().is_none();
-        Some(Demand {
-            consumers,
-            selects,
-            credit: credit + watch.demand.credit,
-            unwanted: queue.unwanted(),
-            ..watch.demand
-        })
-    }
-
-    /// Lends a queue for something that its consumers and producers cannot notice.
-    pub(crate) fn lend<R>(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> Option<R> {
-        self.slot(id).map(|slot| self.lend_slot(cx, slot, act))
-    }
-
-    /// Lends a queue, and schedules its dispatch.
-    pub(crate) fn change<R>(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> Option<R> {
-        let slot = self.slot(id)?;
-        self.schedule.wake(slot, &mut self.slots[slot].scheduled);
-        Some(self.lend_slot(cx, slot, act))
-    }
-
-    pub(super) fn lend_slot<R>(
-        &mut self,
-        cx: &mut Context,
-        slot: usize,
-        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
-    ) -> R {
-        let QueueSlot { queue, scheduled, .. } = &mut self.slots[slot];
-        let result = act(queue, &mut cx.storage.turn(cx.now), &mut self.effects);
-        self.schedule.await_durable(slot, scheduled, queue);
-        if !self.effects.is_empty() {
-            self.run_effects(cx, slot);
-        }
-        self.request_page(cx, slot);
-        result
+        let demand = self.queues[slot].demand;
+        Demand { consumers, selects, credit: credit + demand.credit, unwanted: queue.unwanted(), ..demand }
     }
 }

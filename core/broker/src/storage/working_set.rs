@@ -24,8 +24,6 @@ pub(crate) struct CacheClaim {
 }
 
 impl CacheClaim {
-    pub(crate) const NONE: CacheClaim = CacheClaim { bytes: 0, buffer: 0, live_bytes: 0 };
-
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0 && self.live_bytes == 0
     }

@@ -3,20 +3,20 @@
 //! An entry leaves the source in the batch that adds its copies, so a crash keeps either it or all of them.
 
 use super::fan_out::Publication;
+use super::{TopicView, TopicsMut};
 use crate::context::Context;
 use crate::mail::{Payload, TopicsMail};
-use crate::queues::QueueSet;
 use packhorse_model::{Content, EntryKey, QueueKind};
 
 /// When a source tries again that has used up its turn or waits for the store.
 const RETRY_US: u64 = 1_000;
 
-impl QueueSet {
+impl TopicsMut<'_> {
     /// Follows the dispatch of a topic, subscription or forwarder. Returns when it needs the next one at the latest.
     pub(in crate::queues) fn serve_topics(&mut self, cx: &mut Context, slot: usize) -> Option<u64> {
-        if self.slots[slot].source.is_none() {
+        if self.driver.sources.get(slot).is_none() {
             self.wake_limited_sources(slot);
-            let queue = &self.slots[slot].queue;
+            let queue = &self.driver.slots[slot];
             if let Some(&reason) = self.topics.ended.get(&slot)
                 && !queue.has_work_in_progress()
             {
@@ -31,20 +31,20 @@ impl QueueSet {
         self.measure_targets(slot);
         self.forget_passed_publishers(cx, slot);
         // Nothing that waits for the cluster may keep a timer or a consumer's drain waiting.
-        let may_pass_on = !self.awaits_routes(self.slots[slot].queue.id());
-        if may_pass_on && self.slots[slot].queue.has_backlog() {
+        let may_pass_on = !self.topics.awaits_routes(self.driver.slots[slot].id());
+        if may_pass_on && self.driver.slots[slot].has_backlog() {
             self.topics.backlogged.insert(slot);
         } else {
             self.topics.backlogged.remove(&slot);
         }
-        (may_pass_on && self.slots[slot].queue.ready() > 0).then_some(cx.now.mono_us + RETRY_US)
+        (may_pass_on && self.driver.slots[slot].ready() > 0).then_some(cx.now.mono_us + RETRY_US)
     }
 
     pub(super) fn pass_on_backlog(&mut self, cx: &mut Context, slot: usize) {
-        if self.awaits_routes(self.slots[slot].queue.id()) {
+        if self.topics.awaits_routes(self.driver.slots[slot].id()) {
             return;
         }
-        let queue = &mut self.slots[slot].queue;
+        let queue = &mut self.driver.slots[slot];
         // Another broker sends a message again unless its arrival is durable.
         if queue.id().kind() == QueueKind::Topic {
             queue.release_submitted(&mut cx.storage.turn(cx.now));
@@ -54,11 +54,11 @@ impl QueueSet {
 
     fn pass_on_next(&mut self, cx: &mut Context, slot: usize) -> Option<()> {
         let (sequence, head, content) =
-            self.lend_slot(cx, slot, |queue, turn, out| queue.next_to_pass_on(turn, out))?;
+            self.driver.lend(cx, slot, |queue, turn, out| queue.next_to_pass_on(turn, out))?;
         let (payload, prefix) = match content {
             Content::Body(place) => (Payload::Shared(cx.storage.cache().get(place)?), Vec::new()),
             Content::Large { id, length } if self.source_mut(slot).has_selectors() => {
-                let key = EntryKey { queue: self.slots[slot].queue.id(), sequence };
+                let key = EntryKey { queue: self.driver.slots[slot].id(), sequence };
                 (Payload::Large { id, length }, self.prefixes.fetch(cx, key, id, length)?.to_vec())
             }
             Content::Large { id, length } => (Payload::Large { id, length }, Vec::new()),
@@ -68,15 +68,17 @@ impl QueueSet {
         }
         let publisher = self.source_mut(slot).publishers.of(sequence);
         self.fan_out(cx, slot, &Publication { head, payload, prefix: &prefix, publisher, sequence });
-        self.lend_slot(cx, slot, |queue, turn, _| queue.remove_passed_on(head.level(), sequence, turn));
+        self.driver.lend(cx, slot, |queue, turn, _| queue.remove_passed_on(head.level(), sequence, turn));
         Some(())
     }
+}
 
+impl TopicView<'_> {
     /// Returns whether messages whose publisher may have its answer already are still on the way to a subscription.
-    pub(in crate::queues) fn awaits_fan_out(&self, slot: usize) -> bool {
+    pub(in crate::queues) fn awaits_fan_out(self, slot: usize) -> bool {
         let sources = self.topics.feeds.get(&slot);
         sources.is_some_and(|sources| {
-            self.slots[slot].queue.has_unflushed() || !sources.is_disjoint(&self.topics.backlogged)
+            self.driver.slots[slot].has_unflushed() || !sources.is_disjoint(&self.topics.backlogged)
         })
     }
 }

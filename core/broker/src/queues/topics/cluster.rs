@@ -1,10 +1,9 @@
 //! The durable and shared subscriptions on the other nodes of a cluster, and what they mean for those on this node.
 
-use super::{announce, subscribes_to};
+use super::{Subscriptions, TopicView, TopicsMut, announce, subscribes_to};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Binding, ClientKey, Join};
-use crate::queues::QueueSet;
 use crate::topology::{Topology, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{NamedSubscription, Wire};
@@ -40,9 +39,9 @@ impl Elsewhere {
     }
 }
 
-impl QueueSet {
+impl TopicView<'_> {
     /// Lists this node's subscriptions. Beyond `max_bytes`, those without a consumer are left out first.
-    pub(crate) fn named_subscriptions(&self, max_bytes: usize) -> Vec<NamedSubscription> {
+    pub(crate) fn named_subscriptions(self, max_bytes: usize) -> Vec<NamedSubscription> {
         let describe = |(id, binding): (QueueId, &Binding)| {
             Some(NamedSubscription {
                 key: binding.key.as_ref()?.digest(),
@@ -61,87 +60,29 @@ impl QueueSet {
         names
     }
 
-    /// Takes a node's new list. Returns the local subscriptions whose pairing with that node may have changed.
-    pub(crate) fn set_names_of(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        node: BrokerId,
-        list: Vec<NamedSubscription>,
-    ) -> Vec<QueueId> {
-        let old = self.topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
-        let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
-        let new: BTreeMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
-        let (mut replaced, mut changed) = (Vec::new(), Vec::new());
-        for (id, binding) in self.bindings() {
-            let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
-                continue;
-            };
-            let [before, now] = [&old, &new].map(|names| names.get(&key).filter(|name| name.definition != definition));
-            // Only a consumer that has just attached is known to be newer than the definition on this node.
-            if now.is_some_and(|name| name.active) && now != before && !self.has_subscribers(id) {
-                replaced.push(id);
-            } else if before.is_some() != now.is_some() {
-                changed.push(id);
-            }
-        }
-        self.topics.elsewhere.0.insert(node, Names { by_key: new, no_local });
-        replaced
-            .into_iter()
-            .for_each(|id| self.end_subscription(cx, topology, id, DiscardReason::SubscriptionReplaced));
-        self.end_abandoned(cx, topology);
-        changed
-    }
-
-    /// Forgets the consumers of the nodes that are not connected any more.
-    pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &BTreeSet<BrokerId>) {
-        let mut has_changed = false;
-        self.topics.elsewhere.0.retain(|node, names| {
-            has_changed |= !connected.contains(node) && !std::mem::take(&mut names.by_key).is_empty();
-            !(names.by_key.is_empty() && names.no_local.is_empty())
-        });
-        if has_changed {
-            self.end_abandoned(cx, topology);
-        }
-    }
-
-    /// Ends the non-durable subscriptions that only held messages for consumers on other nodes, once those have left.
-    fn end_abandoned(&mut self, cx: &mut Context, topology: &mut Topology) {
-        let shared = self.bindings().filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
-        let unused = shared.map(|(id, _)| id).filter(|id| !self.has_subscribers(*id) && !self.is_active_elsewhere(*id));
-        for id in unused.collect::<Vec<_>>() {
-            self.end_subscription(cx, topology, id, DiscardReason::SubscriberLeft);
-        }
-    }
-
     /// Tells the other nodes that a subscription has gained its first consumer or lost its last.
-    pub(in crate::queues) fn announce_activity(&self, cx: &mut Context, id: QueueId) {
+    pub(in crate::queues) fn announce_activity(self, cx: &mut Context, id: QueueId) {
         if let Some(binding) = self.binding(id).filter(|it| it.key.is_some() && cx.network.cluster.is_some()) {
             announce(cx, binding.topic.clone());
         }
     }
 
-    pub(crate) fn is_propagated(&self, id: QueueId) -> bool {
-        self.slot(id).is_some_and(|slot| self.topics.propagated.contains(&slot))
+    pub(crate) fn is_propagated(self, id: QueueId) -> bool {
+        self.driver.slots.find(id).is_some_and(|slot| self.topics.propagated.contains(&slot))
     }
 
-    pub(crate) fn set_propagated(&mut self, id: QueueId) {
-        let slot = self.slot(id).filter(|slot| self.topics.bindings.contains_key(slot));
-        self.topics.propagated.extend(slot);
-    }
-
-    pub(crate) fn is_active_elsewhere(&self, id: QueueId) -> bool {
+    pub(crate) fn is_active_elsewhere(self, id: QueueId) -> bool {
         self.binding(id).is_some_and(|binding| self.topics.elsewhere.is_active(binding))
     }
 
     /// Returns whether a message for a topic would now reach all its subscriptions that other nodes have stored.
-    pub(crate) fn reaches_all(&self, topology: &Topology, topic: QueueId, nodes: &[OtherNode]) -> bool {
-        let Some(slot) = self.slot(topic).map(|slot| &self.slots[slot]) else { return false };
-        let targets = slot.source.iter().flat_map(|source| source.targets.keys());
+    pub(crate) fn reaches_all(self, topology: &Topology, topic: QueueId, nodes: &[OtherNode]) -> bool {
+        let Some(slot) = self.driver.slots.find(topic) else { return false };
+        let targets = self.driver.sources.get(slot).into_iter().flat_map(|source| source.targets.keys());
         let key_of =
             |target| self.topics.stand_ins.get(target).copied().or_else(|| self.topics.bindings.get(target)?.digest());
         let keys: LazyCell<BTreeSet<_>, _> = LazyCell::new(|| targets.filter_map(key_of).collect());
-        let matches = |pattern| subscribes_to(&pattern, slot.queue.name());
+        let matches = |pattern| subscribes_to(&pattern, self.driver.slots[slot].name());
         let is_missed =
             |binding: Binding| binding.digest().is_some_and(|key| !keys.contains(&key)) && matches(binding.topic);
         let is_missing = |name: QueueName| {
@@ -154,14 +95,14 @@ impl QueueSet {
     }
 
     /// Returns whether a subscription may exchange messages with the one of its name on a node.
-    pub(crate) fn may_pair(&self, id: QueueId, node: BrokerId) -> bool {
+    pub(crate) fn may_pair(self, id: QueueId, node: BrokerId) -> bool {
         let Some(binding @ Binding { key: Some(key), .. }) = self.binding(id) else { return false };
         let other = self.topics.elsewhere.0.get(&node).and_then(|names| names.by_key.get(&key.digest()));
         other.is_none_or(|other| Some(other.definition) == binding.digest())
     }
 
     /// Applies the rules for joining, replacing and removing a subscription to its parts on other nodes.
-    pub(super) fn check_other_nodes(&self, cx: &Context, join: &Join) -> Result<(), Error> {
+    pub(super) fn check_other_nodes(self, cx: &Context, join: &Join) -> Result<(), Error> {
         let Some(key) = &join.binding.key else { return Ok(()) };
         for other in self.topics.elsewhere.with_key_of(&join.binding) {
             let differs = Some(other.definition) != join.binding.digest();
@@ -174,5 +115,70 @@ impl QueueSet {
             }
         }
         Ok(())
+    }
+}
+
+impl TopicsMut<'_> {
+    pub(crate) fn set_propagated(&mut self, id: QueueId) {
+        let slot = self.driver.slots.find(id).filter(|slot| self.topics.bindings.contains_key(slot));
+        self.topics.propagated.extend(slot);
+    }
+}
+
+impl Subscriptions<'_> {
+    /// Takes a node's new list. Returns the local subscriptions whose pairing with that node may have changed.
+    pub(crate) fn set_names_of(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        node: BrokerId,
+        list: Vec<NamedSubscription>,
+    ) -> Vec<QueueId> {
+        let old = self.queues.topics_mut().topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
+        let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
+        let new: BTreeMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
+        let (mut replaced, mut changed) = (Vec::new(), Vec::new());
+        for (id, binding) in self.queues.topics().bindings() {
+            let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
+                continue;
+            };
+            let [before, now] = [&old, &new].map(|names| names.get(&key).filter(|name| name.definition != definition));
+            // Only a consumer that has just attached is known to be newer than the definition on this node.
+            if now.is_some_and(|name| name.active) && now != before && !self.queues.topics().has_subscribers(id) {
+                replaced.push(id);
+            } else if before.is_some() != now.is_some() {
+                changed.push(id);
+            }
+        }
+        self.queues.topics_mut().topics.elsewhere.0.insert(node, Names { by_key: new, no_local });
+        replaced
+            .into_iter()
+            .for_each(|id| self.end_subscription(cx, topology, id, DiscardReason::SubscriptionReplaced));
+        self.end_abandoned(cx, topology);
+        changed
+    }
+
+    /// Forgets the consumers of the nodes that are not connected any more.
+    pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &BTreeSet<BrokerId>) {
+        let mut has_changed = false;
+        self.queues.topics_mut().topics.elsewhere.0.retain(|node, names| {
+            has_changed |= !connected.contains(node) && !std::mem::take(&mut names.by_key).is_empty();
+            !(names.by_key.is_empty() && names.no_local.is_empty())
+        });
+        if has_changed {
+            self.end_abandoned(cx, topology);
+        }
+    }
+
+    /// Ends the non-durable subscriptions that only held messages for consumers on other nodes, once those have left.
+    fn end_abandoned(&mut self, cx: &mut Context, topology: &mut Topology) {
+        let shared =
+            self.queues.topics().bindings().filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
+        let unused = shared
+            .map(|(id, _)| id)
+            .filter(|id| !self.queues.topics().has_subscribers(*id) && !self.queues.topics().is_active_elsewhere(*id));
+        for id in unused.collect::<Vec<_>>() {
+            self.end_subscription(cx, topology, id, DiscardReason::SubscriberLeft);
+        }
     }
 }

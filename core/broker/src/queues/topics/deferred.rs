@@ -3,11 +3,12 @@
 //! For a short time they wait in memory, unconfirmed, and after that they are refused. Those whose producer would not
 //! learn of a refusal are stored in their topic's queue, which passes nothing on meanwhile.
 
+use super::{TopicView, Topics, TopicsMut};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Completion, LinkRef, Message, Routing};
-use crate::queues::QueueSet;
-use crate::queues::publish::Rejection;
+use crate::queues::limits::Rejection;
+use crate::queues::publish::Publisher;
 use packhorse_model::{Planted, QueueId, QueueKind, QueueName, planted};
 use packhorse_txn::Cause;
 use std::collections::BTreeSet;
@@ -38,25 +39,35 @@ impl Deferred {
     }
 }
 
-impl QueueSet {
+impl Topics {
     /// Returns whether a queue is a topic whose messages cannot be routed yet. A temporary topic needs no other node.
     #[inline]
-    pub(crate) fn awaits_routes(&self, id: QueueId) -> bool {
-        let Deferred { routing, without_forwarder, .. } = &self.topics.deferred;
+    pub(in crate::queues) fn awaits_routes(&self, id: QueueId) -> bool {
+        let Deferred { routing, without_forwarder, .. } = &self.deferred;
         id.kind() == QueueKind::Topic
             && (*routing != Routing::Open && !id.is_transient() || without_forwarder.contains(&id))
     }
+}
 
+impl TopicView<'_> {
+    pub(crate) fn awaits_routes(self, id: QueueId) -> bool {
+        self.topics.awaits_routes(id)
+    }
+}
+
+impl TopicsMut<'_> {
     pub(crate) fn set_lacks_forwarder(&mut self, topic: QueueId, lacks: bool) {
         if lacks {
             self.topics.deferred.without_forwarder.insert(topic);
         } else if self.topics.deferred.without_forwarder.remove(&topic)
-            && let Some(slot) = self.slot(topic)
+            && let Some(slot) = self.driver.slots.find(topic)
         {
-            self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+            self.driver.slots.wake(slot);
         }
     }
+}
 
+impl Publisher<'_> {
     pub(crate) fn set_routing(&mut self, cx: &mut Context, routing: Routing) {
         if self.topics.deferred.routing == routing || planted(Planted::RouteBeforeJoin) {
             return;
@@ -67,7 +78,7 @@ impl QueueSet {
             Deferred { routing, without_forwarder, ..Deferred::default() },
         );
         for &(_, slot) in &self.topics.sources {
-            self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+            self.driver.slots.wake(slot);
         }
         old.messages.into_iter().for_each(|(id, message)| self.publish(cx, id, message));
     }
@@ -81,7 +92,7 @@ impl QueueSet {
 
     #[cold]
     pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
-        let (id, deferred) = (self.slots[slot].queue.id(), &mut self.topics.deferred);
+        let (id, deferred) = (self.driver.slots[slot].id(), &mut self.topics.deferred);
         let (link, may_refuse) = match message.completion {
             Completion::Enqueue { from, confirm } => {
                 (Some(from), confirm.is_some() && !message.pacing.is_unrefusable())
@@ -97,8 +108,8 @@ impl QueueSet {
                 self.refuse_deferred(cx);
             }
         } else if may_refuse {
-            let error = describe(deferred.routing, self.slots[slot].queue.name());
-            self.reject(cx, id, &message, Rejection { error, cause: Cause::OperationFailed });
+            let error = describe(deferred.routing, self.driver.slots[slot].name());
+            Rejection { error, cause: Cause::OperationFailed }.send(cx, self.driver, self.notices, id, &message);
         } else {
             self.publish_to(cx, slot, message);
         }

@@ -1,11 +1,10 @@
 //! Gives a message to all matching targets in one batch, in which they share its body.
 
-use super::{Source, Target};
+use super::{Source, Target, TopicsMut};
 use crate::content::{Location, MessageFields, topic_annotation};
 use crate::context::Context;
 use crate::mail::{ClientKey, Message, Payload};
-use crate::queues::QueueSet;
-use crate::queues::auto_delete::AutoDelete;
+use crate::queues::publish::enqueue;
 use packhorse_model::{EntryKey, Head, OnFull, Overlay, Sequence};
 use packhorse_queue::{Enqueue, Input};
 use packhorse_store::Op;
@@ -30,19 +29,18 @@ impl Source {
     }
 }
 
-impl QueueSet {
+impl TopicsMut<'_> {
     /// Publishes to a topic outside a transaction. Returns whether the confirm must wait for durability.
     pub(in crate::queues) fn publish_to_topic(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) -> bool {
-        self.slots[slot].auto_delete.iter_mut().for_each(|state| **state = AutoDelete::default());
-        if self.slots[slot].queue.has_backlog() {
+        if self.driver.slots[slot].has_backlog() {
             self.pass_on_backlog(cx, slot);
         }
         let needs_prefix = message.payload.file().is_some() && self.source_mut(slot).has_selectors();
-        let queue = &self.slots[slot].queue;
+        let queue = &self.driver.slots[slot];
         let (id, sequence) = (queue.id(), queue.next_sequence());
-        if needs_prefix || queue.has_backlog() || !self.may_fan_out(cx) || self.awaits_routes(id) {
+        if needs_prefix || queue.has_backlog() || !self.may_fan_out(cx) || self.topics.awaits_routes(id) {
             self.source_mut(slot).note_entries(cx, id, sequence..sequence + 1, message.publisher);
-            return self.enqueue(cx, slot, message);
+            return enqueue(cx, self.driver, slot, message);
         }
         let Message { head, payload, identity, publisher, .. } = message;
         let publication = Publication { head, payload, prefix: &[], publisher, sequence };
@@ -50,9 +48,9 @@ impl QueueSet {
             cx.storage.discard(&publication.payload);
         }
         if let Some(identity) = identity {
-            self.apply(cx, slot, Input::Identify { identity, persistent: head.persistent() });
+            self.driver.apply(cx, slot, Input::Identify { identity, persistent: head.persistent() });
         }
-        if self.slots[slot].queue.limited() {
+        if self.driver.slots[slot].limited() {
             self.measure_targets(slot);
         }
         head.persistent()
@@ -65,11 +63,11 @@ impl QueueSet {
     /// Returns whether any target took the message.
     pub(super) fn fan_out(&mut self, cx: &mut Context, slot: usize, message: &Publication<'_>) -> bool {
         let Publication { head, ref payload, prefix, publisher, sequence } = *message;
-        let mut source = self.slots[slot].source.take().expect("the queue fans out");
-        let (start, topic) = (payload.bytes().unwrap_or(prefix), self.slots[slot].queue.name().clone());
+        let mut source = self.driver.sources.remove(slot).expect("the queue fans out");
+        let (start, topic) = (payload.bytes().unwrap_or(prefix), self.driver.slots[slot].name().clone());
         let location = Location {
             broker: cx.storage.broker_id(),
-            entry: EntryKey { queue: self.slots[slot].queue.id(), sequence },
+            entry: EntryKey { queue: self.driver.slots[slot].id(), sequence },
             queue: &topic,
             wall_offset_ms: cx.now.wall_ms.saturating_sub_unsigned(cx.broker_ms()),
         };
@@ -85,14 +83,14 @@ impl QueueSet {
             let mut head = head.for_queue(target.id);
             // A forwarded message has served its delay at the publisher's broker.
             if source.audience.is_none() {
-                self.slots[to].queue.apply_default_times(&mut head);
+                self.driver.slots[to].apply_default_times(&mut head);
             }
             let kept = if head.persistent() { &mut in_store } else { &mut in_memory };
             let (content, stored) = *kept.get_or_insert_with(|| cx.storage.keep(payload.clone(), head.persistent()));
             let annotations = if self.topics.wildcards.contains(&to) { (*annotation).clone() } else { None };
             let overlay = annotations.map(|annotations| Box::new(Overlay { annotations, dead_letter: None }));
             let to_store = overlay.clone().filter(|_| head.persistent());
-            let entered = self.apply(cx, to, Input::Enqueue(Enqueue { head, content, stored, overlay }));
+            let entered = self.driver.apply(cx, to, Input::Enqueue(Enqueue { head, content, stored, overlay }));
             if let (Some(_), Some(sequence)) = (&to_store, entered.sequence()) {
                 let entry = EntryKey { queue: target.id, sequence };
                 cx.storage.batch().push(Op::Redeliver { entry, deliveries: 0, attempts: 0, overlay: to_store });
@@ -106,23 +104,23 @@ impl QueueSet {
         if !is_routed {
             source.unrouted += 1;
             source.unreported += 1;
-            self.schedule.wake(slot, &mut self.slots[slot].scheduled);
+            self.driver.slots.wake(slot);
         }
         self.topics.work += 1 + source.targets.len();
-        self.slots[slot].source = Some(source);
+        self.driver.sources.insert(slot, source);
         is_routed
     }
 
     /// Makes the limits of a source apply to its fullest target, so that a message is refused for all or for none.
     pub(super) fn measure_targets(&mut self, slot: usize) {
-        let source = self.slots[slot].source.as_ref().filter(|_| self.slots[slot].queue.limited());
-        let targets = source.into_iter().flat_map(|source| source.targets.keys()).map(|to| &self.slots[*to].queue);
+        let source = self.driver.sources.get(slot).filter(|_| self.driver.slots[slot].limited());
+        let targets = source.into_iter().flat_map(|source| source.targets.keys()).map(|to| &self.driver.slots[*to]);
         let fullest = targets
             .filter(|queue| queue.on_full() != OnFull::DropOldest)
             .map(|queue| queue.occupancy())
             .fold((0, 0), |most, next| (next.0.max(most.0), next.1.max(most.1)));
-        self.slots[slot].queue.set_downstream(fullest);
-        if self.slots[slot].queue.limited() {
+        self.driver.slots[slot].set_downstream(fullest);
+        if self.driver.slots[slot].limited() {
             self.topics.limited.insert(slot);
         } else {
             self.topics.limited.remove(&slot);
@@ -132,7 +130,7 @@ impl QueueSet {
     pub(super) fn wake_limited_sources(&mut self, target: usize) {
         let Some(sources) = self.topics.feeds.get(&target) else { return };
         for &source in sources.intersection(&self.topics.limited) {
-            self.schedule.wake(source, &mut self.slots[source].scheduled);
+            self.driver.slots.wake(source);
         }
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! Each member has a subscription. A topic feeds only the first that matches it, so the consumer gets one copy.
 
-use super::{Topics, subscribes_to};
-use crate::queues::QueueSet;
+use super::{Topics, TopicsMut, subscribes_to};
 use crate::topology::Topology;
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName};
 
@@ -14,10 +13,10 @@ impl Topics {
     }
 }
 
-impl QueueSet {
+impl TopicsMut<'_> {
     /// Sets the patterns of the members that precede a subscription.
     pub(super) fn set_preceding(&mut self, id: QueueId, patterns: Vec<Pattern>) {
-        let slot = self.by_id[&id];
+        let slot = self.driver.slots.find(id).expect("the subscription has a queue");
         if self.topics.preceding.get(&slot).map_or(patterns.is_empty(), |current| *current == patterns) {
             return;
         }
@@ -25,13 +24,13 @@ impl QueueSet {
         for source in self.topics.sources_of(&self.topics.bindings[&slot].topic) {
             let since = self.source_mut(source).targets.remove(&slot).map(|target| target.since);
             self.topics.feeds.entry(slot).or_default().remove(&source);
-            self.connect_subscription(source, slot, since.unwrap_or(self.slots[source].queue.next_sequence()));
+            self.connect_subscription(source, slot, since.unwrap_or(self.driver.slots[source].next_sequence()));
         }
     }
 
     /// Derives the preceding members of the recovered subscriptions from their names.
     pub(super) fn restore_overlaps(&mut self, topology: &Topology) {
-        let ids = self.topics.bindings.keys().map(|slot| self.slots[*slot].queue.id());
+        let ids = self.topics.bindings.keys().map(|slot| self.driver.slots[*slot].id());
         for id in ids.filter(|id| id.kind() == QueueKind::Subscription).collect::<Vec<_>>() {
             let subscriptions = topology.subscriptions();
             let Some(key) = subscriptions.by_id(id).and_then(|binding| binding.key.as_ref()) else { continue };

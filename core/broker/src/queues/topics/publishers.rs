@@ -1,9 +1,8 @@
 //! Who published the messages that wait in a topic's queue, as far as no-local subscriptions need to know.
 
-use super::Source;
+use super::{Source, TopicsMut};
 use crate::context::Context;
 use crate::mail::ClientKey;
-use crate::queues::{QueueSet, QueueSlot};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueId, Sequence, TxnId};
 use packhorse_store::{Meta, MetaKind, Numbers};
@@ -96,10 +95,10 @@ impl Source {
     }
 }
 
-impl QueueSet {
+impl TopicsMut<'_> {
     pub(crate) fn recover_publisher(&mut self, meta: &Meta) {
         if let Some((topic, messages)) = Messages::from_key(&meta.key)
-            && let Some(slot) = self.slot(topic)
+            && let Some(slot) = self.driver.slots.find(topic)
             && let Ok(client) = u64::decode(meta.value.as_deref().unwrap_or_default())
         {
             self.source_mut(slot).publishers.0.insert(messages, Note { publisher: ClientKey(client), is_stored: true });
@@ -107,7 +106,7 @@ impl QueueSet {
     }
 
     pub(super) fn forget_passed_publishers(&mut self, cx: &mut Context, slot: usize) {
-        let QueueSlot { queue, source: Some(source), .. } = &mut self.slots[slot] else { return };
+        let (queue, Some(source)) = (&mut self.driver.slots[slot], self.driver.sources.get_mut(slot)) else { return };
         let (topic, floor) = (queue.id(), queue.backlog_floor());
         while let Some(passed @ Messages::Entries { end, .. }) = source.publishers.0.keys().next().copied()
             && end <= floor
@@ -115,7 +114,8 @@ impl QueueSet {
             source.publishers.remove(cx, topic, passed);
         }
         if !queue.has_backlog() {
-            let is_decided = |messages| matches!(messages, Messages::Branch(txn) if !self.staged.contains(topic, txn));
+            let is_decided =
+                |messages| matches!(messages, Messages::Branch(txn) if !self.driver.staged.contains(topic, txn));
             source.publishers.retain(cx, topic, |messages| !is_decided(messages));
         }
     }

@@ -1,5 +1,6 @@
 //! The life of a subscription, by the rules of JMS: creation, sharing, replacement and removal.
 
+use super::TopicView;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Binding, Body, Join, LinksMail, Principal, SubscriptionKey, TopicsMail};
@@ -14,66 +15,19 @@ use std::sync::Arc;
 /// The longest subscription name or client id.
 const MAX_KEY_BYTES: usize = 1024;
 
-impl QueueSet {
-    pub(in crate::queues) fn on_topics_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
-        match mail {
-            TopicsMail::Join(join) => match self.subscription_for(cx, topology, &join) {
-                Ok(id) => {
-                    if !join.is_lookup {
-                        self.set_preceding(id, join.preceding);
-                    }
-                    self.subscribe(cx, id, join.from, join.subscription, join.options);
-                }
-                Err(error) => cx.outbox.answer(join.from, Answer::Ended(error)),
-            },
-            TopicsMail::EndUnused(id, link) => {
-                // A subscription that is not shared may still have its own client's lost connection on another node.
-                let is_shared = self.binding(id).is_some_and(|binding| binding.shared);
-                if !(self.has_subscribers(id) || is_shared && self.is_active_elsewhere(id)) {
-                    let reason =
-                        if id.is_transient() { DiscardReason::SubscriberLeft } else { DiscardReason::Unsubscribed };
-                    self.end_subscription(cx, topology, id, reason);
-                }
-                if let Some(to) = link {
-                    let answer = LinksMail::Answer { to, answer: Answer::Unsubscribed };
-                    cx.when_durable(Due::mail(to.shard, Body::Links(answer)));
-                }
-            }
-            TopicsMail::Remove(key, user, receipt) => match self.removable_subscription(cx, topology, &user, &key) {
-                Ok(id) => {
-                    self.end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
-                    cx.when_durable(Due::Settled(receipt));
-                }
-                Err(error) => cx.outbox.answer(receipt.link, receipt.refusal(error)),
-            },
-            TopicsMail::End(id, reason) => self.end_subscription(cx, topology, id, reason),
-        }
-    }
-
-    /// Binds the recovered subscriptions, and deletes the queues of those that had ended.
-    pub(crate) fn restore_subscriptions(&mut self, cx: &mut Context, topology: &mut Topology) {
-        let queues = self.slots.iter().map(|(slot, state)| (slot, state.queue.id()));
-        for (slot, id) in queues.filter(|(_, id)| id.kind() == QueueKind::Subscription).collect::<Vec<_>>() {
-            match topology.subscriptions().by_id(id) {
-                Some(binding) => self.bind(cx, slot, binding.clone(), true),
-                None => self.end_subscription(cx, topology, id, DiscardReason::Unsubscribed),
-            }
-        }
-        self.restore_overlaps(topology);
-    }
-
+impl TopicView<'_> {
     /// Looks a subscription up, unless its queue is being deleted.
     pub(crate) fn find_subscription(
-        &self,
+        self,
         topology: &Topology,
         key: &SubscriptionKey,
     ) -> Option<(QueueId, Arc<Binding>)> {
         let (id, binding) = topology.subscriptions().by_key(key)?;
-        self.slot(id).map(|_| (id, binding.clone()))
+        self.driver.slots.find(id).map(|_| (id, binding.clone()))
     }
 
     fn removable_subscription(
-        &self,
+        self,
         cx: &Context,
         topology: &Topology,
         user: &Principal,
@@ -87,25 +41,83 @@ impl QueueSet {
         }
         Ok(id)
     }
+}
+
+/// Creates and ends subscriptions. That creates and deletes queues, so it is a client of the whole set.
+pub(crate) struct Subscriptions<'a> {
+    pub(in crate::queues) queues: &'a mut QueueSet,
+}
+
+impl Subscriptions<'_> {
+    pub(in crate::queues) fn on_topics_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
+        match mail {
+            TopicsMail::Join(join) => match self.subscription_for(cx, topology, &join) {
+                Ok(id) => {
+                    if !join.is_lookup {
+                        self.queues.topics_mut().set_preceding(id, join.preceding);
+                    }
+                    self.queues.consumers().subscribe(cx, id, join.from, join.subscription, join.options);
+                }
+                Err(error) => cx.outbox.answer(join.from, Answer::Ended(error)),
+            },
+            TopicsMail::EndUnused(id, link) => {
+                // A subscription that is not shared may still have its own client's lost connection on another node.
+                let is_shared = self.queues.topics().binding(id).is_some_and(|binding| binding.shared);
+                if !(self.queues.topics().has_subscribers(id)
+                    || is_shared && self.queues.topics().is_active_elsewhere(id))
+                {
+                    let reason =
+                        if id.is_transient() { DiscardReason::SubscriberLeft } else { DiscardReason::Unsubscribed };
+                    self.end_subscription(cx, topology, id, reason);
+                }
+                if let Some(to) = link {
+                    let answer = LinksMail::Answer { to, answer: Answer::Unsubscribed };
+                    cx.when_durable(Due::mail(to.shard, Body::Links(answer)));
+                }
+            }
+            TopicsMail::Remove(key, user, receipt) => {
+                match self.queues.topics().removable_subscription(cx, topology, &user, &key) {
+                    Ok(id) => {
+                        self.end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
+                        cx.when_durable(Due::Settled(receipt));
+                    }
+                    Err(error) => cx.outbox.answer(receipt.link, receipt.refusal(error)),
+                }
+            }
+            TopicsMail::End(id, reason) => self.end_subscription(cx, topology, id, reason),
+        }
+    }
+
+    /// Binds the recovered subscriptions, and deletes the queues of those that had ended.
+    pub(crate) fn restore_subscriptions(&mut self, cx: &mut Context, topology: &mut Topology) {
+        let queues = self.queues.topics().driver.slots.iter().map(|(slot, queue)| (slot, queue.id()));
+        for (slot, id) in queues.filter(|(_, id)| id.kind() == QueueKind::Subscription).collect::<Vec<_>>() {
+            match topology.subscriptions().by_id(id) {
+                Some(binding) => self.queues.topics_mut().bind(cx, slot, binding.clone(), true),
+                None => self.end_subscription(cx, topology, id, DiscardReason::Unsubscribed),
+            }
+        }
+        self.queues.topics_mut().restore_overlaps(topology);
+    }
 
     fn subscription_for(&mut self, cx: &mut Context, topology: &mut Topology, join: &Join) -> Result<QueueId, Error> {
         let Join { user, binding: wanted, is_lookup, .. } = join;
         let topic = topology.directory().topic(wanted.topic.as_str());
-        if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.slot(topic.id).is_none()) {
+        if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
             return Err(Error::new(ErrorKind::NotFound, format!("topic \"{}\" was deleted", wanted.topic)));
         }
         let Some(key) = &wanted.key else { return self.create_subscription(cx, topology, user, wanted) };
-        let existing = self.find_subscription(topology, key);
+        let existing = self.queues.topics().find_subscription(topology, key);
         if *is_lookup && existing.as_ref().is_none_or(|(_, current)| **current != *wanted) {
             return Err(Error::new(ErrorKind::NotFound, format!("there is no durable {key}")));
         }
-        self.check_other_nodes(cx, join)?;
+        self.queues.topics().check_other_nodes(cx, join)?;
         let Some((id, current)) = existing else { return self.create_subscription(cx, topology, user, wanted) };
         // Knowing the name must not be enough to destroy a subscription to another topic.
         if current.topic != wanted.topic || !cx.may_use_temporary(user, current.topic.as_name()) {
             cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
         }
-        if let Some(problem) = conflict(&current, join).filter(|_| self.has_subscribers(id)) {
+        if let Some(problem) = conflict(&current, join).filter(|_| self.queues.topics().has_subscribers(id)) {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, {problem}")));
         }
         if !current.takes_same_messages(wanted) {
@@ -133,11 +145,13 @@ impl QueueSet {
             self.end_subscription(cx, topology, replaced, DiscardReason::SubscriptionReplaced);
         }
         let (id, binding) = (queue.id, Arc::new(binding.clone()));
-        self.create(cx, topology, queue);
+        self.queues.create(cx, topology, queue);
         topology.define_subscription(cx, id, Some(binding.clone()));
         // In a cluster, the subscription may be older on another node, which stops getting this node's messages now.
         let gets_backlog = binding.key.is_some() && cx.network.cluster.is_some();
-        self.bind(cx, self.by_id[&id], binding, gets_backlog);
+        let mut topics = self.queues.topics_mut();
+        let slot = topics.driver.slots.find(id).expect("the queue was just created");
+        topics.bind(cx, slot, binding, gets_backlog);
         Ok(id)
     }
 
@@ -150,17 +164,18 @@ impl QueueSet {
         reason: DiscardReason,
     ) {
         topology.define_subscription(cx, id, None);
-        let Some(slot) = self.slot(id) else { return };
-        if !self.slots[slot].queue.has_work_in_progress() {
-            return self.delete(cx, id, reason);
+        let mut topics = self.queues.topics_mut();
+        let Some(slot) = topics.driver.slots.find(id) else { return };
+        if !topics.driver.slots[slot].has_work_in_progress() {
+            return self.queues.delete(cx, id, reason);
         }
-        self.unbind(cx, slot);
-        self.topics.ended.insert(slot, reason);
-        self.subscribers.links_of(slot).for_each(|link| cx.outbox.answer(link, Answer::Ended(Error::deleted())));
-    }
-
-    pub(crate) fn has_subscribers(&self, id: QueueId) -> bool {
-        self.slot(id).is_some_and(|slot| self.subscribers.links_of(slot).next().is_some())
+        topics.unbind(cx, slot);
+        topics.topics.ended.insert(slot, reason);
+        topics
+            .driver
+            .subscribers
+            .links_of(slot)
+            .for_each(|link| cx.outbox.answer(link, Answer::Ended(Error::deleted())));
     }
 }
 

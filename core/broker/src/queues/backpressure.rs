@@ -1,0 +1,81 @@
+//! The three ways in which a full queue holds its producers back, and which producers are blocked by any of them.
+
+use super::capacity::{Capacity, Claim};
+use super::driver::Driver;
+use super::limits::describe_full;
+use super::notices::{Notice, Notices};
+use super::overflow::Overflows;
+use super::slots::Slots;
+use super::waiting::WaitingMessages;
+use crate::command::{Blocked, ClientId};
+use crate::context::Context;
+use crate::mail::LinkRef;
+use packhorse_model::{QueueId, QueueKind};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Default)]
+pub(super) struct Backpressure {
+    /// Producers with credit get none.
+    pub(super) capacity: Capacity,
+    /// Messages that were sent on earlier credit wait.
+    pub(super) waiting: WaitingMessages,
+    /// Producers without credit get no answers.
+    pub(super) overflows: Overflows,
+}
+
+impl Backpressure {
+    pub(super) fn request_capacity(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        notices: &mut Notices,
+        id: QueueId,
+        from: LinkRef,
+        claim: Claim,
+    ) {
+        // The links of a deleted queue are about to end.
+        let Some(slot) = slots.find(id) else { return };
+        slots.wake(slot);
+        let queue = &slots[slot];
+        if !self.capacity.request(cx, slot, queue, self.waiting.of(slot), from, claim)
+            && let Some(limit) = queue.full()
+        {
+            notices.record(cx, Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));
+        }
+    }
+
+    pub(super) fn close_producer(
+        &mut self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        notices: &mut Notices,
+        id: QueueId,
+        link: LinkRef,
+    ) {
+        let Some(slot) = driver.slots.find(id) else { return };
+        self.capacity.close_producer(slot, link);
+        self.waiting.close_producer(cx, driver, notices, slot, link);
+    }
+
+    /// Returns whether any producer or message has an interest in the queue's free capacity.
+    #[inline]
+    pub(super) fn wants_capacity(&self, slot: usize) -> bool {
+        !(self.capacity.is_unused(slot) && self.waiting.of(slot).is_idle())
+    }
+
+    pub(super) fn blocked_links(&self, slot: usize) -> BTreeSet<ClientId> {
+        let mut links =
+            self.capacity.blocked(slot).chain(self.waiting.of(slot).links()).map(|link| link.id()).collect();
+        self.overflows.add_blocked(slot, &mut links);
+        links
+    }
+
+    pub(super) fn blocked(&self, slots: &Slots) -> impl Iterator<Item = Blocked> {
+        slots.iter().filter_map(|(slot, queue)| {
+            let (name, links) = (queue.name(), self.blocked_links(slot));
+            let prefix = if queue.id().kind() == QueueKind::Topic { "topic://" } else { "" };
+            (!links.is_empty())
+                .then(|| Blocked { address: Some(format!("{prefix}{name}")), links: Vec::from_iter(links) })
+        })
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs the queues: gives them inputs, schedules them, and routes their effects.
+
+use super::DISPATCH_RUN;
+use super::contents::{Prefixes, ShardContents};
+use super::paging::Paging;
+use super::relocation::Relocations;
+use super::slots::{PerSlot, Slots};
+use super::staged::Staged;
+use super::subscribers::Subscribers;
+use super::topics::Source;
+use crate::context::Context;
+use crate::io::Level;
+use crate::mail::{AdminMail, Body};
+use packhorse_model::{QueueId, Seed};
+use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
+
+/// The queues, together with the tables that their effects address. Any input may have any effect, so whoever gives
+/// inputs borrows all of these. Each table keeps its contents private.
+pub(super) struct Driver {
+    pub(super) slots: Slots,
+    pub(super) subscribers: Subscribers,
+    pub(super) relocations: Relocations,
+    pub(super) staged: Staged,
+    /// The queues that fan out. They note the publisher of each part that is handed over.
+    pub(super) sources: PerSlot<Source>,
+    /// Set if the store is paged.
+    pub(super) paging: Option<Paging>,
+    /// Reused buffer for the effects of one queue.
+    effects: Vec<Effect>,
+}
+
+impl Driver {
+    pub(super) fn new(seed: Seed) -> Driver {
+        Driver {
+            slots: Slots::new(seed),
+            subscribers: Subscribers::new(seed),
+            relocations: Relocations::default(),
+            staged: Staged::default(),
+            sources: PerSlot::default(),
+            paging: None,
+            effects: Vec::new(),
+        }
+    }
+
+    /// Gives an input to a queue, unless the queue was deleted.
+    pub(super) fn apply_to(&mut self, cx: &mut Context, id: QueueId, input: Input<'_>) {
+        if let Some(slot) = self.slots.find(id) {
+            self.apply(cx, slot, input);
+        }
+    }
+
+    /// Gives an input to a queue and runs its effects.
+    #[inline]
+    pub(super) fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
+        let answer = self.handle(cx, slot, input);
+        if !self.effects.is_empty() {
+            self.run_effects(cx, slot);
+        }
+        answer
+    }
+
+    /// Gives an input to a queue and schedules the queue. The caller must run the effects.
+    pub(super) fn handle(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
+        let answer = self.slots[slot].handle(input, &mut cx.storage.turn(cx.now), &mut self.effects);
+        self.slots.await_durable(slot);
+        self.slots.wake(slot);
+        answer
+    }
+
+    /// Lets a queue hand out a run of entries. Returns whether it has more.
+    #[inline]
+    pub(super) fn dispatch(&mut self, cx: &mut Context, prefixes: &mut Prefixes, slot: usize) -> bool {
+        let queue = &mut self.slots[slot];
+        let (mut turn, mut contents) = ShardContents::new(cx, prefixes, queue);
+        let has_more = queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
+        prefixes.submit_reads(cx);
+        self.run_effects(cx, slot);
+        has_more
+    }
+
+    /// Lends a queue for something that its consumers and producers cannot notice.
+    pub(super) fn lend<R>(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> R {
+        let result = act(&mut self.slots[slot], &mut cx.storage.turn(cx.now), &mut self.effects);
+        self.slots.await_durable(slot);
+        if !self.effects.is_empty() {
+            self.run_effects(cx, slot);
+        }
+        self.request_page(cx, slot);
+        result
+    }
+
+    /// Lends a queue, and schedules its dispatch.
+    pub(super) fn change<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> Option<R> {
+        let slot = self.slots.find(id)?;
+        self.slots.wake(slot);
+        Some(self.lend(cx, slot, act))
+    }
+
+    /// As [`Driver::lend`], for something that reads the fields of messages.
+    pub(super) fn lend_with_contents<R>(
+        &mut self,
+        cx: &mut Context,
+        prefixes: &mut Prefixes,
+        slot: usize,
+        act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> R {
+        let queue = &mut self.slots[slot];
+        let (mut turn, mut contents) = ShardContents::new(cx, prefixes, queue);
+        let result = act(queue, &mut contents, &mut turn, &mut self.effects);
+        if queue.take_dispatch_request() {
+            self.slots.wake(slot);
+        }
+        self.slots.await_durable(slot);
+        self.run_effects(cx, slot);
+        prefixes.submit_reads(cx);
+        self.request_page(cx, slot);
+        result
+    }
+
+    #[inline]
+    fn request_page(&mut self, cx: &mut Context, slot: usize) {
+        if let Some(paging) = &mut self.paging {
+            paging.request_page(cx, &mut self.slots[slot]);
+        }
+    }
+
+    pub(super) fn run_effects(&mut self, cx: &mut Context, slot: usize) {
+        let queue = &self.slots[slot];
+        let mut overlay = None;
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Deliver(deliver) => self.subscribers.deliver(cx, queue, &deliver, overlay.take()),
+                Effect::Overlay(next) => overlay = Some(next),
+                Effect::Load(load) => cx.storage.load(load),
+                Effect::Relocate(relocation) => self.relocations.begin(cx, queue.id(), relocation),
+                Effect::Purged { token, count } => {
+                    self.relocations.settle_removed(cx, queue);
+                    cx.outbox.post(Body::Admin(AdminMail::Purged { id: token, messages: count }));
+                }
+                Effect::Moved { token, .. } => cx.outbox.post(Body::Admin(AdminMail::Moved { id: token })),
+                Effect::Discard(file) => cx.storage.large().abort(file),
+                Effect::Ahead(ops) => self.staged.write_ahead(cx, ops),
+                Effect::Gathered(part) => self.staged.hand_over(cx, queue.id(), *part, self.sources.get_mut(slot)),
+                Effect::Damaged { sequence, .. } => {
+                    let text = format!(
+                        "queue {}: entry {sequence} is damaged: its body failed its checksum or could not be read",
+                        queue.name()
+                    );
+                    cx.outbox.log(Level::Error, None, text);
+                    self.relocations.settle_removed(cx, queue);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The queues of a shard and which of them need attention, so that a turn never visits an idle queue.
+//!
+//! A *slot* is the index of a queue in this table. It is reused after the queue's deletion, so whoever keeps state by
+//! slot must drop that state then.
+
+use packhorse_model::{Map, QueueId, Seed};
+use packhorse_queue::{Empty, Queue};
+use packhorse_store::Ticket;
+use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
+
+/// A queue and its membership in the lists of [`Slots`].
+#[derive(Debug)]
+struct QueueSlot {
+    queue: Queue,
+    is_ready: bool,
+    is_awaiting: bool,
+    deadline: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Slots {
+    slots: slab::Slab<QueueSlot>,
+    by_id: Map<QueueId, usize>,
+    /// Queues to dispatch.
+    ready: Vec<usize>,
+    /// Queues that wait for a ticket.
+    awaiting: Vec<usize>,
+    /// Queues to dispatch at a monotonic time, in microseconds.
+    deadlines: BTreeSet<(u64, usize)>,
+}
+
+impl Slots {
+    pub(super) fn new(seed: Seed) -> Slots {
+        let (ready, awaiting, deadlines) = Default::default();
+        Slots { slots: slab::Slab::new(), by_id: seed.map(), ready, awaiting, deadlines }
+    }
+
+    /// Returns the slot of a queue, unless its deletion has begun.
+    #[inline]
+    pub(super) fn find(&self, id: QueueId) -> Option<usize> {
+        self.by_id.get(&id).copied()
+    }
+
+    pub(super) fn get(&self, id: QueueId) -> Option<&Queue> {
+        self.find(id).map(|slot| &self[slot])
+    }
+
+    /// Returns `None` if the slot is vacant.
+    pub(super) fn occupant(&mut self, slot: usize) -> Option<&mut Queue> {
+        self.slots.get_mut(slot).map(|state| &mut state.queue)
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (usize, &Queue)> {
+        self.slots.iter().map(|(slot, state)| (slot, &state.queue))
+    }
+
+    /// Lists the slots in use, for callers that change the table while they visit them.
+    pub(super) fn occupied(&self) -> Vec<usize> {
+        self.iter().map(|(slot, _)| slot).collect()
+    }
+
+    pub(super) fn insert(&mut self, mut queue: Queue) -> usize {
+        queue.set_seed(*self.by_id.hasher());
+        let id = queue.id();
+        let slot = self.slots.insert(QueueSlot { queue, is_ready: false, is_awaiting: false, deadline: None });
+        self.by_id.insert(id, slot);
+        slot
+    }
+
+    /// Hides a queue from lookups by id. It keeps the returned slot until [`Slots::remove`].
+    pub(super) fn begin_deletion(&mut self, id: QueueId) -> Option<usize> {
+        self.by_id.remove(&id)
+    }
+
+    pub(super) fn remove(&mut self, slot: usize) {
+        self.ready.retain(|other| *other != slot);
+        self.awaiting.retain(|other| *other != slot);
+        if let Some(at) = self.slots.remove(slot).deadline {
+            self.deadlines.remove(&(at, slot));
+        }
+    }
+
+    /// Schedules a dispatch of the queue.
+    #[inline]
+    pub(super) fn wake(&mut self, slot: usize) {
+        if !std::mem::replace(&mut self.slots[slot].is_ready, true) {
+            self.ready.push(slot);
+        }
+    }
+
+    /// Lists the queue as waiting for a ticket, if it is. Call this after anything that may have made it write.
+    #[inline]
+    pub(super) fn await_durable(&mut self, slot: usize) {
+        let state = &mut self.slots[slot];
+        if !state.is_awaiting && state.queue.waits() {
+            state.is_awaiting = true;
+            self.awaiting.push(slot);
+        }
+    }
+
+    pub(super) fn is_ready(&self, slot: usize) -> bool {
+        self.slots[slot].is_ready
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the ready queues. Each must be passed to [`Slots::dispatched`].
+    pub(super) fn take_ready(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.ready)
+    }
+
+    /// Reschedules a queue. A dispatch follows every input, so this is the only place that updates its deadline.
+    pub(super) fn dispatched(&mut self, slot: usize, has_more: bool, deadline: Option<u64>) {
+        let state = &mut self.slots[slot];
+        state.is_ready = has_more;
+        if has_more {
+            self.ready.push(slot);
+        }
+        if let Some(old) = std::mem::replace(&mut state.deadline, deadline) {
+            self.deadlines.remove(&(old, slot));
+        }
+        self.deadlines.extend(deadline.map(|at| (at, slot)));
+        self.await_durable(slot);
+    }
+
+    /// Takes the queues that wait for a ticket. Each must be passed to [`Slots::is_durable`].
+    pub(super) fn take_awaiting(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.awaiting)
+    }
+
+    /// Returns whether the queue's ticket is durable. If not, the queue keeps waiting.
+    pub(super) fn is_durable(&mut self, slot: usize, up_to: Ticket) -> bool {
+        self.slots[slot].is_awaiting = false;
+        let durable = self[slot].awaits().is_some_and(|ticket| ticket <= up_to);
+        if !durable {
+            self.await_durable(slot);
+        }
+        durable
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.deadlines.first().map(|(at, _)| *at)
+    }
+
+    /// Schedules the queues whose deadline has passed.
+    pub(super) fn wake_expired(&mut self, now_us: u64) {
+        while self.next_deadline().is_some_and(|at| at <= now_us)
+            && let Some((_, slot)) = self.deadlines.pop_first()
+        {
+            self.wake(slot);
+        }
+    }
+}
+
+impl Index<usize> for Slots {
+    type Output = Queue;
+
+    #[inline]
+    fn index(&self, slot: usize) -> &Queue {
+        &self.slots[slot].queue
+    }
+}
+
+impl IndexMut<usize> for Slots {
+    #[inline]
+    fn index_mut(&mut self, slot: usize) -> &mut Queue {
+        &mut self.slots[slot].queue
+    }
+}
+
+/// State that one owner keeps for some of the queues. Any other queue costs it at most one word.
+///
+/// Indexing reads an absent value as [`Empty::EMPTY`], and mutable indexing allocates it.
+#[derive(Debug, Default)]
+pub(super) struct PerSlot<T>(Vec<Option<Box<T>>>);
+
+impl<T: Default> PerSlot<T> {
+    #[inline]
+    pub(super) fn get(&self, slot: usize) -> Option<&T> {
+        self.0.get(slot)?.as_deref()
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, slot: usize) -> Option<&mut T> {
+        self.0.get_mut(slot)?.as_deref_mut()
+    }
+
+    #[inline]
+    pub(super) fn get_or_default(&mut self, slot: usize) -> &mut T {
+        self.entry(slot).get_or_insert_default()
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, slot: usize, value: Box<T>) {
+        *self.entry(slot) = Some(value);
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, slot: usize) -> Option<Box<T>> {
+        self.0.get_mut(slot)?.take()
+    }
+
+    pub(super) fn remove_if(&mut self, slot: usize, is_unused: impl FnOnce(&T) -> bool) {
+        if self.get(slot).is_some_and(is_unused) {
+            self.remove(slot);
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &T)> {
+        self.0.iter().enumerate().filter_map(|(slot, value)| Some((slot, value.as_deref()?)))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (usize, &mut T)> {
+        self.0.iter_mut().enumerate().filter_map(|(slot, value)| Some((slot, value.as_deref_mut()?)))
+    }
+
+    #[inline]
+    fn entry(&mut self, slot: usize) -> &mut Option<Box<T>> {
+        if self.0.len() <= slot {
+            self.0.resize_with(slot + 1, || None);
+        }
+        &mut self.0[slot]
+    }
+}
+
+impl<T: Empty> Index<usize> for PerSlot<T> {
+    type Output = T;
+
+    #[inline]
+    fn index(&self, slot: usize) -> &T {
+        self.get(slot).unwrap_or(T::EMPTY)
+    }
+}
+
+impl<T: Empty> IndexMut<usize> for PerSlot<T> {
+    #[inline]
+    fn index_mut(&mut self, slot: usize) -> &mut T {
+        self.get_or_default(slot)
+    }
+}
