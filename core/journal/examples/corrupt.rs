@@ -1,4 +1,4 @@
-//! Damages the files of simulated stores and prints how starts and salvages ended.
+//! Damages the files of simulated stores, and prints the outcomes of recovery and salvage.
 //!
 //! `cargo run -p packhorse-journal --features sim --example corrupt -- [--cases N] [--seed FIRST]`
 

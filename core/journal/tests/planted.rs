@@ -1,4 +1,5 @@
-//! What the fault planted in the journal does. One test, for the choice of a fault is the process's.
+//! Tests the fault planted in the journal. There is only one test, because the choice of fault is global to the
+//! process.
 
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Options};
@@ -19,7 +20,7 @@ fn the_last_record_of_every_second_batch_of_several_is_confirmed_and_not_there_a
     let mut handle = sim.handle(ShardId(0));
     choose_planted(Some(Planted::DropLastRecord), 2);
     let mut batch = Batch::default();
-    // Alone, so it stays whatever happens.
+    // The fault does not affect a batch with a single operation.
     let name = QueueName::new("q").unwrap();
     batch.push(Op::QueueCreate { id: queue, name, settings: QueueSettings::default(), reserved: RESERVE });
     handle.submit(batch);

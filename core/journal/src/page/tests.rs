@@ -1,4 +1,4 @@
-//! The parts of a page against simple models.
+//! Tests the components of a page against simple models.
 
 use super::*;
 use crate::bytes_io::{Draw, Reader};

@@ -1,7 +1,8 @@
 //! Damages the files of stores, and checks that no message is lost or changed silently.
 //!
-//! A start must refuse, or return everything with damaged messages reported as such. Verify must notice whatever a start
-//! notices. A salvaged store must open, and differ from the undamaged one only in what the findings name.
+//! Recovery must either refuse the store or return everything, with damaged messages reported as such. Verify must
+//! detect whatever recovery detects. A salvaged store must open, and differ from the undamaged one only in what the
+//! findings list.
 
 mod contents;
 mod damage;
@@ -24,14 +25,14 @@ pub use salvage::crash_salvages;
 /// Consecutive cases damage the same store.
 const CASES_PER_STORE: u64 = 35;
 
-/// How the cases of one kind of damage have ended.
+/// The outcomes of the cases for one kind of damage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcomes {
-    /// A start returned everything.
+    /// Cases in which recovery returned everything.
     pub intact: u64,
-    /// A start was refused.
+    /// Cases in which recovery refused the store.
     pub refused: u64,
-    /// A start succeeded, and reported damaged messages when they were read.
+    /// Cases in which recovery succeeded, and the damaged messages were reported when read.
     pub reported: u64,
     /// Salvages that lost nothing.
     pub saved_all: u64,
@@ -41,7 +42,7 @@ pub struct Outcomes {
     pub gaps: u64,
     /// Cases whose store had been compacted.
     pub compacted: u64,
-    /// What went wrong, and how to see it again.
+    /// A description of each failure, with the command that reproduces it.
     pub failures: Vec<String>,
 }
 
@@ -55,7 +56,7 @@ struct Original {
 }
 
 impl Original {
-    /// One in eight is a fixture of an older format.
+    /// Builds store number `n`. One in eight is a fixture of an older format.
     fn new(n: u64) -> Original {
         let (name, (disk, history, is_compacted)) = if n % 8 == 7 {
             let version = (n / 8) as usize % FIXTURES.len();
@@ -145,7 +146,7 @@ fn check(
     check_salvaged(original, &saved, &findings).map_err(|error| format!("{error}; the findings are {findings:?}"))
 }
 
-/// Returns whether the start has noticed damage.
+/// Checks the result of recovery, and returns whether it detected the damage.
 fn check_start(
     expected: &Contents,
     found: Result<Contents, JournalError>,
@@ -210,7 +211,8 @@ fn check_salvaged(original: &Original, saved: &Contents, findings: &Findings) ->
         }
     }
     if has_gaps {
-        // A gap can take the only record that names a queue, or the old sequence of a moved or reinserted message.
+        // A gap can swallow the only record with a queue's name, or the old sequence number of a moved or reinserted
+        // message.
         let is_plain = |key: &Key, entry: &RecoveredEntry| {
             let is_reinserted = original.history.get(&key.1).is_none_or(|bodies| bodies.len() > 1);
             let has_name = saved.names.get(&key.1.queue) == expected.names.get(&key.1.queue);

@@ -1,7 +1,10 @@
-//! Crash points: workloads are run over the simulated disk, and before, during and after each of their disk operations the
-//! power goes. What a start then finds must be the model of some prefix of the batches, no shorter than what was told
-//! durable; its bodies must read back; work must go on, and survive another crash; and a crash during recovery itself must
-//! change nothing.
+//! Crash-point testing: runs workloads on the simulated disk, and cuts the power before, during and after each disk
+//! operation. After each crash:
+//!
+//! - The recovered state must equal the model of a prefix of the batches that includes all those reported durable.
+//! - Every body must read back correctly.
+//! - The workload must be able to continue, and survive another crash.
+//! - A crash during recovery itself must change nothing.
 
 pub(super) mod backups;
 pub(super) mod stores;
@@ -19,36 +22,36 @@ use packhorse_model::{Now, ShardId, TxnId};
 use packhorse_store::{Batch, Event, LargeOp, Load, LoadLarge, Recovered, Store, Ticket, UncleanExit};
 use std::collections::BTreeMap;
 
-/// Turns before a crash that comes before the play.
+/// The number of turns in each preliminary run; see [`Workload::earlier`].
 const EARLIER_TURNS: u64 = 8;
 
-/// What crashing a workload has shown.
+/// The results of crash-testing a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Disk operations of the workload.
     pub disk_ops: u64,
-    /// Checkpoints that became safe.
+    /// Checkpoints written.
     pub checkpoints: u64,
-    /// Segments that were used again.
+    /// Segments recycled.
     pub recycled: u64,
     /// Segments that compaction emptied.
     pub compacted: u64,
-    /// Starts after a crash, each of them compared with the model.
+    /// Recoveries after a crash, each compared with the model.
     pub recoveries: u64,
-    /// Comparisons that held, of workloads run at all.
+    /// Crash cases that passed all checks.
     pub passed: u64,
-    /// What went wrong, and how to see it again.
+    /// A description of each failure, with the command that reproduces it.
     pub failures: Vec<String>,
 }
 
-/// At which disk operations of a workload to crash.
+/// Selects the disk operations at which to crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Points {
-    /// At every one.
+    /// Every operation.
     All,
-    /// At each `n`-th.
+    /// Every `n`-th operation.
     Each(u64),
-    /// At this one alone, for a replay.
+    /// Only this operation, to reproduce a failure.
     One(u64),
 }
 
@@ -62,7 +65,7 @@ impl Points {
     }
 }
 
-/// Crashes a workload at its disk operations.
+/// Runs a workload, and tests a crash at each of the selected disk operations.
 pub fn crash_everywhere(workload: &Workload, seed: u64, points: Points) -> Tally {
     crash_everywhere_on(SimDisk::new(seed), workload, seed, points)
 }
@@ -130,14 +133,14 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
     tally
 }
 
-/// A place to crash, and what may be found after it.
+/// One crash point, with the states that recovery may find after it.
 struct Point<'a> {
     workload: &'a Workload,
     seed: u64,
     n: u64,
-    /// The model after each batch; the first is that of no batch.
+    /// The model after each prefix of the batches, starting with the empty one.
     states: &'a [Model],
-    /// So many batches were told durable.
+    /// The number of batches reported durable.
     told: usize,
 }
 
@@ -187,7 +190,7 @@ struct Case<'a> {
 impl Case<'_> {
     fn check(&mut self, left: SimDisk) -> Result<(), String> {
         let workload = self.point.workload;
-        // A tenth: the power goes again, at each operation of the start.
+        // In one case in ten, also cut the power at each disk operation of the recovery.
         if self.draw.next().is_multiple_of(10) {
             for n in 1.. {
                 let mut disk = left.clone();
@@ -202,14 +205,14 @@ impl Case<'_> {
                     [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)][(self.draw.next() % 3) as usize];
                 let again = disk.crash(mode, self.draw.next());
                 let (states, told) = (self.point.states, self.point.told);
-                // The start that was cut off may have made its jump of the numbers safe.
+                // The interrupted recovery may already have made its Start record durable.
                 self.recover_among(again, states, told, 2)
                     .map_err(|e| format!("after a second crash at operation {n} of the start: {e}"))?;
             }
         }
         let mut player = self.recover_among(left, self.point.states, self.point.told, 1)?;
         player.read_back()?;
-        // An eighth: work goes on, and the power goes again.
+        // In one case in eight, continue the workload and cut the power again.
         if self.draw.next().is_multiple_of(8) {
             let turns = 2 + self.draw.next() % 4;
             for turn in 0..turns {
@@ -226,12 +229,12 @@ impl Case<'_> {
             again.read_back().map_err(|e| format!("after more work: {e}"))?;
             player = again;
         }
-        // What branches in doubt add can be read once they are committed, and what comes back is there.
+        // Decide the in-doubt branches, and check that their committed and returned messages can be read.
         end_branches(&mut player);
         player.read_back().map_err(|e| format!("after the branches in doubt were decided: {e}"))
     }
 
-    /// Starts, and finds out which prefix is there, seen through one start or up to so many.
+    /// Recovers the store, and finds the prefix of batches that it matches after one to `starts` restarts.
     fn recover_among(&mut self, left: SimDisk, states: &[Model], told: usize, starts: usize) -> Result<Player, String> {
         self.tally.recoveries += 1;
         let seed = self.draw.next();
@@ -265,7 +268,7 @@ impl Case<'_> {
 
 fn open(disk: SimDisk, workload: &Workload, seed: u64) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
     let Workload { shards, segment_bytes, checkpoints, .. } = *workload;
-    // So few that transactions are taken in by several slices.
+    // Use tiny slices, so that the index applies each transaction in several.
     let options =
         Options { segment_bytes, spare_segments: 1, checkpoints, slice_operations: 2, ..Options::new(shards, seed) };
     let safeguards = Safeguards { compaction_allowance: Some(segment_bytes), ..Safeguards::default() };
@@ -273,14 +276,14 @@ fn open(disk: SimDisk, workload: &Workload, seed: u64) -> Result<(Sim, Report), 
     Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
 }
 
-/// Who plays a workload: submits, keeps the model of each prefix, and listens.
+/// Drives a workload: submits its batches, keeps the model of each prefix, and collects the store's events.
 pub struct Player {
     sim: Sim,
     handles: Vec<SimStore>,
     pub(super) draw: Draw,
     states: Vec<Model>,
     told: usize,
-    /// For each batch told durable in turn: shard and ticket.
+    /// The shard and ticket of each batch, in submission order.
     tickets: Vec<(u16, Ticket)>,
     durable: Vec<Ticket>,
     next: BTreeMap<u64, u64>,
@@ -317,17 +320,17 @@ impl Player {
         }
     }
 
-    /// A number below `n`.
+    /// Returns a random number below `n`.
     pub fn below(&mut self, n: u64) -> u64 {
         self.draw.next() % n
     }
 
-    /// The state with everything that was submitted.
+    /// Returns the model with all submitted batches applied.
     pub(super) fn state(&self) -> &Model {
         self.states.last().expect("the first state is always there")
     }
 
-    /// A number of a queue, never drawn before.
+    /// Allocates a new sequence number in `queue`.
     pub(super) fn draw_sequence(&mut self, queue: packhorse_model::QueueId) -> u64 {
         let first = self.state().next(queue).unwrap_or(0);
         let next = self.next.entry(queue.0).or_insert(first);
@@ -335,7 +338,7 @@ impl Player {
         *next - 1
     }
 
-    /// A transaction's id, never drawn before.
+    /// Allocates a new transaction id.
     pub(super) fn draw_txn(&mut self) -> TxnId {
         self.next_txn += 1;
         let home = ShardId((self.draw.next() % self.handles.len() as u64) as u16);
@@ -355,7 +358,7 @@ impl Player {
         self.tickets.push((shard, ticket));
     }
 
-    /// Sends a large message's bytes to the disk; it may be referred to once [`Player::synced`] tells it.
+    /// Writes a large message's file. A batch may refer to it once [`Player::take_synced`] has returned it.
     pub(super) fn large(&mut self, shard: u16, length: u64, abort: bool) {
         self.next_large += 1;
         let id = packhorse_model::LargeId(self.next_large);
@@ -369,18 +372,18 @@ impl Player {
         self.large.insert(id.0, content);
     }
 
-    /// Large messages that are safe and not referred to yet: id and length.
+    /// Takes the id and length of the large messages that are durable and not yet referenced.
     pub(super) fn take_synced(&mut self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.synced)
     }
 
-    /// Asks for bodies, to have reads under way.
+    /// Requests bodies, so that reads are in flight.
     pub(super) fn load(&mut self, shard: u16, load: Load) {
         self.loads += 1;
         self.handles[usize::from(shard)].load(load);
     }
 
-    /// Takes in what the store tells.
+    /// Polls and processes the store's events.
     fn listen(&mut self) {
         for shard in 0..self.handles.len() {
             let mut events = Vec::new();
@@ -395,7 +398,7 @@ impl Player {
                 }
             }
         }
-        // Batches become durable in the order of all submissions.
+        // Batches become durable in submission order, across all shards.
         while let Some((shard, ticket)) = self.tickets.get(self.told)
             && *ticket <= self.durable[usize::from(*shard)]
         {

@@ -1,7 +1,8 @@
-//! A disk that loses what a real one may lose: writes that were not synced, in part and in any order; names whose folder was
-//! not synced; sizes that grew before their data. What was synced stays.
+//! A simulated disk that loses what a real one may lose in a crash: unsynced writes, partly and in any order, and
+//! directory entries that were not synced. A file's new size may also survive without its data. Synced data is never
+//! lost.
 //!
-//! Operations take virtual time; whoever drives it starts them and asks which have ended. Everything is a function of the seed.
+//! Operations take virtual time. The driver starts them and polls for completions. The seed determines all behavior.
 
 mod volume;
 
@@ -15,51 +16,51 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use volume::SimVolume;
 
-/// What happens to unsynced things at a crash.
+/// What a crash does to unsynced state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashMode {
-    /// The process dies, the system lives: everything is there to be seen, and what was unsynced still is.
+    /// Only the process dies. All writes stay visible in the page cache, and unsynced ones stay unsynced.
     Kill,
-    /// Nothing is kept.
+    /// The power fails, and everything unsynced is lost.
     Lose,
-    /// Pieces of writes of this many bytes (512 or 4096; `usize::MAX`: whole writes), names and sizes are kept or lost each by
-    /// itself.
+    /// The power fails, and each unsynced directory entry, file size and piece of a write survives independently. The
+    /// value is the piece size in bytes: 512, 4096, or `usize::MAX` for whole writes.
     Torn(usize),
 }
 
-/// What a disk writes whole or not at all, bytes.
+/// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// Which operations are meant.
+/// A predicate that selects disk operations.
 type Fits = fn(&DiskOp) -> bool;
 
-/// At which side of an operation the power goes.
+/// When the power fails, relative to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// It was never begun.
+    /// Before the operation starts.
     Before,
-    /// It was begun.
+    /// After the operation starts, but before it completes.
     During,
-    /// It was done, but nobody was told.
+    /// After the operation completes, but before its result is reported.
     After,
 }
 
-/// An error to come.
+/// An error to inject into a future operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SimFault {
-    /// Number of the operation, counted from 1 over the disk's life.
+    /// The number of the operation, counted from 1 since the disk was created.
     pub op: u64,
-    /// What it reports.
+    /// The error that the operation reports.
     pub kind: IoErrorKind,
 }
 
 #[derive(Clone, Debug, Default)]
 struct File {
-    /// As the system shows it.
+    /// The content as seen through the page cache.
     data: Arc<Vec<u8>>,
-    /// As it is on the medium.
+    /// The content on the device.
     synced: Arc<Vec<u8>>,
-    /// Writes since, in order, numbered.
+    /// The writes that are not yet synced, in order.
     unsynced: Vec<Unsynced>,
     writes: u64,
 }
@@ -79,14 +80,14 @@ enum NameOp {
 }
 
 impl NameOp {
-    /// The folder whose sync makes it safe.
+    /// Returns the directory whose sync makes this change durable.
     fn dir(&self) -> Dir {
         match self {
             NameOp::Create(name, _) | NameOp::Unlink(name) | NameOp::Rename(name, _) => name.dir(),
         }
     }
 
-    /// The file that it names.
+    /// Returns the file that this change gives a name to.
     fn file(&self) -> Option<u64> {
         match self {
             NameOp::Create(_, file) | NameOp::Rename(_, file) => Some(*file),
@@ -99,7 +100,7 @@ impl NameOp {
             NameOp::Create(name, file) => {
                 names.insert(*name, *file);
             }
-            // Whatever it was called before: renames before this one may not be safe.
+            // Remove any previous name of the file, because earlier renames may not be durable.
             NameOp::Rename(to, file) => {
                 names.retain(|_, f| f != file);
                 names.insert(*to, *file);
@@ -115,15 +116,15 @@ impl NameOp {
 struct Running {
     id: IoId,
     result: IoResult,
-    /// A file to sync: its writes up to this number, begun before the sync was.
+    /// The file that this operation syncs, and the number of the last write that began before the sync.
     sync: Option<(u64, u64)>,
-    /// A folder to sync: changes of names below this number.
+    /// The directory that this operation syncs. It covers the name changes below this number.
     sync_dir: Option<(Dir, u64)>,
-    /// The trouble that makes it take long.
+    /// The id of the injected fault that delays this operation.
     slowed_by: Option<u64>,
 }
 
-/// See the file's head.
+/// An in-memory disk with a page cache, seeded latencies, power cuts and fault injection.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     draw: Draw,
@@ -132,13 +133,13 @@ pub struct SimDisk {
     next_file: u64,
     names: BTreeMap<FileName, u64>,
     synced_names: BTreeMap<FileName, u64>,
-    /// Unsynced changes of names, numbered.
+    /// The directory changes that are not yet synced, each with its number.
     name_ops: Vec<(u64, NameOp)>,
     next_name_op: u64,
     running: BTreeMap<(u64, IoId), Running>,
     ops: u64,
     crash_at: Option<(u64, When)>,
-    /// The same, at one of the operations that fit: so many are still to come, it included.
+    /// Like `crash_at`, but counting only matching operations. The number includes the operation that crashes.
     crash_on: Option<(Fits, u64, When)>,
     crashed: bool,
     faults: Vec<SimFault>,
@@ -173,69 +174,71 @@ impl SimDisk {
         }
     }
 
-    /// Operations begun so far.
+    /// Returns the number of operations started so far.
     pub fn ops(&self) -> u64 {
         self.ops
     }
 
-    /// The power goes at the `n`-th operation from now (1 = the next): it and all later ones report an error.
+    /// Cuts the power at the `n`-th operation from now, where 1 is the next. That operation and all later ones report
+    /// an error.
     pub fn crash_at(&mut self, n: u64, when: When) {
         self.crash_at = Some((self.ops + n, when));
     }
 
-    /// The power goes at the `n`-th of the operations from now that fit (1 = the next): it and all later ones report an error.
+    /// Like [`SimDisk::crash_at`], but counts only the operations that `fits` accepts.
     pub fn crash_on(&mut self, fits: fn(&DiskOp) -> bool, n: u64, when: When) {
         self.crash_on = Some((fits, n, when));
     }
 
-    /// The power stays.
+    /// Cancels a scheduled power cut.
     pub fn crash_never(&mut self) {
         (self.crash_at, self.crash_on) = (None, None);
     }
 
-    /// Whether the power is gone.
+    /// Returns whether the power has been cut.
     pub fn crashed(&self) -> bool {
         self.crashed
     }
 
-    /// Lets an operation fail.
+    /// Schedules the failure of one operation.
     pub fn inject(&mut self, fault: SimFault) {
         self.faults.push(fault);
     }
 
-    /// Lets the next operations of a kind fail or take long.
+    /// Makes the next operations of a kind fail or take longer.
     pub fn plant_trouble(&mut self, trouble: Trouble) {
         self.troubles.plant(trouble);
     }
 
-    /// Takes one trouble away, if it has not struck. Answers when the last operation ends that it makes take long, if one runs, virtual µs.
+    /// Cancels the remaining occurrences of one injected fault. If it is delaying running operations, returns the
+    /// virtual time in µs at which the last of them ends.
     pub fn spare(&mut self, id: u64) -> Option<u64> {
         self.troubles.spare(id);
         self.running.iter().rev().find(|(_, running)| running.slowed_by == Some(id)).map(|((at, _), _)| *at)
     }
 
-    /// Takes all troubles away that have not struck, or would strike again.
+    /// Cancels the remaining occurrences of all faults added with [`SimDisk::plant_trouble`].
     pub fn repair(&mut self) {
         self.troubles.clear();
     }
 
-    /// What has been struck since the last call: by a trouble, or for want of space.
+    /// Appends the operations that an injected fault or a full disk has hit since the last call.
     pub fn take_struck(&mut self, out: &mut Vec<Struck>) {
         self.troubles.take_struck(out);
     }
 
-    /// Whether something is under way: an operation, or a write that is not synced.
+    /// Returns whether an operation is running, or a file other than `HEAD` has unsynced writes.
     pub fn busy(&self) -> bool {
         let head = self.names.get(&FileName::Head);
         !self.running.is_empty() || self.files.iter().any(|(id, file)| Some(id) != head && !file.unsynced.is_empty())
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all files.
     pub fn bytes(&self) -> u64 {
         self.names.values().map(|file| self.files[file].data.len() as u64).sum()
     }
 
-    /// From now on, at most so many bytes can be allocated by creating files.
+    /// Limits how many more bytes creating files can allocate. `None` removes the limit.
     pub fn set_free_bytes(&mut self, bytes: Option<u64>) {
         self.free_bytes = bytes;
     }
@@ -245,28 +248,29 @@ impl SimDisk {
         self.slow = factor.max(1);
     }
 
-    /// Sets virtual time; nothing may be running.
+    /// Sets the virtual time. No operation may be running.
     pub fn set_now_us(&mut self, now_us: u64) {
         assert!(self.running.is_empty(), "time does not jump while operations run");
         self.now_us = now_us;
     }
 
-    /// When the next running operation ends, virtual µs.
+    /// Returns the virtual time in µs at which the next running operation ends.
     pub fn next_completion(&self) -> Option<u64> {
         self.running.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Names and content as the system shows them, for tests that look or damage.
+    /// Returns a file's content as seen through the page cache.
     pub fn content(&self, name: FileName) -> Option<&[u8]> {
         self.names.get(&name).map(|file| &self.files[file].data[..])
     }
 
-    /// The names there are.
+    /// Returns the names of all files.
     pub fn names(&self) -> impl Iterator<Item = FileName> + '_ {
         self.names.keys().copied()
     }
 
-    /// Changes bytes on the medium behind everyone's back. What is still to be written there stays as it is.
+    /// Corrupts a file from `offset` on, both on the device and in the cache. Unsynced writes are not changed, and may
+    /// later overwrite the damage.
     pub fn damage(&mut self, name: FileName, offset: usize, change: impl Fn(&mut [u8])) {
         let file = self.files.get_mut(&self.names[&name]).expect("a named file exists");
         for side in [&mut file.data, &mut file.synced] {
@@ -276,15 +280,15 @@ impl SimDisk {
         }
     }
 
-    /// The system has written a file back, unasked: it is on the medium as it is shown. Whoever damages what was written just now
-    /// does that first.
+    /// Writes a file's unsynced data to the device, as the kernel may do at any time. Call this before corrupting
+    /// recently written data.
     pub fn write_back(&mut self, name: FileName) {
         let file = self.files.get_mut(&self.names[&name]).expect("a named file exists");
         let synced = Arc::make_mut(&mut file.synced);
         file.unsynced.drain(..).for_each(|write| put(synced, write.offset, &write.bytes));
     }
 
-    /// Puts a file there, or takes it away, behind everyone's back.
+    /// Durably creates, replaces or, with `None`, removes a file, without a disk operation.
     pub fn plant(&mut self, name: FileName, content: Option<Vec<u8>>) {
         match content {
             Some(content) => {
@@ -301,7 +305,7 @@ impl SimDisk {
         }
     }
 
-    /// Writes `HEAD` to the cache. That takes no time and is no operation at which a fault can strike.
+    /// Writes `HEAD` to the cache. This takes no time and does not count as an operation, so no fault can hit it.
     pub(super) fn record_head(&mut self, head: LogHead) {
         let file = self.names.get(&FileName::Head).and_then(|id| self.files.get_mut(id));
         if let Some(file) = file.filter(|_| !self.crashed) {
@@ -319,14 +323,14 @@ impl SimDisk {
             DiskOp::Read { .. } => 80,
             _ => 30,
         };
-        // Mostly about as long as usual, now and then many times that.
+        // One operation in 16 takes ten times as long as usual.
         let stretch = if self.draw.next().is_multiple_of(16) { 10 } else { 1 };
         let took = (mean / 2 + self.draw.next() % mean) * stretch * self.slow;
         let (running, stalled) = self.begin(id, op);
         self.running.insert((self.now_us + took.max(1) + stalled, id), running);
     }
 
-    /// Ends, at `now_us`, the next operation that is due then.
+    /// Advances the time to `now_us`, and completes the next operation that is due by then.
     pub fn advance(&mut self, now_us: u64) -> Option<(IoId, IoResult)> {
         self.now_us = self.now_us.max(now_us);
         let (key, _) = self.running.first_key_value().filter(|((at, _), _)| *at <= now_us)?;
@@ -335,14 +339,14 @@ impl SimDisk {
         Some((running.id, self.end(running)))
     }
 
-    /// Ends a running operation now, whatever its time: the crash comes right after it.
+    /// Completes a running operation immediately and discards its result, to model a crash right after it.
     pub fn finish(&mut self, id: IoId) {
         let key = self.running.keys().copied().find(|(_, i)| *i == id).expect("the operation is running");
         let running = self.running.remove(&key).expect("it was just seen");
         let _told_to_nobody = self.end(running);
     }
 
-    /// Begins it; answers by how many µs longer than usual it takes, too.
+    /// Starts an operation and applies any fault. Also returns the injected delay in µs.
     fn begin(&mut self, id: IoId, op: DiskOp) -> (Running, u64) {
         self.ops += 1;
         let mut running = Running { id, result: Ok(IoDone::Done), sync: None, sync_dir: None, slowed_by: None };
@@ -372,8 +376,8 @@ impl SimDisk {
         }
         if let Some(at) = self.faults.iter().position(|f| f.op == self.ops) {
             let fault = self.faults.remove(at);
-            // A write or sync that reports an error has done anything between nothing and all; what a failed sync was to
-            // make safe counts as clean from then on and is never written again.
+            // A failed write or sync may have done anything from nothing to everything. The pages that a failed sync
+            // covered count as clean afterwards, and are never written again.
             if fault.kind != IoErrorKind::NoSpace {
                 let _lost = self.effect(&op, &mut running);
                 self.drop_unsynced(&mut running);
@@ -411,7 +415,7 @@ impl SimDisk {
         (running, stalled)
     }
 
-    /// A write that fails has written the beginning, or nothing, or all; each sector whole or not at all.
+    /// Applies a failed write: a random prefix of it, which is everything, nothing or ends at a sector boundary.
     fn part_of_write(&mut self, op: DiskOp, running: &mut Running) {
         let DiskOp::Write { name, offset, pieces, .. } = op else { return };
         let bytes = pieces.concat();
@@ -421,8 +425,8 @@ impl SimDisk {
         let _reported_as_failed = self.effect(&DiskOp::Write { name, offset, pieces, sync: false }, running);
     }
 
-    /// What a failed sync was to make safe counts as clean from then on and is never written again. Of other operations
-    /// nothing is done, but for writes, which the system has taken.
+    /// Applies a failed operation. A write still reaches the cache, but the pages that a failed sync covered count as
+    /// clean and are never written again. Other operations have no effect.
     fn lost_sync(&mut self, op: &DiskOp, running: &mut Running) {
         if matches!(op, DiskOp::Write { .. } | DiskOp::Sync { .. } | DiskOp::SyncDir { .. }) {
             let _reported_as_failed = self.effect(op, running);
@@ -430,7 +434,7 @@ impl SimDisk {
         self.drop_unsynced(running);
     }
 
-    /// What a sync that fails covers is gone, but for what another one under way has begun to write.
+    /// Discards the writes that a failed sync covered, except those that another running sync is already writing.
     fn drop_unsynced(&mut self, running: &mut Running) {
         running.sync_dir = None;
         let Some((id, up_to)) = running.sync.take() else { return };
@@ -440,7 +444,8 @@ impl SimDisk {
         file.unsynced.retain(|write| write.number > up_to || write.number <= under_way);
     }
 
-    /// What the system shows at once, and what the end of the operation will make safe.
+    /// Applies an operation's immediate effect on the cache, and notes in `running` what its completion will make
+    /// durable.
     fn effect(&mut self, op: &DiskOp, running: &mut Running) -> Result<(), IoError> {
         self.check_room(op)?;
         match op {
@@ -492,7 +497,7 @@ impl SimDisk {
                 let file = self.files.get_mut(&id).expect("a named file exists");
                 let mut data = file.synced.to_vec();
                 data.resize(file.data.len().max(data.len()), 0);
-                // What is to be written stays.
+                // Dirty pages are not evicted.
                 file.unsynced.iter().for_each(|write| put(&mut data, write.offset, &write.bytes));
                 file.data = Arc::new(data);
             }
@@ -522,7 +527,7 @@ impl SimDisk {
         if let Some((id, up_to)) = running.sync
             && let Some(file) = self.files.get_mut(&id)
         {
-            // Another sync may have been quicker with some of them; those that came later wait for their own.
+            // Another sync may already have covered some of these writes. Later writes wait for their own sync.
             let size = file.data.len();
             let synced = Arc::make_mut(&mut file.synced);
             synced.resize(size.max(synced.len()), 0);
@@ -544,7 +549,7 @@ impl SimDisk {
                 }
                 !safe
             });
-            // What the file was called before is over, whether that was safe or not.
+            // A durable name supersedes all earlier names of the file, whether or not they were durable.
             let over = |number: u64, op: &NameOp| named.iter().any(|(file, n)| op.file() == Some(*file) && number < *n);
             self.name_ops.retain(|(number, op)| !over(*number, op));
         }
@@ -561,7 +566,7 @@ impl SimDisk {
         self.next_name_op += 1;
     }
 
-    /// What is left after a crash: a disk with nothing running, and with nothing unsynced if the power went.
+    /// Returns the disk as it is after a crash. No operation is running and, after a power cut, nothing is unsynced.
     #[must_use]
     pub fn crash(&self, mode: CrashMode, seed: u64) -> SimDisk {
         let mut draw = Draw::new(seed);
@@ -574,7 +579,7 @@ impl SimDisk {
         let mut names = self.synced_names.clone();
         for (_, op) in &self.name_ops {
             let kept = mode != CrashMode::Lose && draw.next().is_multiple_of(2);
-            // What a lost operation would have made is not there to be renamed.
+            // A rename cannot survive if the creation of its file was lost.
             let possible = match op {
                 NameOp::Rename(_, file) => names.values().any(|f| f == file),
                 NameOp::Create(..) | NameOp::Unlink(_) => true,
@@ -605,7 +610,7 @@ impl SimDisk {
 
 fn torn(file: &File, grain: usize, draw: &mut Draw) -> Vec<u8> {
     let mut data = file.synced.to_vec();
-    // The size may have grown before the data came.
+    // The file's new size may be durable without its data.
     if draw.next().is_multiple_of(2) {
         data.resize(file.data.len().max(data.len()), 0);
     }
@@ -613,7 +618,7 @@ fn torn(file: &File, grain: usize, draw: &mut Draw) -> Vec<u8> {
         let fate = draw.next() % 4;
         let mut at = 0;
         while at < bytes.len() {
-            // Pieces are those of the medium, whatever the write's own bounds.
+            // Pieces are aligned to the device's boundaries, not to the start of the write.
             let place = offset + at;
             let n = (grain - place % grain).min(bytes.len() - at);
             let kept = match fate {
@@ -630,7 +635,7 @@ fn torn(file: &File, grain: usize, draw: &mut Draw) -> Vec<u8> {
     data
 }
 
-/// The fault that is planted in the real disk's flush as well.
+/// Returns whether the planted fault skips this file's sync. The real disk's flush has the same fault.
 fn skips_flush(name: FileName) -> bool {
     matches!(name, FileName::Segment(_)) && planted(Planted::SkipFlush)
 }
@@ -709,14 +714,14 @@ mod tests {
         disk.run(DiskOp::SyncDir { dir: Dir::Pool }).unwrap();
         let left = disk.crash(CrashMode::Lose, 0);
         assert!(left.content(NAME).is_none() && left.content(FileName::Pool(1)).is_some());
-        // A file whose name was never safe is gone with all its synced bytes.
+        // A file whose name was never synced is lost, even if its data was.
         disk.run(DiskOp::Create { name: FileName::Large(1), length: 0 }).unwrap();
         disk.run(DiskOp::Sync { name: FileName::Large(1) }).unwrap();
         assert!(disk.crash(CrashMode::Lose, 0).content(FileName::Large(1)).is_none());
     }
 
-    /// Renamed twice, into another folder and back; only the second folder is synced, and the first one later (simulator, seed 2314 of
-    /// b1891c8: a segment in use was found among the free ones).
+    /// A file is renamed into another directory and back. Syncing the other directory last must not restore the
+    /// intermediate name, which would put a live segment among the spare ones.
     #[test]
     fn a_name_that_is_safe_is_not_undone_by_an_earlier_one() {
         let (free, again) = (FileName::Pool(1), FileName::Segment(2));
@@ -792,8 +797,8 @@ mod tests {
         assert_eq!(disk.crash(CrashMode::Lose, 0).content(NAME).unwrap()[0], 7);
     }
 
-    /// Seed 8203 of 16019ad: of the first write into a segment the first bytes of its header were there, which no disk does, and the next start
-    /// was refused.
+    /// A real disk never writes part of a sector. A partial sector in a segment's header would make recovery refuse the
+    /// store.
     #[test]
     fn a_failed_write_leaves_whole_sectors() {
         let mut kept = Vec::new();

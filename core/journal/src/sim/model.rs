@@ -1,4 +1,5 @@
-//! The naive model that recovered stores are compared with: what each operation means, as maps, and nothing of how it is kept.
+//! The naive model that recovered stores are compared with. It implements the effect of each operation on plain maps,
+//! and ignores how data is stored.
 
 mod lanes;
 mod transactions;
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use transactions::Transactions;
 pub(crate) use transactions::{Branch, Work, messages};
 
-/// An entry as the model knows it.
+/// An entry in the model.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) head: Head,
@@ -25,7 +26,7 @@ pub(crate) struct Entry {
     attempts: u32,
     overlay: Option<Box<Overlay>>,
     pub(crate) suspect: Option<Suspect>,
-    /// A branch in doubt removes it.
+    /// Whether an in-doubt branch removes the entry.
     pub(crate) held: bool,
     origin: Option<Origin>,
 }
@@ -35,11 +36,11 @@ pub(crate) struct Entry {
 pub(crate) struct Suspect {
     crashes: u32,
     passed: u32,
-    /// Whether it had passed.
+    /// Set if the suspect has an exact mark in this run, to whether it has passed its probation.
     marked: Option<bool>,
 }
 
-/// An entry's bytes, in the log or in a file.
+/// An entry's content: its body, or the id and length of a large message.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Stuff {
     Bytes(Bytes),
@@ -55,7 +56,7 @@ struct Queue {
     marks: Vec<(Sequence, Sequence)>,
 }
 
-/// All facts.
+/// The complete state of a store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Model {
     queues: BTreeMap<QueueId, Queue>,
@@ -83,7 +84,7 @@ impl Entry {
     }
 }
 
-/// What a batch says that a content is.
+/// Resolves an operation's content against its batch's pieces.
 fn stuff(stored: Stored, pieces: &[Bytes]) -> Stuff {
     match stored {
         Stored::Body(b) => {
@@ -94,7 +95,7 @@ fn stuff(stored: Stored, pieces: &[Bytes]) -> Stuff {
     }
 }
 
-/// Whether a content is what the model has.
+/// Returns whether recovered content matches the model's.
 fn same(expected: &Stuff, found: &Content) -> bool {
     match (expected, found) {
         (Stuff::Bytes(bytes), Content::Body(body)) => body.length as usize == bytes.len() && body.buffer == 0,
@@ -104,7 +105,7 @@ fn same(expected: &Stuff, found: &Content) -> bool {
 }
 
 impl Model {
-    /// One batch: all of it.
+    /// Applies one batch.
     pub(crate) fn apply(&mut self, ops: &[Op], pieces: &[Bytes]) {
         for op in ops {
             match op {
@@ -198,7 +199,7 @@ impl Model {
         known.stored = known.stored.split_off(&known.floor);
     }
 
-    /// What a start after a crash leaves of it; exact marks are all young.
+    /// Applies a restart after a crash. All exact marks count as recent.
     pub(crate) fn start(&mut self) {
         self.entries.retain(|_, e| !e.volatile);
         self.start_transactions();
@@ -207,7 +208,7 @@ impl Model {
                 entry.suspect = None;
                 continue;
             }
-            // Nobody can have got what is held, or leaves.
+            // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
             if entry.held || entry.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
                 continue;
             }
@@ -235,22 +236,22 @@ impl Model {
         }
     }
 
-    /// The first number that a queue may draw in this run.
+    /// Returns the first sequence number that a queue may assign in this run.
     pub(crate) fn next(&self, queue: QueueId) -> Option<Sequence> {
         self.queues.get(&queue).map(|q| q.next)
     }
 
-    /// The lowest id that no queue had.
+    /// Returns the lowest unused queue id.
     pub(crate) fn next_queue(&self) -> u64 {
         self.next_queue
     }
 
-    /// Queues there are.
+    /// Returns the ids of all queues.
     pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> + '_ {
         self.queues.keys().copied()
     }
 
-    /// Numbers of a queue's entries that no branch holds.
+    /// Returns the sequence numbers of a queue's entries that no branch holds.
     pub(crate) fn sequences(&self, queue: QueueId) -> Vec<Sequence> {
         self.entries.iter().filter(|(k, e)| k.queue == queue && !e.held).map(|(k, _)| k.sequence).collect()
     }
@@ -279,7 +280,7 @@ impl Model {
         (found != self.producers).then(|| format!("producers are {found:?} and not {:?}", self.producers))
     }
 
-    /// In which way what a start told differs from this model; `None`: in none. `told` is what each shard was told.
+    /// Compares the state that each shard recovered with this model, and describes the first difference.
     pub(crate) fn differs(&self, told: &[Vec<Recovered>]) -> Option<String> {
         if let Some(difference) = self.transactions_differ(told) {
             return Some(difference);

@@ -1,22 +1,22 @@
-//! Troubles of a simulated disk: the next operations of a kind fail or take long, once or for ever. And the book of what was struck,
-//! so that whoever planted them knows when they came and what they hit.
+//! Fault injection for the simulated disk: the next operations of a kind fail or are delayed, once or permanently. Each
+//! affected operation is logged, so that a test knows when its fault occurred and what it hit.
 
 use crate::io::{DiskOp, FileName};
 
-/// A kind of operation.
+/// The kind of operation that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verb {
     /// Reading a file.
     Read,
-    /// Writing into one, synced or not.
+    /// Writing to a file, with or without a sync.
     Write,
-    /// Making a file or a folder's names safe, a write's sync included.
+    /// Syncing a file or a directory, including the sync of a write.
     Sync,
-    /// Another name for a file.
+    /// Renaming a file.
     Rename,
-    /// A new file.
+    /// Creating a file.
     Create,
-    /// Whatever comes.
+    /// Any operation.
     Any,
 }
 
@@ -33,58 +33,60 @@ impl Verb {
     }
 }
 
-/// What happens to an operation that is struck.
+/// What a fault does to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// An I/O error. A write has written its beginning, or nothing, or all; what a sync was to make safe never is.
+    /// An I/O error. A failed write may have written any prefix of its data. The data that a failed sync covered never
+    /// becomes durable.
     Error,
-    /// An I/O error of a sync that leaves what it was to make safe as it was, for the next one to make safe.
+    /// An I/O error in a sync that leaves the data dirty, so that the next sync makes it durable.
     Unsynced,
-    /// It takes so many µs longer.
+    /// The operation takes this many µs longer.
     Slow(u64),
 }
 
-/// One trouble.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug)]
 pub struct Trouble {
     /// Echoed in [`Struck`].
     pub id: u64,
-    /// Which operations.
+    /// The kind of operation to affect.
     pub verb: Verb,
-    /// What happens to them.
+    /// The effect on each affected operation.
     pub effect: Effect,
-    /// How many; a trouble of more than one outlives the process and the power, as a broken disk does.
+    /// How many operations to affect. A fault with more than one left survives restarts and power cuts, like a broken
+    /// disk.
     pub times: u64,
 }
 
-/// An operation that was struck.
+/// An operation that a fault has hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Struck {
-    /// The trouble's id; [`Struck::NO_SPACE`].
+    /// The id of the [`Trouble`], or [`Struck::NO_SPACE`].
     pub id: u64,
-    /// What was not read: file, first byte, bytes.
+    /// For a failed read: the file, offset and length.
     pub unread: Option<(FileName, u64, u32)>,
 }
 
 impl Struck {
-    /// There was no space for a new file.
+    /// The id reported for an operation that failed because the disk was full.
     pub const NO_SPACE: u64 = u64::MAX;
 }
 
-/// How an operation fares.
+/// The effect of a fault on one specific operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ill {
     /// The write itself fails.
     Write,
-    /// It fails after it was taken, or altogether.
+    /// The operation fails, either completely or after its data reached the cache.
     Error,
-    /// It fails, and what it was to make safe waits for the next one.
+    /// The sync fails, and its data stays dirty for the next one.
     Unsynced,
-    /// Of this trouble, by so many µs.
+    /// The operation is delayed: the fault's id, and the delay in µs.
     Slow(u64, u64),
 }
 
-/// All troubles of a disk.
+/// The pending faults of a disk, and the operations that they have hit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Troubles {
     planted: Vec<Trouble>,
@@ -104,7 +106,7 @@ impl Troubles {
         self.planted.retain(|trouble| trouble.id != id);
     }
 
-    /// Those that a restart does not end, with what was not told yet.
+    /// Returns the faults that survive a restart, along with the hits that are not yet reported.
     pub(crate) fn lasting(&self) -> Troubles {
         let planted = self.planted.iter().filter(|trouble| trouble.times > 1).copied().collect();
         Troubles { planted, struck: self.struck.clone() }
@@ -118,7 +120,7 @@ impl Troubles {
         self.struck.push(Struck { id: Struck::NO_SPACE, unread: None });
     }
 
-    /// Whether this operation is struck, and how.
+    /// Returns the effect of the first fault that matches `op`, if any, and logs the hit.
     pub(crate) fn strike(&mut self, op: &DiskOp) -> Option<Ill> {
         let at = self.planted.iter().position(|trouble| trouble.verb.is(op))?;
         let trouble = &mut self.planted[at];

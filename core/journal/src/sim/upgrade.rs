@@ -1,5 +1,5 @@
-//! Crash points of the upgrade: a store of each older format is opened, paged and checkpointed twice, and the power goes
-//! before, during and after each disk operation.
+//! Crash points of the format upgrade. A store of each older format is opened, paged and checkpointed twice, and the
+//! power is cut before, during and after each disk operation.
 
 use super::{CrashMode, Sim, SimDisk, Tally, When};
 use crate::{Checkpoints, Dir, FileName, JournalError, Options, Paging, Safeguards};
@@ -71,7 +71,7 @@ fn open(disk: SimDisk, seed: u64) -> Result<Sim, (JournalError, Box<SimDisk>)> {
     Sim::open_with(disk, &options, safeguards, now, UncleanExit::Kill).map(|(sim, _)| sim)
 }
 
-/// Runs until both checkpoints have the new format, or the power goes.
+/// Runs until both checkpoints have the new format, or the power is cut.
 fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
     let sim = match open(disk, seed) {
         Ok(sim) => sim,
@@ -87,7 +87,7 @@ fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
     sim.disk()
 }
 
-/// Everything that a start finds, with the bodies, except the sequences that each start reserves.
+/// Returns the recovered state and all bodies, without the sequence numbers that each startup reserves.
 fn contents(disk: SimDisk, seed: u64) -> Result<(Vec<Recovered>, Vec<Option<Bytes>>), JournalError> {
     let sim = open(disk, seed).map_err(|(error, _)| error)?;
     let (mut handle, mut found, mut events) = (sim.handle(ShardId(0)), Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! The workloads of the crash points: each stresses another part of the journal.
+//! The workloads for crash-point testing. Each stresses a different part of the journal.
 
 mod compaction;
 mod lanes;
@@ -15,24 +15,24 @@ use packhorse_model::{
 };
 use packhorse_store::{Batch, Load, Op, PASSED, RESERVE, Stored};
 
-/// A workload: what happens in a turn, how many turns, on which store.
+/// A workload: the store's settings, and a function that generates each turn's batches.
 #[derive(Clone, Copy)]
 pub struct Workload {
-    /// Its name, for the table and for replays.
+    /// The name used in reports and to reproduce a failure.
     pub name: &'static str,
-    /// Shards.
+    /// The number of shards.
     pub shards: u16,
-    /// Bytes of a segment.
+    /// The segment size in bytes.
     pub segment_bytes: u64,
-    /// How much slower than usual the disk is: the slower, the more happens during a flush.
+    /// The factor by which the disk is slowed down. A slower disk lets more happen during a flush.
     pub slow: u64,
     /// When checkpoints are taken.
     pub checkpoints: Checkpoints,
-    /// Crashes before the play begins, after a few turns each.
+    /// The number of preliminary runs before the tested one. Each runs a few turns and is then killed.
     pub earlier: u64,
-    /// Turns.
+    /// The number of turns in the tested run.
     pub turns: u64,
-    /// One turn. Turns go on counting after a crash.
+    /// Generates one turn. Turn numbers keep counting after a crash.
     pub turn: fn(&mut Player, u64),
 }
 
@@ -49,7 +49,7 @@ pub fn workloads() -> Vec<Workload> {
         turns: 24,
         turn: small_confirms,
     };
-    // Slices so small that much happens between them.
+    // Use slices so small that many changes happen between them.
     let often = |every_bytes, slice_entries| Checkpoints { every_bytes, slice_entries, ..checkpoints };
     let mut all = vec![
         Workload { name: "small-confirms", ..base },
@@ -171,7 +171,7 @@ fn head(priority: u8, persistent: bool) -> Head {
     }
 }
 
-/// A queue of this shard; made first if there is none.
+/// Returns a random queue of `shard`, and creates one if there is none.
 fn queue_of(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
     let own: Vec<QueueId> = player.state().queues().filter(|id| id.owner(shards).0 == shard).collect();
     match own.len() as u64 {
@@ -197,7 +197,7 @@ fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize,
     batch.push(Op::Enqueue { queue, sequence, head, content: Stored::Body(body), volatile });
 }
 
-/// An entry of a queue that batches before this one have stored.
+/// Returns a random entry that an earlier batch stored in `queue`.
 fn some_entry(player: &mut Player, queue: QueueId) -> Option<EntryKey> {
     let all = player.state().sequences(queue);
     let n = all.len() as u64;
@@ -234,7 +234,7 @@ fn group_commit(player: &mut Player, _turn: u64) {
     }
 }
 
-/// Messages with numbers, in some order, and producers that confirm them.
+/// Messages with producer numbers in random order or with duplicate ids, and producer registrations.
 fn numbered(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -309,7 +309,7 @@ fn queues_come_and_go(player: &mut Player, turn: u64) {
     }
 }
 
-/// A dead letter, for the entry of this number.
+/// Returns a dead-letter overlay for the entry with this sequence number.
 fn letter(sequence: Sequence) -> Box<Overlay> {
     let dead_letter = Some(Box::new(DeadLetter {
         reason: Reason::Rejected,
@@ -352,7 +352,7 @@ fn relocations(player: &mut Player, turn: u64) {
 fn segment_changes(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
-    // Now and then a block that no ordinary segment holds.
+    // Occasionally write a block that is larger than a segment.
     let bytes = if turn % 7 == 6 { 30_000 } else { 3_000 };
     enqueue(player, &mut batch, queue, bytes, false);
     enqueue(player, &mut batch, queue, 10, false);
@@ -364,7 +364,7 @@ fn segment_changes(player: &mut Player, turn: u64) {
     }
 }
 
-/// A steady flow through two queues; a few messages stay, so that segments between those in use become free.
+/// A steady flow through two queues. A few messages stay, so that free segments appear between live ones.
 fn steady_flow(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     if turn < 2 {
@@ -380,7 +380,7 @@ fn steady_flow(player: &mut Player, turn: u64) {
     let ids: Vec<QueueId> = player.state().queues().collect();
     for queue in ids {
         let all = player.state().sequences(queue);
-        // The oldest go; every seventh number stays for a long time.
+        // Acknowledge the oldest entries, but keep every seventh for a long time.
         let gone = all.iter().rev().skip(3).filter(|n| *n % 7 != 0 || turn % 20 == 19);
         gone.for_each(|sequence| batch.acknowledge(queue, *sequence));
     }
@@ -391,7 +391,7 @@ fn steady_flow(player: &mut Player, turn: u64) {
     }
 }
 
-/// Entries that are changed, moved, moved on and acknowledged while checkpoints are being taken.
+/// Entries are redelivered, relocated repeatedly and acknowledged while checkpoints are being taken.
 fn changes(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -432,7 +432,7 @@ fn changes(player: &mut Player, turn: u64) {
     }
 }
 
-/// Entries in marked ranges that earlier crashes made suspects: marked one by one, and everything else that can happen to them.
+/// Earlier crashes have made marked entries suspects. They get exact marks and every other kind of operation.
 fn suspects(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -449,7 +449,7 @@ fn suspects(player: &mut Player, turn: u64) {
         let Some(entry) = some_entry(player, queue) else { continue };
         match player.below(10) {
             0..=4 => {
-                // Young at whatever time the crash comes.
+                // A time in the far future counts as recent for any crash.
                 let passed = if player.below(4) == 0 { PASSED } else { 0 };
                 let (first, last, at_ms) = (entry.sequence, entry.sequence + player.below(3), (u64::MAX / 2) | passed);
                 batch.push(Op::ExactMark { queue, first, last, at_ms });
@@ -586,7 +586,7 @@ fn everything(player: &mut Player, turn: u64) {
     }
 }
 
-/// Settings that tell the turn, every other time with limits.
+/// Returns queue settings that identify the turn. Every other turn has limits.
 fn settings(turn: u64) -> QueueSettings {
     let limits = QueueLimits { max_messages: Some(turn), max_bytes: None, on_full: OnFull::DropOldest };
     let limits = if turn.is_multiple_of(2) { limits } else { QueueLimits::default() };

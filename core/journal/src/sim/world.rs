@@ -1,4 +1,5 @@
-//! The journal over the simulated disk: shard handles like those of the real one, and virtual time moved by the test.
+//! Runs the journal on the simulated disk, with shard handles like those of the real store. The test advances the
+//! virtual time.
 #![expect(clippy::disallowed_types, reason = "the handles of all shards and the test share one journal, on one thread")]
 
 use crate::bytes_io::Draw;
@@ -16,7 +17,7 @@ use packhorse_store::{
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// Between two slices of a large transaction, µs.
+/// The time between two slices of applying a large transaction, in µs.
 const SLICE_US: u64 = 500;
 
 struct World {
@@ -27,7 +28,7 @@ struct World {
     shards: u16,
 }
 
-/// A journal on a simulated disk. Cheap to clone; all clones are the same one.
+/// A journal on a simulated disk. Clones are cheap and refer to the same journal.
 #[derive(Clone)]
 pub struct Sim {
     world: Rc<RefCell<World>>,
@@ -40,10 +41,10 @@ pub struct SimStore {
 }
 
 impl Sim {
-    /// Starts the journal on this disk at this time.
+    /// Opens the journal on `disk` at time `now`.
     ///
     /// # Errors
-    /// As [`crate::recover`]; the disk as it is then comes back as well.
+    /// As [`crate::recover`]. The error also returns the disk in its resulting state.
     pub fn open(disk: SimDisk, options: &Options, now: Now) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
         Sim::open_after(disk, options, now, UncleanExit::Crash)
     }
@@ -89,17 +90,18 @@ impl Sim {
         SimStore { world: self.world.clone(), shard }
     }
 
-    /// Virtual time.
+    /// Returns the virtual time.
     pub fn now(&self) -> Now {
         self.world.borrow().now
     }
 
-    /// When the next thing happens by itself, µs; `None`: nothing will until something is submitted.
+    /// Returns the time of the next completion or deadline in µs, or `None` if the journal is idle until the next
+    /// submit.
     pub fn next_event_us(&self) -> Option<u64> {
         self.world.borrow().next_event_us()
     }
 
-    /// Moves time on to `now_us`; everything due until then happens.
+    /// Advances the time to `now_us`, and processes every event that is due by then.
     pub fn advance(&self, now_us: u64) {
         let mut world = self.world.borrow_mut();
         world.begin(&mut |_, _, _| {});
@@ -110,28 +112,29 @@ impl Sim {
         world.step_to(now_us);
     }
 
-    /// The process slept until `now_us`: what the disk has ended meanwhile it learns now, all at once.
+    /// Simulates a process that was suspended until `now_us`, and then sees all disk completions at once.
     pub fn wake_up(&self, now_us: u64) {
         let mut world = self.world.borrow_mut();
         world.step_to(now_us);
         world.begin(&mut |_, _, _| {});
     }
 
-    /// Sets the wall clock, ms since 1970; from there on it goes with the monotonic one.
+    /// Sets the wall clock, in ms since 1970. It then advances with the monotonic clock.
     pub fn set_wall_ms(&self, wall_ms: i64) {
         self.world.borrow_mut().now.wall_ms = wall_ms;
     }
 
-    /// Why the journal has ended, if it has.
+    /// Returns why the journal has failed, if it has.
     pub fn failure(&self) -> Option<String> {
         self.world.borrow().log.failed().map(|failure| failure.what.clone())
     }
 
-    /// Moves time on to the next thing that happens; false: nothing does. `look` sees each operation before it begins.
+    /// Advances the time to the next event, or returns false if there is none. `look` sees each disk operation before
+    /// it starts.
     pub fn step(&self, look: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) -> bool {
         let mut world = self.world.borrow_mut();
         world.begin(look);
-        // A review of the segments is no event of its own: what it begins is.
+        // A periodic review of the segments does not count as an event, but the operations that it starts do.
         while let Some(at) = world.next_event_us().filter(|at| world.is_only_a_review(*at)) {
             world.step_to(at);
             world.begin(look);
@@ -141,19 +144,19 @@ impl Sim {
         true
     }
 
-    /// Moves time on until everything submitted is durable and everything asked for is answered.
+    /// Advances the time until all submitted batches are durable and all loads are answered.
     pub fn settle(&self) {
         while !self.world.borrow().log.quiet() {
             assert!(self.step(&mut |_, _, _| {}), "what was submitted never becomes durable");
         }
     }
 
-    /// Whether there is nothing left to become durable or to be answered.
+    /// Returns whether all submitted batches are durable and all loads are answered.
     pub fn quiet(&self) -> bool {
         self.world.borrow().log.quiet()
     }
 
-    /// An orderly stop; what is on the disk then.
+    /// Shuts down gracefully and returns the resulting disk.
     pub fn stop(self) -> SimDisk {
         self.world.borrow_mut().log.close();
         while !self.world.borrow().log.settled() {
@@ -162,22 +165,22 @@ impl Sim {
         self.disk().crash(CrashMode::Kill, 0)
     }
 
-    /// A copy of the disk as it is, with what is running.
+    /// Returns a copy of the disk, including its running operations.
     pub fn disk(&self) -> SimDisk {
         self.world.borrow().disk.clone()
     }
 
-    /// Lets a test use the log as the threads beside the shards do.
+    /// Gives a test direct access to the log, as the background threads have.
     pub fn with_log<T>(&self, action: impl FnOnce(&mut Log) -> T) -> T {
         action(&mut self.world.borrow_mut().log)
     }
 
-    /// Lets a test change the disk: faults, space, slowness.
+    /// Lets a test change the disk's faults, free space or speed.
     pub fn with_disk(&self, change: impl FnOnce(&mut SimDisk)) {
         change(&mut self.world.borrow_mut().disk);
     }
 
-    /// Whether a transaction is being taken in, see [`Log::catch_up`].
+    /// Returns whether the index is still applying a large transaction. See [`Log::catch_up`].
     pub fn is_behind(&self) -> bool {
         self.world.borrow().log.is_behind()
     }
@@ -194,13 +197,13 @@ impl Sim {
 }
 
 impl World {
-    /// Begins all operations there are, lanes in a seeded order: no lane waits for another.
+    /// Starts all disk operations that are due. Lanes are served in a seeded order, because none waits for another.
     fn begin(&mut self, look: &mut dyn FnMut(&SimDisk, IoId, &DiskOp)) {
         self.log.catch_up();
         let mut lanes = [Lane::Flush, Lane::Side, Lane::Read];
         lanes.rotate_left((self.draw.next() % 3) as usize);
         let mut again = true;
-        // A flush that has no room to go to makes work for the side lane.
+        // A flush that needs a new segment creates work for the side lane, so repeat until nothing is due.
         while std::mem::take(&mut again) || self.log.side_due() || self.log.read_due() || self.log.flush_due(self.now) {
             for lane in lanes {
                 if let Some((id, op)) = self.log.next_io(lane, self.now) {
@@ -214,7 +217,7 @@ impl World {
 
     fn next_event_us(&self) -> Option<u64> {
         let deadlines = [Lane::Flush, Lane::Side, Lane::Read].map(|lane| self.log.next_deadline(lane));
-        // A deadline that has passed waits for an operation to end, or was just acted on.
+        // Skip deadlines in the past: they wait for an operation to complete, or were just handled.
         let deadlines = deadlines.into_iter().flatten().filter(|at| *at > self.now.mono_us);
         let slice = self.log.is_behind().then_some(self.now.mono_us + SLICE_US);
         let deadlines = deadlines.chain(slice);

@@ -1,5 +1,5 @@
-//! Checkpoints seen from outside: the directory stays small, a start reads little, and what is damaged is noticed or made up
-//! for by the checkpoint before.
+//! Black-box tests of checkpoints: the directory stays small, recovery reads little, and damage is either detected or
+//! covered by the previous checkpoint.
 
 use crate::small::{self, HEAD, QUEUE, SEGMENT, options};
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk, SimFault, When};
@@ -19,7 +19,8 @@ fn body(sequence: u64) -> Vec<u8> {
     vec![sequence as u8; 1500]
 }
 
-/// Entries `from..to` one after another; all but the last ten go, and those that `stay`. The first makes the queue.
+/// Enqueues the entries `from..to` one at a time, and acknowledges all but the last ten and those that `stay` selects.
+/// Entry 0 creates the queue.
 fn flow(sim: &Sim, from: u64, to: u64, stay: impl Fn(u64) -> bool, look: &mut dyn FnMut(&DiskOp)) {
     let mut handle = sim.handle(ShardId(0));
     for sequence in from..to {
@@ -39,17 +40,17 @@ fn flow(sim: &Sim, from: u64, to: u64, stay: impl Fn(u64) -> bool, look: &mut dy
             }
         }
     }
-    // What goes on in the background, too.
+    // Let background work finish too.
     let end = sim.now().mono_us + 100_000;
     while sim.next_event_us().is_some_and(|at| at < end) && sim.step(&mut |_, _, op| look(op)) {}
 }
 
-/// What a flow leaves.
+/// Returns the entries that `flow` leaves in the queue.
 fn left(to: u64, stay: impl Fn(u64) -> bool) -> Vec<u64> {
     (0..to).filter(|n| n + 10 >= to || stay(*n)).collect()
 }
 
-/// Entries that are there, all of whose bodies must read back.
+/// Returns the recovered entries, and asserts that all their bodies read back.
 fn entries(sim: &Sim) -> Vec<u64> {
     let mut handle = sim.handle(ShardId(0));
     let mut out = Vec::new();
@@ -80,7 +81,7 @@ fn never(_: u64) -> bool {
     false
 }
 
-/// A disk after a long flow and a crash, and its two checkpoints, the newest first.
+/// Returns a disk after a long flow and a crash, and its two checkpoint files, newest first.
 fn flowed(stay: impl Fn(u64) -> bool) -> (SimDisk, [FileName; 2]) {
     let (sim, _) = started(SimDisk::new(1));
     let mut newest = Slot::A;
@@ -89,7 +90,7 @@ fn flowed(stay: impl Fn(u64) -> bool) -> (SimDisk, [FileName; 2]) {
             newest = *slot;
         }
     });
-    // The last one is safe or was never begun.
+    // Wait until no checkpoint is in progress.
     sim.advance(sim.now().mono_us + 1_000_000);
     let disk = sim.disk().crash(CrashMode::Lose, 0);
     (disk, [FileName::Checkpoint(newest), FileName::Checkpoint(newest.other())])
@@ -112,7 +113,7 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
         });
         most = most.max(files(&sim.disk()));
     }
-    // 4 KiB a message: 125 segments have been filled.
+    // At 4 KiB per message, 125 segments have been filled.
     assert!(most <= 9, "{most} files at once");
     assert!(recycled >= 100 && created < 20, "{recycled} used again, {created} new");
     assert!(sim.handle(ShardId(0)).status().segments <= 6);
@@ -126,7 +127,7 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
 
 #[test]
 fn lives_that_are_short_do_not_pile_up_segments() {
-    // Each start begins a segment, and hardly anything comes into it before the process dies again: a second later.
+    // Each run starts a new segment, writes almost nothing to it, and crashes a second later.
     const LIVES: u64 = 100;
     let (mut disk, mut most) = (SimDisk::new(3), 0);
     for life in 0..LIVES {
@@ -136,7 +137,7 @@ fn lives_that_are_short_do_not_pile_up_segments() {
         sim.advance(sim.now().mono_us + 1_000_000);
         disk = sim.disk().crash(CrashMode::Lose, life);
     }
-    // Ten of them hold the last ten entries.
+    // Ten of the segments hold the last ten entries.
     assert!(most <= 16 * SEGMENT, "a start had {most} bytes to read");
     assert!(files(&disk) <= 20, "{} files", files(&disk));
     let (sim, _) = started(disk);
@@ -145,7 +146,7 @@ fn lives_that_are_short_do_not_pile_up_segments() {
 
 #[test]
 fn a_full_disk_goes_on_with_what_checkpoints_free() {
-    // None is due for a long time but for the want of space.
+    // Set the intervals so high that only a lack of space triggers a checkpoint.
     let checkpoints = Checkpoints { every_bytes: 1 << 40, every_us: 1 << 50, ..options().checkpoints };
     let (sim, _) = Sim::open(SimDisk::new(1), &Options { checkpoints, ..options() }, Now::default())
         .unwrap_or_else(|(error, _)| panic!("{error}"));
@@ -171,7 +172,7 @@ fn a_message_that_stays_keeps_its_segment_alone() {
         .collect();
     segments.sort_unstable();
     assert!(segments.len() <= 8 && segments[0] == 1 && segments[1] > 4, "{segments:?}");
-    // Over starts and more flow.
+    // The messages also survive restarts and more traffic.
     let (sim, _) = started(disk);
     assert_eq!(entries(&sim), left(200, stay));
     flow(&sim, RESERVE, RESERVE + 100, never, &mut |_| {});
@@ -191,7 +192,7 @@ fn a_damaged_checkpoint_is_made_up_for_by_the_one_before() {
         disk.damage(newest, at, |bytes| bytes[0] ^= 4);
         let (sim, _) = started(disk);
         assert_eq!(entries(&sim), left(200, stay), "byte {at}");
-        // And goes on from there: the damaged one is written anew.
+        // The store keeps working, and rewrites the damaged checkpoint.
         flow(&sim, RESERVE, RESERVE + 100, never, &mut |_| {});
         let (sim, _) = started(sim.disk().crash(CrashMode::Lose, 0));
         assert_eq!(entries(&sim).len(), left(200, stay).len() + 10);
@@ -221,9 +222,10 @@ fn a_checkpoint_that_cannot_be_read_is_made_up_for_by_the_one_before() {
             }
         }
     }
-    // Of each file the sync, the cache, the header; of the newest what follows.
+    // Seven failures are tolerated: the sync, cache eviction and header read of each file, and the read of the newest
+    // one's sections.
     assert_eq!(made_up_for, 7, "of {ops}");
-    // Without another one it is what ends the start.
+    // Without the older checkpoint, a failure on the newest one stops recovery.
     for n in 1..=ops {
         let mut failing = disk.clone();
         failing.plant(before, None);
@@ -253,7 +255,7 @@ fn without_a_checkpoint_that_is_needed_nothing_is_started_or_changed() {
         assert_eq!(error.exit_code(), 65);
         assert!(matches!(error, JournalError::CheckpointLost { covers } if covers > 1), "{error}");
         assert!(error.to_string().contains("ckpt.A, ckpt.B") && error.to_string().contains("salvage"), "{error}");
-        // With one of them back all is well.
+        // Restoring one checkpoint is enough.
         let mut disk2 = after.crash(CrashMode::Kill, 0);
         disk2.plant(slots[0], disk.content(slots[0]).map(<[u8]>::to_vec));
         assert_eq!(entries(&started(disk2).0), left(200, never));
@@ -299,7 +301,7 @@ fn damage_in_a_segment_that_holds_messages_is_noticed() {
             refused(damaged, unit as u64 * 4096, "cannot be read");
         }
     }
-    // A body costs that entry alone.
+    // A damaged body affects only its own entry.
     let mut body = disk.clone();
     body.damage(name, 5 * 4096 + 300, |bytes| bytes[0] ^= 1);
     assert!(start(body).is_ok());
@@ -354,7 +356,7 @@ fn a_block_that_a_checkpoint_has_seen_was_confirmed() {
         for _ in 0..3 {
             sim.step(&mut |_, _, _| {});
             let disk = sim.disk().crash(CrashMode::Lose, 0);
-            // The newest that is whole on the medium: covered and seen block.
+            // Find the newest complete checkpoint on the device, with its covered and seen blocks.
             let number = |bytes: &[u8], at| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
             let headers = Slot::ALL.iter().filter_map(|s| disk.content(FileName::Checkpoint(*s)));
             let headers = headers.filter(|bytes| bytes.len() > 4096 && bytes[0] != 0);
@@ -448,7 +450,7 @@ fn a_failed_step_of_a_checkpoint_ends_the_store_and_a_full_disk_puts_it_off() {
             sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::NoSpace }));
             flow(&sim, 0, 60, never, &mut |_| {});
             assert_eq!(entries(&started(sim.disk().crash(CrashMode::Lose, 0)).0), left(60, never), "operation {n}");
-            // It is taken up again.
+            // The checkpoint is retried later.
             let mut taken = 0;
             while sim.step(&mut |_, _, op| {
                 taken += u32::from(matches!(op, DiskOp::Write { name: FileName::Checkpoint(_), offset: 0, .. }));
@@ -474,8 +476,8 @@ fn strangers_checkpoints_are_named() {
     assert_eq!(error.exit_code(), 65);
 }
 
-/// Twice the process dies between making a checkpoint's file and making its name safe; the next one finds the file, and the log that it
-/// stands for is given up. Then the power goes. (Simulator, seeds 850 and 1129 of 70cc1e4.)
+/// Twice, the process dies between creating a checkpoint file and syncing its directory entry. The next run finds the
+/// file and reclaims the log that it replaces. A power cut after that must not lose the checkpoint.
 #[test]
 fn a_checkpoint_whose_name_was_not_safe_is_not_lost_with_the_power() {
     let mut disk = SimDisk::new(1);

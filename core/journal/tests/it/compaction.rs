@@ -1,4 +1,4 @@
-//! Compaction and the return of disk space. Sizes are those of the defaults divided by 256.
+//! Tests compaction and the release of disk space. Sizes are the defaults divided by 256.
 
 use crate::small::{HEAD, QUEUE};
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
@@ -56,7 +56,7 @@ impl Rig {
         self.sim.settle();
     }
 
-    /// Adds one body that waits in each of the first `queues` queues.
+    /// Enqueues one shared body in each of the first `queues` queues, and leaves it there.
     fn keep(&self, queues: u64, sequence: u64, length: usize) {
         self.submit(|batch| {
             let content = Stored::Body(batch.copy_body(&body(sequence, length)));
@@ -66,7 +66,7 @@ impl Rig {
         });
     }
 
-    /// Passes about one segment of messages through.
+    /// Enqueues and acknowledges about one segment's worth of messages.
     fn traffic(&mut self) {
         for sequence in self.next_traffic..self.next_traffic + 8 {
             self.submit(|batch| {
@@ -91,7 +91,7 @@ impl Rig {
         assert_eq!(self.sim.failure(), None);
     }
 
-    /// The bytes of all files, less the two spares that a small volume has more than a large one.
+    /// Returns the size of all files, minus the two extra spare segments that a small volume keeps.
     fn used(&self) -> u64 {
         self.sim.disk().bytes() - 2 * SEGMENT
     }
@@ -100,7 +100,7 @@ impl Rig {
         self.sim.handle(ShardId(0)).load(Load { queue, level: 4, from: 0, count: u32::MAX, bytes: u32::MAX });
     }
 
-    /// The answer to the last request; `None` stands for a damaged body.
+    /// Returns the bodies from the last request, with `None` for a damaged one.
     fn answer(&self) -> Vec<Option<Vec<u8>>> {
         self.sim.settle();
         let mut events = Vec::new();
@@ -122,7 +122,7 @@ fn bodies(count: u64, length: usize) -> Vec<Option<Vec<u8>>> {
     (0..count).map(|sequence| Some(body(sequence, length))).collect()
 }
 
-/// Where the segments hold the 200 bytes of this message.
+/// Returns every location in the segments that holds this message's 200-byte body.
 fn occurrences(disk: &SimDisk, sequence: u64) -> Vec<(FileName, usize)> {
     let (wanted, mut found) = (body(sequence, 200), Vec::new());
     for name in disk.names().filter(|name| name.dir() == Dir::Journal) {
@@ -244,7 +244,7 @@ fn either_checkpoint_alone_finds_every_body_at_any_moment() {
             disk.plant(FileName::Checkpoint(slot), None);
             match open(disk, rig.paging) {
                 Ok(sim) => assert_eq!(Rig { sim, ..rig }.load(QUEUE), bodies(sequence + 1, 200)),
-                // The other one was being written.
+                // The other checkpoint was being written.
                 Err(JournalError::CheckpointLost { .. }) => continue,
                 Err(error) => panic!("without {slot:?} after {sequence}: {error}"),
             }

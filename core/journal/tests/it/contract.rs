@@ -1,4 +1,4 @@
-//! The journal over the simulated disk passes the contract of all stores.
+//! Runs the store contract against the journal on the simulated disk.
 
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk, SimStore};
 use packhorse_journal::{Options, Paging, Safeguards};
@@ -51,7 +51,7 @@ impl StoreUnderTest for Journal {
     }
 
     fn crash(self, shards: u16, seed: u64) -> Journal {
-        // Some way into what is under way.
+        // Let some of the pending disk operations run before the crash.
         for _ in 0..seed % 5 {
             // This mode has let the background work finish, and the next event may be a timer seconds away.
             if self.mode == Mode::Compacted && self.sim.quiet() {

@@ -1,5 +1,5 @@
-//! Errors of the disk at every operation: the store ends, tells everyone once, and confirms nothing more; or the error is one
-//! that costs only what it concerns.
+//! Injects a disk error at every operation. Either the store fails, notifies every shard once and confirms nothing
+//! more, or the error affects only that operation.
 
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Effect, Sim, SimDisk, SimFault, SimStore, Trouble, Verb};
@@ -15,7 +15,7 @@ fn open(disk: SimDisk) -> Result<Sim, (JournalError, Box<SimDisk>)> {
     Sim::open(disk, &options, Now { mono_us: 0, wall_ms: 1 }).map(|(sim, _)| sim)
 }
 
-/// What the two shards were told.
+/// The events that the two shards received.
 #[derive(Default)]
 struct Told {
     durable: Ticket,
@@ -23,7 +23,7 @@ struct Told {
     synced: Vec<LargeId>,
     loaded: usize,
     unreadable: usize,
-    /// Whether the disk was said to be full, each time.
+    /// Each shard's `Event::Space` values, in order.
     full: [Vec<bool>; 2],
 }
 
@@ -75,7 +75,8 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
     batch.push(Op::Enqueue { queue: QUEUE, sequence, head, content, volatile: false });
 }
 
-/// One entry a batch, a large message, loads, over several segments; `ops` collects what the disk was asked.
+/// Runs a workload over several segments: one entry per batch, a large message and loads. `ops` collects the disk
+/// operations.
 fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Told {
     let mut handles = [sim.handle(ShardId(0)), sim.handle(ShardId(1))];
     let mut told = Told::default();
@@ -103,13 +104,13 @@ fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Told {
         }
         told.listen(&mut handles);
     }
-    // What goes on in the background ends too.
+    // Let background work finish too.
     sim.advance(sim.now().mono_us + 100_000);
     told.listen(&mut handles);
     told
 }
 
-/// The entries that a start finds.
+/// Returns the entries that recovery finds.
 fn found(disk: SimDisk) -> Vec<u64> {
     let sim = open(disk).unwrap_or_else(|(error, _)| panic!("{error}"));
     let mut out = Vec::new();
@@ -123,7 +124,7 @@ fn found(disk: SimDisk) -> Vec<u64> {
         .collect()
 }
 
-/// The disk right after a start, and what the play asks of it when nothing fails.
+/// Returns a freshly started disk, and the operations that `play` performs on it without faults.
 fn prepared() -> (SimDisk, Vec<DiskOp>) {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     let disk = sim.disk().crash(CrashMode::Kill, 0);
@@ -222,7 +223,8 @@ fn a_full_disk_is_waited_for() {
         let told = play(&sim, &mut Vec::new());
         assert!(told.failed[0].is_empty(), "operation {n}: {:?}", told.failed);
         assert_eq!((told.durable, told.synced.len()), (Ticket(BATCHES), 1), "operation {n}");
-        // Every shard is told once that it is full and once that it is not any more; of a spare segment nobody need know.
+        // Every shard is notified once when the disk is full and once when it has space. A failed spare segment needs
+        // no notification.
         assert_eq!(told.full[0], told.full[1], "operation {n}");
         assert!(told.full[0].is_empty() || told.full[0] == [true, false], "operation {n}: {:?}", told.full[0]);
         assert!(!large || !told.full[0].is_empty(), "operation {n}");
@@ -311,7 +313,7 @@ fn a_start_after_a_failed_flush_builds_on_nothing_that_only_the_cache_has() {
         sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::Other }));
         let told = play(&sim, &mut Vec::new());
         assert_eq!(told.failed[0].len(), 1, "operation {n}");
-        // The process ends, the next one starts on the same system, and then the power goes.
+        // The process exits, restarts with the same page cache, and then the power fails.
         let second = open(sim.disk().crash(CrashMode::Kill, 0)).unwrap_or_else(|(error, _)| panic!("{error}"));
         let there = found(second.disk().crash(CrashMode::Lose, 0));
         assert!(there.len() as u64 >= told.durable.0, "operation {n}: {there:?} of {:?}", told.durable);

@@ -1,4 +1,5 @@
-//! Small stores of each format version, kept as files: they are read, and the same history still makes the same bytes.
+//! Checks small stored fixtures of each format version: all are still readable, and the same history still produces the
+//! same bytes.
 
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
@@ -16,7 +17,7 @@ use packhorse_store::{
 };
 use std::sync::Arc;
 
-/// What this version makes of [`history`].
+/// The files that the current version writes for [`history`].
 const FILES: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v7/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v7/00000001.seg")),
@@ -30,13 +31,14 @@ const CHECKPOINTS: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v7/ckpt.B")),
 ];
 
-/// The same format. In [`CHECKPOINTS`] every start has added a delivery to the marked entry; in these only the first could.
+/// Checkpoints in the same format. In [`CHECKPOINTS`] every restart added a delivery to the marked entry. In these only
+/// the first did.
 const CHECKPOINTS_COUNTED_ONCE: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::A), include_bytes!("../fixtures/v7/counted-once/ckpt.A")),
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v7/counted-once/ckpt.B")),
 ];
 
-/// What version 6 made of the same, without pages.
+/// The files that version 6 wrote for the same history, without pages.
 const FILES_6: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v6/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v6/00000001.seg")),
@@ -50,7 +52,7 @@ const CHECKPOINTS_6: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v6/ckpt.B")),
 ];
 
-/// What version 5 made of the same, without lanes.
+/// The files that version 5 wrote for the same history, without lanes.
 const FILES_5: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v5/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v5/00000001.seg")),
@@ -64,7 +66,7 @@ const CHECKPOINTS_5: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v5/ckpt.B")),
 ];
 
-/// What version 4 made of the same, without producers.
+/// The files that version 4 wrote for the same history, without producers.
 const FILES_4: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v4/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v4/00000001.seg")),
@@ -78,7 +80,7 @@ const CHECKPOINTS_4: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v4/ckpt.B")),
 ];
 
-/// What version 3 made of the same, without transactions.
+/// The files that version 3 wrote for the same history, without transactions.
 const FILES_3: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v3/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v3/00000001.seg")),
@@ -92,7 +94,7 @@ const CHECKPOINTS_3: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v3/ckpt.B")),
 ];
 
-/// What version 2 made of the same, without limits.
+/// The files that version 2 wrote for the same history, without queue limits.
 const FILES_2: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v2/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v2/00000001.seg")),
@@ -106,7 +108,7 @@ const CHECKPOINTS_2: [(FileName, &[u8]); 2] = [
     (FileName::Checkpoint(Slot::B), include_bytes!("../fixtures/v2/ckpt.B")),
 ];
 
-/// What version 1 made of the same, without exact marks, of two runs that were stopped.
+/// The files that version 1 wrote for the same history, without exact marks, in two runs that shut down gracefully.
 const FILES_1: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v1/STORE")),
     (FileName::Segment(1), include_bytes!("../fixtures/v1/00000001.seg")),
@@ -124,12 +126,12 @@ const A: QueueId = QueueId(1);
 const B: QueueId = QueueId(2);
 const LARGE: LargeId = LargeId(0x1_0000_0001);
 
-/// Only at a stop, where it does not change the log.
+/// Takes checkpoints only at shutdown, where they do not change the log.
 const AT_STOP: Checkpoints =
     Checkpoints { every_bytes: u64::MAX, every_us: u64::MAX, at_stop: true, slice_entries: 100 };
 
 fn open(disk: SimDisk) -> Sim {
-    // The log alone.
+    // Write only the log, without checkpoints.
     open_with(disk, Checkpoints::never())
 }
 
@@ -168,7 +170,7 @@ fn settings(limits: QueueLimits) -> QueueSettings {
     QueueSettings { delivery_limit: 4, dead_letter, limits, ..QueueSettings::default() }
 }
 
-/// What one of the queues is limited to, since version 3.
+/// The limits of one of the queues, since version 3.
 const LIMITS: QueueLimits =
     QueueLimits { max_messages: Some(1 << 20), max_bytes: Some(1 << 40), on_full: OnFull::DropOldest };
 
@@ -177,7 +179,7 @@ const NONE: QueueLimits = QueueLimits { max_messages: None, max_bytes: None, on_
 /// A queue for transactions, since version 4.
 const C: QueueId = QueueId(4);
 const SESSION: ClientSession = ClientSession([0xaa; 16]);
-/// Since version 5.
+/// A producer that numbers its messages, since version 5.
 const PRODUCER: ProducerId = ProducerId([0xcc; 16]);
 
 fn txn(number: u64) -> TxnId {
@@ -201,17 +203,18 @@ fn duplicate(text: &str) -> DuplicateId {
     DuplicateId::of(text.as_bytes())
 }
 
-/// The number of a message, since version 5.
+/// The producer's number for a message, since version 5.
 fn number(number: u64) -> TxnOp {
     TxnOp::Number { producer: PRODUCER, number, floor: 6 }
 }
 
-/// What was released in a transaction, since version 5.
+/// The state of an entry that was released in a transaction, since version 5.
 fn released() -> Option<Arc<Redelivery>> {
     Some(Arc::new(Redelivery { deliveries: 1, attempts: 0, overlay: None }))
 }
 
-/// What was rejected in one that is committed, since version 5: a dead letter that has not left.
+/// The overlay of an entry that a committed transaction rejected and that has not yet moved to the dead-letter queue,
+/// since version 5.
 fn leaving() -> Box<Overlay> {
     let mut overlay = overlay();
     overlay.dead_letter.iter_mut().for_each(|letter| letter.leaving = true);
@@ -234,7 +237,7 @@ fn heuristic(number: u64, outcome: HeuristicOutcome) -> Heuristic {
     Heuristic { xid: xid(number), outcome, commit: false, numbers, who, reason, wall_ms: 91, at_ms: 9 }
 }
 
-/// One record of each kind about transactions.
+/// Adds one transaction record of each kind.
 fn transactions(batch: &mut Batch) {
     let (id, name) = (C, QueueName::new("transfers").unwrap());
     batch.push(Op::QueueCreate { id, name, settings: settings(NONE), reserved: RESERVE });
@@ -247,7 +250,8 @@ fn transactions(batch: &mut Batch) {
     let token = Some(Token { broker: BrokerId([0xbb; 16]), session: SESSION, counter: 41 });
     let parts = vec![(C, whole)];
     batch.push(Op::Commit(Box::new(Commit { txn: txn(1), parts, token, xid: None, at_ms: 5 })));
-    // One that stays in doubt, one that is committed, one that an operator decides, one of which he rolls a part back.
+    // Four branches: one stays in doubt, one commits, an operator decides one, and an operator rolls back a part of the
+    // last.
     let held = TxnOp::Acknowledge { sequence: 0, deliveries: 2, attempts: 1, redelivery: released() };
     let ops = vec![add(batch, 0, "in doubt"), number(8), TxnOp::DuplicateId(duplicate("in doubt")), held];
     prepare(batch, 2, vec![(C, part(ops))]);
@@ -271,7 +275,7 @@ fn transactions(batch: &mut Batch) {
     batch.push(Op::Commit(Box::new(Commit { txn: txn(9), parts, token: None, xid: None, at_ms: 8 })));
 }
 
-/// Since version 6.
+/// The source end of a lane, since version 6.
 const SOURCE: LaneId = LaneId { queue: A, role: LaneRole::Source, peer: BrokerId([0xdd; 16]), peer_queue: QueueId(77) };
 const TARGET: LaneId = LaneId { role: LaneRole::Target, ..SOURCE };
 
@@ -279,7 +283,7 @@ fn value(key: &'static str, value: Option<&'static str>) -> Box<Meta> {
     Box::new(Meta { kind: 16, key: key.into(), value: value.map(Bytes::from) })
 }
 
-/// One record of each kind about lanes. Entry 4 leaves and comes home, entry 5 is moving, and entry 2 is in doubt.
+/// Adds one lane record of each kind. Entry 4 leaves and returns, entry 5 is moving, and entry 2 is in doubt.
 fn lanes(batch: &mut Batch) {
     let forgotten = LaneId { queue: B, ..SOURCE };
     for (lane, epoch) in [(SOURCE, 2), (TARGET, 1), (TARGET, 2), (forgotten, 1)] {
@@ -303,7 +307,7 @@ fn lanes(batch: &mut Batch) {
     }
 }
 
-/// What [`lanes`] leaves.
+/// Returns the state that recovery finds after [`lanes`].
 fn recovered_lanes() -> [Recovered; 4] {
     let lane = |id, floor, handovers| {
         let open = vec![RecoveredEpoch { epoch: 2, floor, handovers }];
@@ -317,7 +321,8 @@ fn recovered_lanes() -> [Recovered; 4] {
     ]
 }
 
-/// One record of each kind that is written today, over three starts: after nothing, a crash, and a stop.
+/// Writes one record of each current kind over three runs: on an empty disk, after a crash, and after a graceful
+/// shutdown.
 fn history(checkpoints: Checkpoints) -> SimDisk {
     let sim = open_with(SimDisk::new(1), checkpoints);
     let mut handle = sim.handle(ShardId(0));
@@ -361,9 +366,9 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
     sim.settle();
     let sim = open_with(sim.disk().crash(CrashMode::Kill, 0), checkpoints);
     let mut batch = Batch::default();
-    // The one that is left of those in the marked range.
+    // Entry 2 is the only one left in the marked range.
     batch.push(Op::ExactMark { queue: A, first: 2, last: 3, at_ms: 5 });
-    // What is ahead at a stop, and at the checkpoint that it takes.
+    // Leave operations written ahead at the shutdown and its checkpoint.
     ahead(&mut batch, 7);
     sim.handle(ShardId(0)).submit(batch);
     open_with(sim.stop(), checkpoints).stop()
@@ -378,7 +383,7 @@ fn the_same_history_makes_the_same_bytes() {
 fn the_same_history_makes_the_same_checkpoints() {
     let disk = history(AT_STOP);
     same_bytes(&disk, &CHECKPOINTS_COUNTED_ONCE);
-    // And with them the same is found, though the log before them is not looked at.
+    // Recovery from the checkpoints finds the same state, although it skips the log before them.
     check(open(disk), 4, (3, None), LIMITS, 7);
 }
 
@@ -388,7 +393,7 @@ fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
     for (name, kept) in files.iter().copied() {
         let written =
             disk.content(name).unwrap_or_else(|| panic!("{name} is not in {:?}", Vec::from_iter(disk.names())));
-        // Segments are kept without the zeros at their end.
+        // Fixtures store segments without their trailing zeros.
         let end = written.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1);
         let written = if name.dir() == Dir::Journal { &written[..end] } else { written };
         if written != kept {
@@ -403,7 +408,7 @@ fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
     );
 }
 
-/// A disk with kept files.
+/// Returns a disk that holds these fixture files.
 fn planted(files: &[(FileName, &[u8])]) -> SimDisk {
     let mut disk = SimDisk::new(1);
     for (name, kept) in files.iter().copied() {
@@ -416,7 +421,7 @@ fn planted(files: &[(FileName, &[u8])]) -> SimDisk {
     disk
 }
 
-/// What version 7 makes of [`paged_history`].
+/// The files that version 7 writes for [`paged_history`].
 const PAGED: [(FileName, &[u8]); 5] = [
     FILES[0],
     (FileName::Segment(1), include_bytes!("../fixtures/v7/paged/00000001.seg")),
@@ -500,7 +505,7 @@ fn version_6_is_read() {
     let disk = planted(&FILES_6);
     check(open(disk.clone()), 4, (3, None), LIMITS, 6);
     check(open(planted(&[&FILES_6[..], &CHECKPOINTS_6].concat())), 4, (5, None), LIMITS, 6);
-    // A program that takes checkpoints goes on with it.
+    // The current version continues the store and takes checkpoints of it.
     let disk = open_with(disk, AT_STOP).stop();
     check(open_with(disk, AT_STOP), 5, (3, None), LIMITS, 6);
 }
@@ -510,7 +515,7 @@ fn version_5_is_read() {
     let disk = planted(&FILES_5);
     check(open(disk.clone()), 4, (3, None), LIMITS, 5);
     check(open(planted(&[&FILES_5[..], &CHECKPOINTS_5].concat())), 4, (5, None), LIMITS, 5);
-    // A program that takes checkpoints goes on with it.
+    // The current version continues the store and takes checkpoints of it.
     let disk = open_with(disk, AT_STOP).stop();
     check(open_with(disk, AT_STOP), 5, (3, None), LIMITS, 5);
 }
@@ -520,7 +525,7 @@ fn version_4_is_read() {
     let disk = planted(&FILES_4);
     check(open(disk.clone()), 4, (3, None), LIMITS, 4);
     check(open(planted(&[&FILES_4[..], &CHECKPOINTS_4].concat())), 4, (5, None), LIMITS, 4);
-    // A program that takes checkpoints goes on with it.
+    // The current version continues the store and takes checkpoints of it.
     let disk = open_with(disk, AT_STOP).stop();
     check(open_with(disk, AT_STOP), 5, (3, None), LIMITS, 4);
 }
@@ -530,7 +535,7 @@ fn version_3_is_read() {
     let disk = planted(&FILES_3);
     check(open(disk.clone()), 4, (3, None), LIMITS, 3);
     check(open(planted(&[&FILES_3[..], &CHECKPOINTS_3].concat())), 4, (5, None), LIMITS, 3);
-    // A program that takes checkpoints goes on with it.
+    // The current version continues the store and takes checkpoints of it.
     let disk = open_with(disk, AT_STOP).stop();
     check(open_with(disk, AT_STOP), 5, (3, None), LIMITS, 3);
 }
@@ -540,7 +545,7 @@ fn version_2_is_read() {
     let disk = planted(&FILES_2);
     check(open(disk.clone()), 4, (3, None), NONE, 2);
     check(open(planted(&[&FILES_2[..], &CHECKPOINTS_2].concat())), 4, (5, None), NONE, 2);
-    // A program that takes checkpoints goes on with it.
+    // The current version continues the store and takes checkpoints of it.
     let disk = open_with(disk, AT_STOP).stop();
     check(open_with(disk, AT_STOP), 5, (3, None), NONE, 2);
 }
@@ -548,17 +553,19 @@ fn version_2_is_read() {
 #[test]
 fn version_1_is_read() {
     let disk = planted(&FILES_1);
-    // What lies in a marked range is suspected: version 1 did not say how a run ended.
+    // Marked entries become suspects, because version 1 did not record how a run ended.
     check(open(disk.clone()), 3, (3, Some(0)), NONE, 1);
     check(open(planted(&[&FILES_1[..], &CHECKPOINTS_1].concat())), 3, (3, Some(0)), NONE, 1);
-    // A program that takes checkpoints goes on with it.
+    // The current version continues the store and takes checkpoints of it.
     let disk = open_with(disk, AT_STOP).stop();
     assert!(disk.content(FileName::Checkpoint(Slot::A)).is_some());
     check(open_with(disk, AT_STOP), 4, (3, None), NONE, 1);
 }
 
-/// What the history leaves, seen by this start. `marked`: earlier deliveries and crashes of what lies in the marked range.
-/// `limits`: those of the second queue. `version`: that of the program that wrote it.
+/// Asserts that run number `run` recovers the state that [`history`] leaves.
+///
+/// `marked` is the expected delivery count and blame of the marked entry, `limits` are those of the second queue, and
+/// `version` is the format version that wrote the store.
 fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, version: u32) {
     let transactions = version >= 4;
     let mut handle = sim.handle(ShardId(0));
@@ -583,7 +590,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
     };
     let transactional = |these: Vec<Recovered>| these.into_iter().filter(|_| transactions);
     let mut expected = vec![
-        // Each start has reserved numbers, this one among them.
+        // Every startup, including this one, has reserved sequence numbers.
         queue(A, "orders", NONE, run * RESERVE),
         queue(B, "graveyard", limits, (run + 2) * RESERVE),
     ];
@@ -661,7 +668,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         let mut events = Vec::new();
         handle.poll(&mut events);
         let Some(Event::Loaded(loaded)) = events.pop() else { panic!("a load is answered") };
-        // What lies between them may come as well.
+        // The buffer may also contain the bytes between the bodies.
         let bodies = loaded.bodies.iter().map(|b| b.range.expect("it is whole"));
         let bodies = bodies.flat_map(|(at, length)| &loaded.buffer[at as usize..(at + length) as usize]);
         assert_eq!(bodies.copied().collect::<Vec<u8>>(), body.as_bytes());

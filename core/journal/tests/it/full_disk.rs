@@ -1,4 +1,5 @@
-//! A disk that stays full: acknowledgements, stops and starts go on, and freed space ends the shortage.
+//! Tests a disk that stays full: acknowledgements, shutdowns and restarts keep working, and freed space ends the
+//! shortage.
 
 use crate::small::{self, HEAD, QUEUE, SEGMENT};
 use bytes::Bytes;
@@ -98,7 +99,7 @@ impl Rig {
         self.sim.with_disk(|disk| disk.set_volume(VOLUME, bytes));
     }
 
-    /// Another process takes what is free now.
+    /// Lets another process take all the space that is currently free.
     fn fill_disk(&self) {
         self.set_foreign_bytes(VOLUME - self.sim.disk().bytes());
     }
@@ -130,7 +131,7 @@ fn the_reserve_outlasts_a_process_that_takes_every_free_byte() {
         (0..seed * 3).for_each(|_| rig.send(3_000));
         rig.wait(1);
         rig.set_foreign_bytes(u64::MAX);
-        // What was in flight.
+        // Messages that were already in flight still arrive.
         (0..7).for_each(|_| rig.send(3_000));
         for end in ENDS.repeat(3) {
             rig.churn(20 + seed);

@@ -1,4 +1,4 @@
-//! Long queues: what a start reads, what it recovers, and what a damaged page does.
+//! Tests long, paged queues: what recovery reads and returns, and the effect of a damaged page.
 
 use crate::small::{HEAD, QUEUE};
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
@@ -94,7 +94,7 @@ fn transacted(batch: &mut Batch, Range { start, end }: Range<u64>) {
     batch.push(Op::Decide(Box::new(Decide { xid, commit: true, numbers: vec![(QUEUE, numbers)], at_ms: 0 })));
 }
 
-/// The numbers of entries that a start lists and summarizes.
+/// Returns how many entries recovery lists individually, and how many it summarizes in pages.
 fn recovered(sim: &Sim) -> (u64, u64) {
     let mut found = Vec::new();
     while sim.handle(ShardId(0)).recover(100, &mut found) {}

@@ -1,4 +1,4 @@
-//! The table of what a start finds and decides: damage told from a torn tail, cuts, strangers' files.
+//! Tests recovery's decisions: telling damage from a torn tail, cuts, and files from other stores.
 
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Dir, FileName, JournalError, Options, Report};
@@ -8,7 +8,7 @@ use packhorse_store::{Batch, Event, Load, Op, RESERVE, Recovered, Store, Stored}
 const QUEUE: QueueId = QueueId(1);
 
 fn options() -> Options {
-    // The log alone is what is looked at here.
+    // These tests cover only the log, so take no checkpoints.
     Options { segment_bytes: 64 * 1024, spare_segments: 1, checkpoints: Checkpoints::never(), ..Options::new(1, 99) }
 }
 
@@ -24,7 +24,7 @@ fn body(sequence: u64) -> Vec<u8> {
     vec![sequence as u8 + 1; 2000]
 }
 
-/// Blocks 2 to 11: the queue, and an entry each, 0 to 9.
+/// Writes blocks 2 to 11, with one of the entries 0 to 9 in each. The first also creates the queue.
 fn ten_blocks(sim: &Sim) {
     let mut handle = sim.handle(ShardId(0));
     for sequence in 0..10 {
@@ -59,14 +59,14 @@ fn crashed() -> SimDisk {
     sim.disk().crash(CrashMode::Lose, 1)
 }
 
-/// The same, stopped in order.
+/// Like `crashed`, after a graceful shutdown.
 fn stopped() -> SimDisk {
     let (sim, _) = start(SimDisk::new(5)).unwrap();
     ten_blocks(&sim);
     sim.stop()
 }
 
-/// Where a block's header lies: by its magic and number, in the last place if there are several.
+/// Finds a block's header by its magic and number. If there are several, returns the last.
 fn block(disk: &SimDisk, number: u64) -> (FileName, usize) {
     let mut found = None;
     for name in disk.names().filter(|n| n.dir() == Dir::Journal) {
@@ -79,7 +79,7 @@ fn block(disk: &SimDisk, number: u64) -> (FileName, usize) {
     found.unwrap_or_else(|| panic!("there is no block {number}"))
 }
 
-/// Which entries are there, and which of their bodies read back.
+/// Returns the recovered entries, and those whose bodies read back.
 fn entries(sim: &Sim) -> (Vec<u64>, Vec<u64>) {
     let mut handle = sim.handle(ShardId(0));
     let mut out = Vec::new();
@@ -140,7 +140,7 @@ fn fs_63_a_damaged_body_costs_that_entry_only() {
 
 #[test]
 fn fs_63_damaged_metadata_of_a_confirmed_block_is_refused() {
-    // In the header, in the metadata behind it.
+    // Offsets in the header, and in the metadata that follows it.
     for offset in [0, 9, 50, 63, 64, 100] {
         let mut disk = crashed();
         let (name, at) = block(&disk, 5);
@@ -169,7 +169,7 @@ fn fs_63_one_flipped_bit_in_a_last_block_that_nothing_proves_loses_nothing() {
         let all: Vec<u64> = (0..10).collect();
         let readable = if in_body { without(9) } else { all.clone() };
         assert_eq!(entries(&sim), (all.clone(), readable.clone()), "bit {bit}");
-        // What was put right is right on the medium, and the next start finds nothing wrong.
+        // The repair is durable, so the next recovery finds nothing wrong.
         let (sim, report) = start(sim.disk().crash(CrashMode::Lose, 1)).unwrap();
         assert_eq!((report.messages, report.torn, report.mended.len()), (10, None, 0), "bit {bit}");
         assert_eq!(entries(&sim), (all, readable), "bit {bit}");
@@ -178,7 +178,7 @@ fn fs_63_one_flipped_bit_in_a_last_block_that_nothing_proves_loses_nothing() {
 
 #[test]
 fn fs_63_a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two_loses_nothing() {
-    // A first block of a segment: the start's own.
+    // The Start block is the first and only block of its segment.
     let (sim, _) = start(stopped()).unwrap();
     let mut disk = sim.disk().crash(CrashMode::Lose, 1);
     let (name, at) = block(&disk, 13);
@@ -187,10 +187,10 @@ fn fs_63_a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two
     let (sim, report) = start(disk).unwrap();
     assert_eq!((report.messages, report.mended), (10, vec![(name.to_string(), at as u64)]));
     assert_eq!(entries(&sim).1.len(), 10);
-    // Its segment is kept.
+    // The repaired segment is kept.
     let (_, report) = start(sim.disk().crash(CrashMode::Lose, 1)).unwrap();
     assert_eq!((report.messages, report.mended.len()), (10, 0));
-    // Two blocks of one flush time, neither of which knows of the other.
+    // Two blocks were flushed concurrently, so neither proves the other durable.
     let mut disk = two_at_once();
     let places = [block(&disk, 12), block(&disk, 13)];
     for (name, at) in places {
@@ -208,7 +208,7 @@ fn fs_63_a_last_block_that_nothing_proves_is_a_torn_tail() {
         let (name, at) = block(&disk, 11);
         disk.damage(name, at + offset, |bytes| bytes[..4].iter_mut().for_each(|byte| *byte ^= 0x5a));
         let (sim, report) = start(disk).unwrap();
-        // Without its header there is nothing to be seen of it.
+        // With a damaged header, the block cannot even be recognized as torn.
         let torn = if offset < 64 { None } else { Some((name.to_string(), at as u64)) };
         assert_eq!((report.messages, report.torn), (9, torn), "offset {offset}");
         assert_eq!(entries(&sim).0, (0..9).collect::<Vec<_>>());
@@ -217,7 +217,7 @@ fn fs_63_a_last_block_that_nothing_proves_is_a_torn_tail() {
 
 #[test]
 fn a_last_block_is_proved_by_the_empty_one_behind_it() {
-    // After a stop in order, and after a second without work.
+    // An empty block is written at a graceful shutdown, and after an idle second.
     let idle = || {
         let (sim, _) = start(SimDisk::new(5)).unwrap();
         ten_blocks(&sim);
@@ -259,7 +259,7 @@ fn what_an_earlier_start_has_read_is_confirmed() {
 
 #[test]
 fn what_a_start_has_cut_off_stays_void() {
-    // Block 11 is torn, a start cuts it off, and then it is whole again.
+    // Block 11 is torn, recovery cuts it off, and then its original bytes reappear.
     let mut disk = crashed();
     let (name, at) = block(&disk, 11);
     let whole = disk.content(name).unwrap().to_vec();
@@ -347,7 +347,7 @@ fn broker_time_goes_on_and_downtime_counts() {
     assert_eq!(sim.handle(ShardId(0)).started_at_ms(), 0);
     sim.advance(5_000_000);
     let disk = sim.stop();
-    // The empty block after the stop was written 5 s after the start, at wall time 1,005,000.
+    // The shutdown block was written 5 s after the start, at wall time 1,005,000.
     for (wall_ms, expected) in [(1_065_000, 65_000), (1_005_000, 5_000), (900_000, 5_000)] {
         let (sim, _) = start_at(disk.clone(), wall_ms).unwrap();
         assert_eq!(sim.handle(ShardId(0)).started_at_ms(), expected);
@@ -376,7 +376,7 @@ fn unused_segments_and_spares_are_used_again() {
         disk = sim.stop();
     }
     let files = disk.names().filter(|n| matches!(n.dir(), Dir::Journal | Dir::Pool)).count();
-    // Each start needs one segment; besides, one is ready and one spare.
+    // Each run needs one segment. In addition, one is prepared for use and one is a spare.
     assert!(files <= 21 + 3, "{files} files");
 }
 
@@ -420,7 +420,7 @@ fn fs_63_a_segment_cut_short_is_noticed_when_confirmed_blocks_are_missing() {
         let mut disk = whole.clone();
         let content = disk.content(name).unwrap()[..length].to_vec();
         disk.plant(name, Some(content));
-        // Nothing is left that could prove anything once all later blocks are gone: what is there must be a prefix.
+        // Once all later blocks are gone, nothing may be left to prove the loss. The result must then be a prefix.
         match start(disk) {
             Ok((sim, report)) => {
                 let (there, readable) = entries(&sim);

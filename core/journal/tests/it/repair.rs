@@ -1,4 +1,5 @@
-//! What salvage saves and reports for particular damage, what the scrub finds, and a sample of `cargo xtask corrupt`.
+//! Tests what salvage saves and reports for specific damage and what the scrub finds, and runs a sample of `cargo xtask
+//! corrupt`.
 
 use crate::small::{self, HEAD, QUEUE};
 use packhorse_journal::repair::{Findings, Inspection, begin_copy, finish_copy};
@@ -25,7 +26,7 @@ fn open(disk: SimDisk, checkpoints: Checkpoints) -> Sim {
     Sim::open_with(disk, &options, safeguards, Now::default(), UncleanExit::Kill).map_err(|(error, _)| error).unwrap().0
 }
 
-/// The entries that a start finds, with the names of their queues.
+/// Returns the entries that recovery finds, with the names of their queues.
 pub(crate) fn entries(disk: SimDisk) -> Vec<(String, RecoveredEntry)> {
     let (mut handle, mut all) = (open(disk, Checkpoints::never()).handle(ShardId(0)), Vec::new());
     while handle.recover(100, &mut all) {}
@@ -48,7 +49,7 @@ fn keys(disk: SimDisk) -> Vec<String> {
     entries(disk).iter().map(|(name, entry)| format!("{name} {}", entry.key.sequence)).collect()
 }
 
-/// Writes one block. The log begins with block 1, of the start.
+/// Writes one block. Block 1 of the log is the Start block.
 fn write(sim: &Sim, fill: impl FnOnce(&mut Batch)) {
     let mut batch = Batch::default();
     fill(&mut batch);

@@ -1,4 +1,5 @@
-//! Transactions seen from outside: what a branch in doubt needs is kept while segments come and go, and nothing longer.
+//! Black-box tests of transactions: the segments that an in-doubt branch needs are kept while others are recycled, and
+//! no longer than needed.
 
 use crate::small::{self, HEAD, QUEUE, options};
 use packhorse_journal::FileName;
@@ -13,7 +14,7 @@ fn started(disk: SimDisk) -> Sim {
     Sim::open(disk, &options(), Now { mono_us: 0, wall_ms: 1_000 }).unwrap_or_else(|(error, _)| panic!("{error}")).0
 }
 
-/// A store with a queue.
+/// Creates a store with one queue.
 fn new_store() -> Sim {
     let sim = started(SimDisk::new(1));
     submit(&sim, |batch| {
@@ -22,7 +23,7 @@ fn new_store() -> Sim {
     sim
 }
 
-/// A batch that is durable, and whatever goes on in the background then.
+/// Makes a batch durable, and lets the following background work run.
 fn submit(sim: &Sim, fill: impl FnOnce(&mut Batch)) {
     let mut batch = Batch::default();
     fill(&mut batch);
@@ -43,7 +44,7 @@ fn body(n: u64) -> Vec<u8> {
     (0..1500u64).map(|i| (i + n * 3) as u8).collect()
 }
 
-/// Entries of so many numbers come and go, segment after segment.
+/// Enqueues these sequence numbers and acknowledges each one's predecessor, which fills one segment after another.
 fn flow(sim: &Sim, numbers: std::ops::Range<u64>) {
     for sequence in numbers {
         submit(sim, |batch| {
@@ -71,7 +72,8 @@ fn go_ahead(sim: &Sim, number: u64, record: u32) {
     });
 }
 
-/// Entries 0 to 3, of which a branch removes two; it adds eight messages that went ahead in two records, and one more.
+/// Creates a store with entries 0 to 3 and an in-doubt branch. The branch removes two entries and adds nine messages,
+/// eight of them written ahead in two records.
 fn in_doubt() -> Sim {
     let sim = new_store();
     for sequence in 0..4 {
@@ -116,12 +118,12 @@ fn recovered(sim: &Sim) -> Vec<Recovered> {
     out
 }
 
-/// What a start tells but for the numbers of queues, which jump.
+/// Returns the recovered state without the queues, whose sequence numbers change at every startup.
 fn facts(sim: &Sim) -> Vec<Recovered> {
     recovered(sim).into_iter().filter(|thing| !matches!(thing, Recovered::Queue { .. })).collect()
 }
 
-/// Entries with their bodies.
+/// Loads all entries with their bodies.
 fn loaded(sim: &Sim) -> Vec<(u64, Vec<u8>)> {
     let mut handle = sim.handle(ShardId(0));
     handle.load(Load { queue: QUEUE, level: 4, from: 0, count: 10_000, bytes: u32::MAX });
@@ -136,7 +138,7 @@ fn loaded(sim: &Sim) -> Vec<(u64, Vec<u8>)> {
     whole.collect()
 }
 
-/// Segments that lie far behind the one in use: something in them is kept.
+/// Counts the segments far behind the active one, which remain only because they hold live data.
 fn kept(sim: &Sim) -> usize {
     let disk = sim.disk();
     let ids = disk.names().filter_map(|name| match name {
@@ -148,14 +150,14 @@ fn kept(sim: &Sim) -> usize {
     ids.into_iter().filter(|id| id + 8 < last).count()
 }
 
-/// What is left of the flow, its last entry.
+/// The sequence number of the last entry from `flow`, the only one that stays.
 const LAST: u64 = RESERVE / 2 + 159;
 
 #[test]
 fn fs_31_a_branch_in_doubt_is_whole_after_kills_during_recovery_and_segments_used_again() {
     let sim = in_doubt();
     let mut recycled = 0;
-    // Some more, and count what is used again.
+    // Add more traffic, and count the recycled segments.
     for n in 0..20 {
         let before = sim.disk().names().filter(|name| matches!(name, FileName::Pool(_))).count();
         flow(&sim, LAST + 1 + n * 8..LAST + 9 + n * 8);
@@ -176,7 +178,7 @@ fn fs_31_a_branch_in_doubt_is_whole_after_kills_during_recovery_and_segments_use
         }
         assert_eq!(facts(&started(disk.clone())), expected, "after a kill at {n}");
     }
-    // Committed: every body is there; rolled back: what was removed.
+    // A commit makes every added body loadable. A rollback returns the removed entries.
     let first = 50 * RESERVE;
     let sim = started(disk.clone());
     decide(&sim, true, first);
@@ -207,7 +209,7 @@ fn a_large_decision_is_taken_in_by_slices_and_nobody_sees_half_of_it() {
         let numbers = if commit { vec![(QUEUE, Numbers { first, count: 9 })] } else { Vec::new() };
         batch.push(Op::Decide(Box::new(Decide { xid: xid(1), commit, numbers, at_ms: 2 })));
         let decision = handle.submit(batch);
-        // What comes after it may rest on it.
+        // A later batch may depend on the decision.
         let mut batch = Batch::default();
         batch.require_flush();
         batch.acknowledge(QUEUE, if commit { first + 8 } else { 1 });
@@ -238,7 +240,7 @@ fn a_large_decision_is_taken_in_by_slices_and_nobody_sees_half_of_it() {
         let numbers: Vec<u64> = loaded.bodies.iter().map(|b| b.sequence).collect();
         let (back, added) = if commit { (2, 9) } else { (4, 0) };
         let mut expected: Vec<u64> = (4 - back..4).chain([LAST]).chain(first..first + added).collect();
-        // What the batch behind it acknowledges is gone or still there, whichever came first; but not more is missing.
+        // The entry that the later batch acknowledges may or may not be loaded, but no other entry may be missing.
         let gone = if commit { first + 8 } else { 1 };
         if !numbers.contains(&gone) {
             expected.retain(|n| *n != gone);
@@ -253,7 +255,7 @@ fn a_large_decision_is_taken_in_by_slices_and_nobody_sees_half_of_it() {
 fn segments_of_a_branch_are_kept_until_it_is_decided() {
     let sim = in_doubt();
     flow(&sim, LAST + 1..LAST + 100);
-    // What went ahead, twice, and the record; and the segment with the entries.
+    // Two segments hold the writes ahead, one the prepare record, and one the entries.
     assert_eq!(kept(&sim), 4);
     decide(&sim, false, 0);
     flow(&sim, LAST + 100..LAST + 200);
@@ -277,7 +279,7 @@ fn what_went_ahead_is_kept_until_it_is_given_up_or_a_start() {
         more(&sim);
     }
     assert_eq!(more(&sim), 2);
-    // A commit that names nothing of it.
+    // A commit without parts discards what transaction 1 wrote ahead.
     submit(&sim, |batch| {
         let (parts, token, xid) = (Vec::new(), None, None);
         batch.push(Op::Commit(Box::new(Commit { txn: txn(1), parts, token, xid, at_ms: 1 })));
@@ -296,7 +298,7 @@ fn transactions_rolled_back_again_and_again_take_no_room() {
     let files = |sim: &Sim| sim.disk().names().filter(|name| !matches!(name, FileName::Checkpoint(_))).count();
     let mut most = 0;
     for number in 0..60 {
-        // About four segments each.
+        // Each transaction writes about four segments.
         (0..20).for_each(|record| go_ahead(&sim, number, record));
         submit(&sim, |batch| batch.push(Op::TxDrop { txn: txn(number), queue: QUEUE }));
         most = most.max(files(&sim));
@@ -323,7 +325,8 @@ fn a_drop_frees_one_part_and_a_checkpoint_before_it_does_not_bring_it_back() {
         more(&sim);
     }
     assert_eq!(more(&sim), 2);
-    // Checkpoints tell both. Their drop is behind them, and not urgent; then the first goes on as if it began.
+    // The checkpoints hold both parts. The first is dropped after them, without a forced flush, and its transaction
+    // starts over.
     submit(&sim, |batch| batch.push(Op::TxDrop { txn: txn(1), queue: QUEUE }));
     go_ahead(&sim, 1, 0);
     let disk = sim.disk().crash(CrashMode::Lose, 1);
@@ -361,7 +364,7 @@ fn what_went_ahead_in_a_queue_goes_with_it() {
     assert!(kept(&sim) > 1);
     submit(&sim, |batch| {
         batch.push(Op::QueueDelete { id });
-        // What was on its way, and the rollback.
+        // A write ahead that was still in transit arrives, followed by the rollback.
         let ops = adds(batch, 32..36);
         batch.push(Op::TxOps(Box::new(TxOps { txn: txn(1), queue: id, record: 8, ops })));
         batch.push(Op::TxDrop { txn: txn(1), queue: id });

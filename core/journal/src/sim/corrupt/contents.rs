@@ -21,7 +21,7 @@ pub(super) struct Contents {
     pub(super) messages: BTreeMap<Key, (RecoveredEntry, Option<Bytes>)>,
     /// Facts that the loss of a message does not affect, in their `Debug` form.
     pub(super) facts: BTreeSet<String>,
-    /// Those that it does: branches, lanes and origins.
+    /// The facts that the loss of a message does affect: branches, lanes and origins.
     pub(super) dependent_facts: BTreeSet<String>,
 }
 

@@ -27,7 +27,7 @@ pub(super) fn inflict(disk: &mut SimDisk, other: &SimDisk, kind: &str, draw: &mu
 }
 
 fn pick(disk: &SimDisk, draw: &mut Draw, wanted: impl Fn(FileName) -> bool) -> Option<FileName> {
-    // Checkpoints and segments are what a start depends on.
+    // Favor checkpoints and segments, because recovery depends on them.
     let weight = |name| if matches!(name, FileName::Checkpoint(_) | FileName::Segment(_)) { 3 } else { 1 };
     let names = disk.names().filter(|name| wanted(*name) && disk.content(*name).is_some_and(|bytes| !bytes.is_empty()));
     let names: Vec<FileName> = names.flat_map(|name| std::iter::repeat_n(name, weight(name))).collect();

@@ -1,4 +1,4 @@
-//! Crash points of a salvage: the power goes before, during and after each operation on the target.
+//! Crash points of a salvage: cuts the power before, during and after each operation on the target.
 
 use super::contents::Contents;
 use super::{Original, damage, salvage_to};

@@ -1,7 +1,8 @@
-//! Backups and the scrub beside a workload. Both read slowly, so that segments are recycled and files deleted meanwhile.
+//! Runs backups and the scrub alongside a workload. Both read slowly, so that segments are recycled and files deleted
+//! meanwhile.
 //!
-//! A backup must restore the model of a prefix of the batches that has all those confirmed when it began. The scrub must
-//! find nothing.
+//! A backup must restore a prefix of the batches that includes all those confirmed when it began. The scrub must find
+//! no damage.
 
 use super::stores::{play, workload};
 use super::{Case, Player, Point, Tally};
@@ -14,7 +15,7 @@ use std::collections::VecDeque;
 struct Backup {
     files: VecDeque<SnapshotFile>,
     target: SimDisk,
-    /// Batches that were confirmed when it began.
+    /// The number of batches that were confirmed when the backup began.
     told: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Plays workloads to produce stores for the tests of damage, salvage and backups.
+//! Runs workloads to produce stores for the tests of damage, salvage and backups.
 
 use super::{EARLIER_TURNS, Player};
 use crate::sim::model::{Model, Stuff};
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// Every body that each entry has had. A key has several if its message was reinserted.
 pub(in crate::sim) type History = BTreeMap<EntryKey, Vec<Bytes>>;
 
-/// Of four numbers, two stand for any workload, one for a workload that compacts, and one for a mix of pages, large messages,
-/// branches and lanes.
+/// Selects workload number `n`. Of every four, two come from the full list, one compacts, and one mixes pages, large
+/// messages, branches and lanes.
 pub(in crate::sim) fn workload(n: u64) -> Workload {
     let all = workloads();
     let base = all[(n / 2) as usize % all.len()];
@@ -31,7 +31,7 @@ fn mixed(player: &mut Player, turn: u64) {
     (part.turn)(player, turn / PARTS.len() as u64);
 }
 
-/// Plays a workload until all is durable. `after_step` runs between disk operations.
+/// Runs a workload until all its batches are durable. `after_step` runs between disk operations.
 pub(super) fn play(workload: &Workload, seed: u64, after_step: &mut dyn FnMut(&Player)) -> (Player, History) {
     let mut history = History::new();
     let mut disk = SimDisk::new(seed);

@@ -1,4 +1,4 @@
-//! What operations of transactions mean.
+//! The model's semantics of transaction operations.
 
 use super::{Entry, Model, Stuff, same, stuff};
 use bytes::Bytes;
@@ -10,11 +10,12 @@ use packhorse_store::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// One operation.
+/// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Work {
     Add(u32, Head, Stuff),
-    /// With the numbers after a rollback, and what a commit makes of the entry if it does not remove it.
+    /// The sequence number, the delivery and attempt counts after a rollback, and the state with which a commit returns
+    /// the entry instead of removing it.
     Remove(Sequence, u32, u32, Option<Arc<Redelivery>>),
     Number(ProducerId, u64, u64),
     Id(DuplicateId),
@@ -32,15 +33,15 @@ pub(crate) struct Branch {
     pub(crate) decided: Option<Heuristic>,
 }
 
-/// Of all that is kept of transactions. Nothing is forgotten: the bounds are not reached here.
+/// The model's transaction state. Nothing expires, because the workloads stay below the limits.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Transactions {
-    /// What went ahead: records, and operations.
+    /// The parts written ahead, each with its record count and operations.
     pub(crate) ahead: BTreeMap<(TxnId, QueueId), (u32, Vec<Work>)>,
     pub(crate) branches: BTreeMap<Xid, Branch>,
-    /// In the order of their ends, whose times are the same.
+    /// Completed branches in time order and, for equal times, in order of completion.
     pub(crate) completed: Vec<(Xid, bool, u64)>,
-    /// The first number that was committed, all numbers, and the last time.
+    /// For each session: its first committed number, all committed numbers, and the time of its last commit.
     sessions: BTreeMap<ClientSession, (u64, BTreeSet<u64>, u64)>,
 }
 
@@ -187,7 +188,7 @@ impl Model {
         }
     }
 
-    /// Entries that are not volatile are left alone.
+    /// Applies a restart: drops what was written ahead, and the removals of volatile entries, which did not survive.
     pub(super) fn start_transactions(&mut self) {
         self.transactions.ahead.clear();
         for branch in self.transactions.branches.values_mut() {
@@ -202,7 +203,7 @@ impl Model {
         }
     }
 
-    /// In which way what a start told of transactions differs from this model.
+    /// Compares the recovered transaction state with this model, and describes the first difference.
     pub(super) fn transactions_differ(&self, told: &[Vec<Recovered>]) -> Option<String> {
         let (mut parts, mut branches) = (BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new(), BTreeMap::new());
         let (mut completed, mut sessions) = (Vec::new(), Vec::new());
@@ -277,7 +278,7 @@ impl Work {
     }
 }
 
-/// How many of them add or remove a message.
+/// Counts the operations that add or remove a message.
 pub(crate) fn messages(works: &[Work]) -> u64 {
     works.iter().filter(|work| !matches!(work, Work::Number(..) | Work::Id(_))).count() as u64
 }

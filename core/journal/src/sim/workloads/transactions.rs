@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 const SHARDS: u16 = 2;
 
-/// All of them. Checkpoints are taken between any two records, and segments are used again meanwhile.
+/// Returns the transaction workloads. They take checkpoints between any two records, and recycle segments meanwhile.
 pub(super) fn workloads(base: Workload) -> Vec<Workload> {
     let often = |every_bytes, slice_entries| super::Checkpoints { every_bytes, slice_entries, ..base.checkpoints };
     let base = Workload { shards: SHARDS, segment_bytes: 16 * 1024, turns: 26, ..base };
@@ -67,7 +67,7 @@ pub(super) fn workloads(base: Workload) -> Vec<Workload> {
     ]
 }
 
-/// Entries of a queue that nobody has: no branch holds them, no transaction is about to remove them.
+/// Returns the entries of a queue that no branch holds and no open transaction has settled.
 fn free(player: &Player, queue: QueueId) -> Vec<Sequence> {
     let state = player.state();
     let ahead = state.transactions.ahead.iter().filter(|((_, id), _)| *id == queue);
@@ -82,7 +82,7 @@ fn removed(works: &[Work]) -> impl Iterator<Item = Sequence> + '_ {
     })
 }
 
-/// How many numbers the messages that are added need.
+/// Returns how many sequence numbers the added messages need.
 fn indexes(works: &[Work]) -> u32 {
     let indexes = works.iter().filter_map(|work| match work {
         Work::Add(index, ..) => Some(index + 1),
@@ -91,7 +91,7 @@ fn indexes(works: &[Work]) -> u32 {
     indexes.max().unwrap_or(0)
 }
 
-/// What a transaction does in one step in a queue.
+/// The work of one transaction step in a queue: the messages to add, their size, and the entries to settle.
 #[derive(Clone, Copy)]
 struct Step {
     adds: u64,
@@ -99,7 +99,8 @@ struct Step {
     removes: u64,
 }
 
-/// What a commit makes of an entry, if it does not remove it: now and then it is on its way to the dead-letter queue then.
+/// Returns a random commit outcome for a settled entry: removed (`None`), returned, or leaving for the dead-letter
+/// queue.
 fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>> {
     let overlay = match player.below(6) {
         0 => None,
@@ -113,7 +114,7 @@ fn redelivery(player: &mut Player, sequence: Sequence) -> Option<Arc<Redelivery>
     Some(Arc::new(Redelivery { deliveries: 9, attempts: player.below(3) as u32, overlay }))
 }
 
-/// Operations from an index on.
+/// Generates the operations of a step. Added messages are indexed from `first`.
 fn ops(player: &mut Player, batch: &mut Batch, queue: QueueId, first: u32, step: Step) -> Vec<TxnOp> {
     let mut ops = Vec::new();
     for n in 0..step.adds as u32 {
@@ -137,7 +138,7 @@ fn ops(player: &mut Player, batch: &mut Batch, queue: QueueId, first: u32, step:
     ops
 }
 
-/// Some operations of a transaction go ahead, from the queue's shard.
+/// Writes operations of a transaction ahead, from the queue's shard.
 fn ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
     let before = player.state().transactions.ahead.get(&(txn, queue)).cloned().unwrap_or_default();
     let mut batch = Batch::default();
@@ -146,7 +147,8 @@ fn ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
     player.submit(queue.owner(SHARDS).0, batch);
 }
 
-/// All parts of a transaction that ends: what went ahead, and some more in some queues. Bodies are in the batch.
+/// Builds the parts of a commit or prepare: what was written ahead, plus new operations in the queues `more`. Their
+/// bodies go into `batch`.
 fn parts(
     player: &mut Player,
     batch: &mut Batch,
@@ -167,7 +169,7 @@ fn parts(
         });
         let (ops_ahead, bytes) = (messages(&before), bytes.sum());
         let ops = if more.contains(&queue) { ops(player, batch, queue, indexes(&before), step) } else { Vec::new() };
-        // Now and then there is a message that is not persistent.
+        // Occasionally count an extra, non-persistent message.
         let added = ops.iter().filter(|op| matches!(op, TxnOp::Enqueue { .. })).count() as u32;
         let count = indexes(&before) + added + u32::from(player.below(4) == 0);
         let numbers = (commit && count > 0).then(|| numbers(player, queue, count));
@@ -208,7 +210,7 @@ fn xid(txn: TxnId) -> Xid {
 fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
     let mut batch = Batch::default();
     let parts = parts(player, &mut batch, txn, more, step, false);
-    // A name that was used before comes again.
+    // Occasionally reuse the xid of a completed branch.
     let again = over(player);
     let xid = again.filter(|_| player.below(6) == 0).unwrap_or_else(|| xid(txn));
     let (client, wall_ms) = (format!("client {turn}").into(), turn as i64 - 20);
@@ -216,7 +218,7 @@ fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: 
     player.submit(0, batch);
 }
 
-/// A completed branch that is remembered, and whose name is free.
+/// Returns the xid of a remembered, completed branch that can be reused.
 fn over(player: &Player) -> Option<Xid> {
     let known = &player.state().transactions;
     let mut over = known.completed.iter().map(|(xid, ..)| xid).filter(|xid| !known.branches.contains_key(xid));
@@ -242,7 +244,7 @@ pub(super) fn decide(player: &mut Player, xid: Xid, branch: &Branch, commit: boo
     player.submit(0, batch);
 }
 
-/// Two queues, one of each shard.
+/// Returns one queue from each of the two shards.
 fn queues(player: &mut Player) -> [QueueId; 2] {
     [0, 1].map(|shard| {
         let mut batch = Batch::default();
@@ -252,7 +254,7 @@ fn queues(player: &mut Player) -> [QueueId; 2] {
     })
 }
 
-/// Traffic without transactions, of which little stays.
+/// Generates non-transactional traffic, most of which is acknowledged.
 fn traffic(player: &mut Player, queues: &[QueueId], bytes: usize) {
     for queue in queues {
         let mut batch = Batch::default();
@@ -268,7 +270,7 @@ fn traffic(player: &mut Player, queues: &[QueueId], bytes: usize) {
     }
 }
 
-/// A transaction with work ahead, or a new one.
+/// Returns a transaction that has written ahead, or a new one.
 fn some_open(player: &mut Player) -> TxnId {
     let open: BTreeSet<TxnId> = player.state().transactions.ahead.keys().map(|(txn, _)| *txn).collect();
     match open.len() as u64 {
@@ -289,7 +291,7 @@ fn local_commits(player: &mut Player, turn: u64) {
     }
 }
 
-/// Operations go ahead, much happens, and then they are committed, prepared, given up or forgotten.
+/// Operations are written ahead amid other traffic, and are then committed, prepared, discarded or left open.
 fn work_ahead(player: &mut Player, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
@@ -326,8 +328,8 @@ fn work_ahead(player: &mut Player, turn: u64) {
     }
 }
 
-/// Transactions of which much goes ahead are rolled back, in each queue by its shard, at once or later; some begin again, or go on in
-/// the other queue.
+/// Transactions write much ahead and are rolled back, by each queue's shard, at once or later. Some start over, or
+/// continue in the other queue.
 fn rolled_back(player: &mut Player, turn: u64) {
     let both = queues(player);
     let txn = some_open(player);
@@ -355,7 +357,7 @@ fn drop_ahead(player: &mut Player, txn: TxnId, queue: QueueId) {
     player.submit(queue.owner(SHARDS).0, batch);
 }
 
-/// Branches stay in doubt for some turns while much happens.
+/// Branches stay in doubt for several turns amid other traffic.
 fn branches(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 900);
@@ -391,7 +393,7 @@ pub(super) fn linger(player: &mut Player, turn: u64) {
     }
 }
 
-/// What is removed is marked before and after, held, and comes back.
+/// Branches hold entries that are marked before and after the prepare, and mostly return them by rolling back.
 fn held_and_back(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 600);
@@ -417,7 +419,7 @@ fn held_and_back(player: &mut Player, turn: u64) {
     }
 }
 
-/// Operators decide branches, whole or a part, and forget them.
+/// Operators decide whole branches or single parts, and forget them.
 fn operators_decide(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 500);
@@ -454,7 +456,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
     }
 }
 
-/// All that there is, with queues that come and go.
+/// Mixes all kinds of transaction turns, while queues are created and deleted.
 fn all_kinds(player: &mut Player, turn: u64) {
     match player.below(6) {
         5 => rolled_back(player, turn),
@@ -475,7 +477,7 @@ fn all_kinds(player: &mut Player, turn: u64) {
     player.submit(shard, batch);
 }
 
-/// Large messages, ahead, in branches and in commits.
+/// Large messages that are written ahead and then prepared or committed.
 fn large_ones(player: &mut Player, turn: u64) {
     let both = queues(player);
     traffic(player, &both, 1200);

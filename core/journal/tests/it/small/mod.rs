@@ -1,4 +1,4 @@
-//! A store with small segments and frequent checkpoints, and one queue in it.
+//! Test settings for a store with small segments, frequent checkpoints and one queue.
 
 use packhorse_journal::{Checkpoints, Options};
 use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueName, QueueSettings};
@@ -18,7 +18,7 @@ pub(crate) const HEAD: Head = Head {
 pub(crate) fn options() -> Options {
     let checkpoints =
         Checkpoints { every_bytes: 40 * 1024, at_stop: false, slice_entries: 7, ..Checkpoints::default() };
-    // So few that what branches do is taken in by several slices.
+    // Use tiny slices, so that the index applies a branch's operations in several.
     Options { segment_bytes: SEGMENT, spare_segments: 1, checkpoints, slice_operations: 2, ..Options::new(1, 31) }
 }
 
