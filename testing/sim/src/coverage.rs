@@ -1,14 +1,14 @@
-//! Which transitions of entries happened while which faults lasted: counted by `core/queue` itself under its feature `coverage`, which no
-//! release has, and credited here to the faults of the moment.
+//! Attributes entry transitions to the faults that were active when they occurred. `core/queue` counts the transitions
+//! under its `coverage` feature, which release builds do not enable.
 //!
-//! The counts are the process's: one world at a time.
+//! The counters are global to the process, so only one world can be measured at a time.
 
 use crate::fault::Kind;
 #[cfg(feature = "coverage")]
 use packhorse_queue::coverage::counts;
 use packhorse_queue::entry::{Event, State};
 
-/// Pairs of a state and an event.
+/// Number of (state, event) pairs.
 pub(crate) const CELLS: usize = State::ALL.len() * Event::VARIANTS.len();
 
 type Counts = [u64; CELLS];
@@ -18,29 +18,30 @@ fn counts() -> Counts {
     [0; CELLS]
 }
 
-/// What one world, or many, have covered.
+/// The entry transitions of a run, counted per kind of fault.
 #[derive(Clone, Debug)]
 pub struct Coverage {
-    /// By kind of fault, the last without any: transitions by state and event.
+    /// Transition counts, indexed by kind of fault and then by (state, event) pair. The last row is for times without a
+    /// fault.
     pub(crate) cells: Vec<[u64; CELLS]>,
     lasting: [u32; Kind::COUNT],
     seen: Counts,
 }
 
 impl Coverage {
-    /// From now on.
+    /// Starts measuring from the current values of the counters.
     pub(crate) fn begin() -> Coverage {
         Coverage { cells: vec![[0; CELLS]; Kind::COUNT + 1], lasting: [0; Kind::COUNT], seen: counts() }
     }
 
-    /// A fault begins or is over.
+    /// Records the start or the end of a fault.
     pub(crate) fn change(&mut self, kind: Kind, start: bool) {
         self.credit();
         let lasting = &mut self.lasting[kind as usize];
         *lasting = if start { *lasting + 1 } else { lasting.saturating_sub(1) };
     }
 
-    /// Credits what has happened since the last time.
+    /// Attributes the transitions since the previous call to the faults that are active.
     pub(crate) fn credit(&mut self) {
         let now = counts();
         let mut none = true;

@@ -1,6 +1,6 @@
-//! Looks into a disk's journal and flips bits there: in what was never confirmed, in bodies, in headers of confirmed blocks.
+//! Corrupts the journal on a simulated disk: unconfirmed blocks, message bodies, and the headers of confirmed blocks.
 //!
-//! Knows as much of the format as a forensic tool would: `docs/formats/journal.md`.
+//! Like a forensic tool, this module parses the files itself, following `docs/formats/journal.md`.
 
 use crate::draw::Draw;
 use crate::message::find_bodies;
@@ -11,13 +11,13 @@ use packhorse_journal::sim::SimDisk;
 
 const UNIT: usize = 4096;
 const HEADER: usize = 64;
-/// Where a segment's salt stands.
+/// Offset of the salt in a segment's header.
 const SALT: usize = 36;
 
 /// No protocol stores more on either side of a body of the workload.
 const MAX_FIELDS_BYTES: usize = 400;
 
-/// A block as it stands in a segment.
+/// The position and header fields of a block in a segment file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Block {
     name: FileName,
@@ -25,7 +25,7 @@ pub(crate) struct Block {
     length: usize,
     meta: usize,
     pub(crate) number: u64,
-    /// The highest block that it knows to be safe.
+    /// The highest block number that was durable when this block was written.
     pub(crate) durable: u64,
 }
 
@@ -37,7 +37,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// The blocks of all segments, by number.
+/// Returns the blocks of all segments, sorted by number.
 pub(crate) fn blocks(disk: &SimDisk) -> Vec<Block> {
     let mut all = Vec::new();
     let names: Vec<FileName> = disk.names().filter(|name| matches!(name, FileName::Segment(_))).collect();
@@ -53,10 +53,10 @@ pub(crate) fn blocks(disk: &SimDisk) -> Vec<Block> {
         while offset + HEADER <= bytes.len() {
             let block = &bytes[offset..];
             let (number, length) = (u64_at(block, 8), u32_at(block, 40) as usize);
-            // What is left of an earlier use of the file is of another run, or counts otherwise.
+            // Leftovers from an earlier use of the file have another run number, or a block number out of sequence.
             let fits =
                 block.starts_with(b"phBK") && u32_at(block, 4) == run && length >= HEADER && length <= block.len();
-            // A header that was flipped before says nothing that is true.
+            // A header that was corrupted earlier cannot be trusted.
             let whole = crc32c::crc32c_append(salt, &block[..HEADER - 4]) == u32_at(block, HEADER - 4);
             if !fits || !whole || number < first || next.is_some_and(|next| next != number) {
                 break;
@@ -71,7 +71,7 @@ pub(crate) fn blocks(disk: &SimDisk) -> Vec<Block> {
     all
 }
 
-/// The highest block that another one knows to be safe.
+/// Returns the highest block number that a later block records as durable.
 pub(crate) fn proven(blocks: &[Block]) -> u64 {
     blocks.iter().map(|block| block.durable).max().unwrap_or(0)
 }
@@ -80,13 +80,15 @@ fn flip(disk: &mut SimDisk, name: FileName, offset: usize, bit: u8) {
     disk.damage(name, offset, |bytes| bytes[0] ^= 1 << bit);
 }
 
-/// Removes the record of completed flushes. A real write tears only before its flush ends, so `HEAD` never names a torn block.
+/// Removes the record of completed flushes. A real write tears only before its flush ends, so `HEAD` never names a torn
+/// block.
 pub(crate) fn forget_flushes(disk: &mut SimDisk) {
     disk.plant(FileName::Head, None);
 }
 
-/// Damages a block above `durable`, the last one that anybody was told of: one bit, or some bytes of a sector. Answers whose bodies it
-/// hit, for a block with one wrong bit is whole, and so are transactions in it, but for that body. None: there is no such block.
+/// Corrupts one bit, or some bytes of one sector, in a block above `durable`, the last block reported as durable.
+/// Returns the messages whose bodies were hit, or `None` if there is no such block. Recovery keeps a block with one
+/// wrong bit, including its transactions, and loses only the body that was hit.
 pub(crate) fn flip_tail(disk: &mut SimDisk, durable: u64, one_bit: bool, draw: &mut Draw) -> Option<Vec<MessageId>> {
     let tail: Vec<Block> = blocks(disk).into_iter().filter(|block| block.number > durable).collect();
     if tail.is_empty() {
@@ -141,10 +143,11 @@ fn with_fields(
     bodies
 }
 
-/// Loses the end of the last block, from any of its units on, if it is above `durable`. False: it is not.
+/// Zeroes the last block from a random 4 KiB boundary on, like a torn write. Returns false and does nothing if that
+/// block is not above `durable`.
 pub(crate) fn tear_tail(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> bool {
     let Some(block) = blocks(disk).pop().filter(|block| block.number > durable) else { return false };
-    // Before its last byte, so that something is missing.
+    // The tear starts no later than the last byte, so that some data is always lost.
     let from = draw.below(block.length) / UNIT * UNIT;
     let most = block.length - from;
     disk.write_back(block.name);
@@ -152,7 +155,7 @@ pub(crate) fn tear_tail(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> bo
     true
 }
 
-/// Hurts the file of a large message, if there is one: a bit is flipped, or it is cut, or it is gone; answers whose.
+/// Flips a bit in the file of a random large message, or truncates or deletes that file. Returns the message's id.
 fn hurt_large(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     let files: Vec<FileName> = disk.names().filter(|name| matches!(name, FileName::Large(_))).collect();
     if files.is_empty() {
@@ -162,10 +165,10 @@ fn hurt_large(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     let mut whose = Vec::new();
     bodies_in(disk, name, 0, 0, &mut whose);
     let content = disk.content(name)?.to_vec();
-    // One that is still being written has no body yet, or is refused as not whole: nobody was told of it.
+    // A file that is still being written has no complete body. Its message is unconfirmed, so it is left alone.
     let id = *whose.first()?;
     match draw.range(0, 2) {
-        // Behind the header and the sum of the first unit: those of a file are not looked at.
+        // Skip the 80 bytes that hold the file header and the checksum of the first unit.
         0 => flip(disk, name, 80 + draw.below(content.len() - 80), draw.range(0, 7) as u8),
         1 => disk.plant(name, Some(content[..draw.below(content.len())].to_vec())),
         _ => disk.plant(name, None),
@@ -173,7 +176,8 @@ fn hurt_large(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     Some(id)
 }
 
-/// Flips a bit in the body of a message in a block that is proven safe, or hurts the file of a large one; answers whose.
+/// Damages the file of a large message or, if there is none, flips a bit in a body in a block that is proven durable.
+/// Returns the id of the damaged message.
 pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     if let Some(id) = hurt_large(disk, draw) {
         return Some(id);
@@ -181,7 +185,7 @@ pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId
     let all = blocks(disk);
     let safe = proven(&all);
     let mut bodies: Vec<(FileName, usize, usize, MessageId)> = Vec::new();
-    // The newest ones are the likeliest to be waited for.
+    // Prefer the newest blocks, whose messages are the most likely to be still queued.
     for block in all.iter().rev().filter(|block| block.number <= safe) {
         let content = block.offset + HEADER + block.meta;
         let end = block.offset + block.length;
@@ -203,12 +207,12 @@ pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId
     Some(id)
 }
 
-/// A bit that was flipped in a header or in metadata. It may lie where no start looks for a while: a block that a checkpoint covers
-/// is read when messages are in its segment.
+/// A bit that was flipped in a block's header or metadata. Several starts may miss it, because a block that a
+/// checkpoint covers is read only if its segment holds messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flipped {
     name: FileName,
-    /// Of the segment in this use of the file.
+    /// The segment's salt, which changes when the file is reused.
     salt: u32,
     offset: usize,
     was: u8,
@@ -216,7 +220,8 @@ pub(crate) struct Flipped {
 }
 
 impl Flipped {
-    /// Brings the byte back, as an operator does who has a copy of the file. False: it is not there as it was flipped.
+    /// Restores the byte, like an operator who has a backup of the file. Returns false if the flipped byte no longer
+    /// exists.
     pub(crate) fn undo(self, disk: &mut SimDisk) -> bool {
         let there = disk.content(self.name).is_some_and(|content| {
             content.get(self.offset) == Some(&(self.was ^ (1 << self.bit))) && u32_at(content, SALT) == self.salt
@@ -228,8 +233,9 @@ impl Flipped {
     }
 }
 
-/// Flips a bit in the header or the metadata of a block up to `durable`, the last one that anybody was told of. False: there is none.
-/// One that a later block proves is damage; the last one may be put right, but is never given up.
+/// Flips a bit in the header or metadata of a block at or below `durable`, the last block reported as durable. Returns
+/// `None` if there is no such block. Recovery must report the damage if a later block proves that the block was
+/// durable. It may repair the last block, but must never discard it.
 pub(crate) fn flip_header(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> Option<Flipped> {
     let all = blocks(disk);
     let confirmed: Vec<&Block> = all.iter().rev().filter(|block| block.number <= durable).take(4).collect();
@@ -245,12 +251,12 @@ pub(crate) fn flip_header(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> 
     Some(flipped)
 }
 
-/// Whose bodies lie in a part of a file.
+/// Appends to `out` the ids of the messages whose bodies lie in a byte range of a file.
 pub(crate) fn bodies_in(disk: &SimDisk, name: FileName, offset: u64, length: u32, out: &mut Vec<MessageId>) {
     let Some(bytes) = disk.content(name) else { return };
     let from = (offset as usize).min(bytes.len());
     let to = (from + length as usize).min(bytes.len());
-    // A large message's file holds one body, wherever it is hurt.
+    // A large message's file holds one body, so damage anywhere in the file affects that message.
     let part = if matches!(name, FileName::Large(_)) { bytes } else { &bytes[from..to] };
     find_bodies(part, |_, _, id| out.push(id));
     out.extend(find_published(part).map(|(.., id)| id));
@@ -260,7 +266,7 @@ pub(crate) fn bodies_in(disk: &SimDisk, name: FileName, offset: u64, length: u32
 mod tests {
     use super::*;
 
-    /// A segment with blocks of these numbers, a unit each.
+    /// Builds a segment with one 4 KiB block for each of `numbers`.
     fn segment(numbers: &[u64]) -> Vec<u8> {
         let (salt, run) = (77u32, 3u32);
         let mut bytes = vec![0; UNIT];

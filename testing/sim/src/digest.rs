@@ -1,6 +1,6 @@
-//! What a run looked like, in one number: everything that crossed a stream, with its time, and every history.
+//! The fingerprint of a run: a hash of all bytes that crossed a stream, their times, and all histories.
 
-/// A digest in the making.
+/// An incremental, non-cryptographic hash.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Digest(u64);
 

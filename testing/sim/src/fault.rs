@@ -1,4 +1,4 @@
-//! The kinds of faults, each with its name. What each does is in `world/trouble.rs`.
+//! The kinds of fault, their names and their weights. `world/faults.rs` injects them.
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -6,45 +6,46 @@
 pub enum Kind {
     /// A connection is slow for a while.
     Delay,
-    /// A connection is cut; what is under way is lost.
+    /// A connection is cut, and the bytes in transit are lost.
     Cut,
-    /// A client is gone without a word, and comes back on a new connection.
+    /// A client vanishes without closing its connection, and then reconnects.
     HalfOpenClient,
-    /// The broker's end of a connection is gone without a word.
+    /// The broker loses its end of a connection, and the peer is not notified.
     HalfOpenBroker,
-    /// Bytes come one by one.
+    /// Bytes arrive one at a time.
     OneByte,
     /// Nothing reaches the broker for a while.
     HoleToBroker,
     /// Nothing reaches the client for a while.
     HoleToClient,
-    /// A client gives up its connection, which still brings to the broker what was under way while the new one works.
+    /// A client abandons its connection and reconnects. The old connection still delivers the bytes that were in
+    /// transit to the broker.
     OldAlive,
-    /// The wall clock is set by a second.
+    /// The wall clock jumps forward or back by a second.
     ClockSecond,
-    /// … by an hour.
+    /// The wall clock jumps forward or back by an hour.
     ClockHour,
-    /// … by ten years.
+    /// The wall clock jumps forward or back by ten years.
     ClockDecade,
     /// The wall clock runs at another speed for a while.
     ClockSkew,
     /// The wall clock is set back while the broker is down.
     ClockBackAtRestart,
-    /// kill -9: the page cache stays.
+    /// `kill -9`: the page cache survives.
     Kill,
-    /// Power loss: nothing unsynced is kept.
+    /// Power loss that discards all unsynced writes.
     PowerLost,
-    /// Power loss: sectors of 512 bytes are kept or lost.
+    /// Power loss that keeps or discards each unsynced 512-byte sector independently.
     PowerTorn512,
-    /// … of 4096 bytes.
+    /// Power loss that keeps or discards each unsynced 4096-byte sector independently.
     PowerTorn4096,
-    /// Power loss: unsynced writes are kept or lost as a whole, in any order.
+    /// Power loss that keeps or discards each unsynced write as a whole, regardless of order.
     PowerReordered,
-    /// The power goes again in the middle of the start that follows.
+    /// Power loss, followed by another one during recovery.
     PowerInRecovery,
-    /// Stopped in order, and started.
+    /// A graceful shutdown and a restart.
     Stop,
-    /// The process stands still (SIGSTOP), and goes on.
+    /// The process is suspended (`SIGSTOP`) and later resumed.
     Pause,
     /// A read of the disk fails.
     ReadError,
@@ -54,9 +55,9 @@ pub enum Kind {
     SyncError,
     /// A rename fails.
     RenameError,
-    /// A file cannot be made.
+    /// Creating a file fails.
     CreateError,
-    /// Every operation fails until the disk is replaced, which holds what was safe.
+    /// Every operation fails until the disk is replaced. The replacement holds the data that was durable.
     DiskBroken,
     /// The disk is full for a while.
     DiskFull,
@@ -72,14 +73,14 @@ pub enum Kind {
     FlipBody,
     /// Bits flip in the header of a confirmed block.
     FlipHeader,
-    /// Eight or more orderly restarts in a row, while a backlog waits for one slow consumer.
+    /// Eight or more graceful restarts in a row, while a backlog waits for one slow consumer.
     Restarts,
     /// A kill, and a start that takes much longer than usual.
     SlowStart,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds, in the order of their discriminants.
     pub const ALL: [Kind; 36] = [
         Kind::Delay,
         Kind::Cut,
@@ -119,10 +120,10 @@ impl Kind {
         Kind::SlowStart,
     ];
 
-    /// How many there are.
+    /// The number of kinds.
     pub const COUNT: usize = Kind::ALL.len();
 
-    /// Its name in tables and histories.
+    /// Returns the name used in tables and histories.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Delay => "delay",
@@ -164,7 +165,7 @@ impl Kind {
         }
     }
 
-    /// Whether it waits for an operation of the disk, or for something to damage, and may find none.
+    /// Returns whether the fault needs a matching disk operation or data to damage, and so may never hit.
     pub(crate) fn waits(self) -> bool {
         matches!(
             self,
@@ -186,19 +187,19 @@ impl Kind {
         self.name().starts_with("clock")
     }
 
-    /// The kind of this name.
+    /// Returns the kind with this name.
     pub fn named(name: &str) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// How often it is drawn, beside the others.
+    /// Returns the relative probability that a plan draws this kind.
     pub(crate) fn weight(self) -> u64 {
         match self {
-            // Cheap, and common outside.
+            // These are cheap to simulate and common in production.
             Kind::Delay | Kind::Cut | Kind::OneByte | Kind::Pause | Kind::DiskSlow | Kind::DiskStalled => 4,
             // These wait for an operation that is rare.
             Kind::RenameError | Kind::CreateError | Kind::ReadError | Kind::WriteError | Kind::DiskFull => 5,
-            // Each takes a large part of a world.
+            // A series of restarts takes up a large part of a run.
             Kind::Restarts => 1,
             _ => 3,
         }

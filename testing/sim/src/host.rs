@@ -1,5 +1,5 @@
-//! A machine with a broker's process on it: its disk, its wall clock, its life from a start to an end. The process is the product's own
-//! `Node` over the product's own journal; what is replaced is what `shell/` does: sockets, files, threads, clocks.
+//! A simulated machine with its disk, its wall clock and its broker process. The process runs the real `Node` on the
+//! real journal. Only the services of `shell/` are simulated: sockets, files, threads and clocks.
 
 use crate::books::host_name;
 use crate::client::IDLE_MS;
@@ -13,16 +13,16 @@ use packhorse_model::{AddressRule, ConnectionId, Now, QueueName, Seed, ShardId};
 use packhorse_store::{Store, UncleanExit};
 use std::rc::Rc;
 
-/// Wall time at the start: 2026-01-01.
+/// Wall time at the start of a run: 2026-01-01.
 const WALL_MS: i64 = 1_767_225_600_000;
 
 /// The settings of a broker that matter to its peers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeSetup {
-    /// Its bridges and cluster.
+    /// The broker's bridges and cluster membership.
     pub network: NetworkOptions,
-    /// The largest message that it takes.
+    /// Size of the largest message that the broker accepts.
     pub max_message_bytes: u64,
     /// Whether links create missing queues.
     pub auto_create: bool,
@@ -41,7 +41,7 @@ impl Default for NodeSetup {
     }
 }
 
-/// How a broker is set up.
+/// The configuration of a simulated broker.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) shards: u16,
@@ -51,26 +51,26 @@ pub(crate) struct Setup {
     pub(crate) checkpoint_us: u64,
     pub(crate) memory_bytes: u64,
     pub(crate) output_bytes: usize,
-    /// Attempts that a message gets.
+    /// Maximum delivery attempts per message.
     pub(crate) delivery_limit: u32,
-    /// For bodies that wait in transactions.
+    /// Memory limit for message bodies in open transactions.
     pub(crate) transaction_bytes: u64,
-    /// Mail between its shards takes its time, as between threads; otherwise it is there at once.
+    /// Whether mail between shards is delayed, as it is between threads. Otherwise it arrives immediately.
     pub(crate) slow_mail: bool,
     /// Kills and power cuts count against the messages in flight, as panics do.
     pub(crate) kills_are_crashes: bool,
-    /// Replaces the usual window of resident entries.
+    /// Overrides the default window of resident entries.
     pub(crate) window: Option<packhorse_broker::Window>,
-    /// Until then it reaches no other broker, and none reaches it.
+    /// The broker cannot connect to other brokers, nor they to it, before this time.
     pub(crate) joins_at_us: u64,
-    /// Names of its queues.
+    /// Names of the queues that the workload uses.
     pub(crate) queues: Vec<String>,
     pub(crate) node: NodeSetup,
 }
 
 impl Setup {
     pub(crate) fn draw(draw: &mut Draw, shards: u16) -> Setup {
-        // Small, so that segments fill, checkpoints are taken, bodies leave memory within a world.
+        // The sizes are small so that even a short run fills segments, takes checkpoints and evicts bodies from memory.
         Setup {
             shards,
             segment_bytes: [128 << 10, 256 << 10, 512 << 10][draw.below(3)],
@@ -120,70 +120,71 @@ impl Setup {
             segment_bytes: self.segment_bytes,
             spare_segments: self.spare_segments,
             checkpoints,
-            // So few that the larger transactions are taken in by several slices.
+            // Low enough that the larger transactions take several slices to apply.
             slice_operations: 3,
             ..Options::new(self.shards, seed)
         }
     }
 }
 
-/// A process from its start to its end.
+/// One run of the broker process, from its start to its exit.
 pub(crate) struct Life {
     pub(crate) node: Node<SeamStore>,
     pub(crate) sim: Sim,
     boot_us: u64,
-    /// The next turn, if one is wanted.
+    /// Time of the next scheduled turn.
     pub(crate) turn_at: Option<u64>,
-    /// The disk's next word, as the world expects it.
+    /// Time of the next scheduled disk event.
     pub(crate) disk_at: Option<u64>,
-    /// Streams with something to hand in.
+    /// Streams with input for the next turn.
     pub(crate) ready: Vec<usize>,
-    /// Commands to hand in: to which shard, their numbers.
+    /// Admin commands for the next turn, each with its target shard and request id.
     pub(crate) commands: Vec<(ShardId, u64, Command)>,
-    /// Failed connection attempts and login verdicts to hand in.
+    /// Failed connection attempts and login verdicts for the next turn.
     pub(crate) shell_inputs: Vec<(ShardId, Input<'static>)>,
-    /// Streams that a client made room on while the process stood still.
+    /// Streams that became writable while the process was suspended.
     pub(crate) unwritten: Vec<usize>,
-    /// Shards that have said that they have stopped; `None`: nobody asked.
+    /// Number of shards that have stopped, or `None` if no shutdown was requested.
     pub(crate) stopping: Option<u16>,
-    /// It stands still.
+    /// Whether the process is suspended.
     pub(crate) paused: bool,
 }
 
-/// How long the steps of a start take, in milliseconds. They end at the time of the start.
+/// Durations of the phases of a start, in milliseconds. The last phase ends at the scheduled start time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Startup {
-    /// From the beginning of the process until it opens the store.
+    /// Time from the launch of the process until it opens the store.
     pub(crate) launch_ms: u64,
-    /// From then until the shards run.
+    /// Time from opening the store until the shards run.
     pub(crate) recovery_ms: u64,
 }
 
-/// A machine.
+/// A machine that runs one broker. Its disk and wall clock outlive the broker's processes.
 pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) setup: Setup,
     seed: u64,
-    /// While no process has it.
+    /// The disk, while no process is running. A running process owns it.
     pub(crate) disk: Option<SimDisk>,
     pub(crate) life: Option<Life>,
-    /// Starts so far.
+    /// Number of start attempts so far.
     pub(crate) starts: u32,
-    /// Segments that compaction emptied in earlier lives.
+    /// Segments that compaction emptied in earlier processes.
     compacted: u64,
     wall_offset_ms: i64,
-    /// When the process is started again.
+    /// Time of the next scheduled start.
     pub(crate) starts_at: Option<u64>,
     pub(crate) startup: Startup,
-    /// During a run of restarts: the only consumer that may connect, so that a backlog waits.
+    /// During a series of restarts, the only consumer that may connect, so that a backlog builds up.
     pub(crate) sole_consumer: Option<usize>,
-    /// Troubles of the disk that have struck since the last start that went well.
+    /// Ids of the disk faults that have triggered since the last successful start.
     pub(crate) ill: Vec<u64>,
-    /// Reads that have failed: one that fails is tried once more, and then nobody gets what it was to bring.
+    /// File ranges whose read has failed. The broker retries a read once; after a second failure the bodies in that
+    /// range count as damaged.
     pub(crate) unread: std::collections::BTreeSet<(packhorse_journal::FileName, u64, u32)>,
-    /// Bits of confirmed blocks that were flipped.
+    /// Bits that were flipped in confirmed blocks.
     pub(crate) flipped: Vec<Flipped>,
-    /// Where a script lets its process end.
+    /// The failpoint at which a script terminates the process.
     pub(crate) seam: Rc<Seam>,
 }
 
@@ -209,7 +210,7 @@ impl Host {
         }
     }
 
-    /// Segments that compaction has emptied, over all lives.
+    /// Returns the number of segments that compaction has emptied, across restarts.
     pub(crate) fn compacted(&self) -> u64 {
         self.compacted + self.life.as_ref().map_or(0, |life| life.sim.compaction().segments)
     }
@@ -218,13 +219,13 @@ impl Host {
         WALL_MS + (now_us / 1000) as i64 + self.wall_offset_ms
     }
 
-    /// The process's time: its monotonic clock begins with it.
+    /// Returns the time as the process sees it. Its monotonic clock starts at its launch.
     pub(crate) fn now(&self, now_us: u64) -> Now {
         let boot_us = self.life.as_ref().map_or(now_us, |life| life.boot_us);
         Now { mono_us: now_us - boot_us, wall_ms: self.wall_ms(now_us) }
     }
 
-    /// Sets the wall clock by so much.
+    /// Moves the wall clock by `by_ms`.
     pub(crate) fn step_wall(&mut self, now_us: u64, by_ms: i64) {
         self.wall_offset_ms += by_ms;
         if let Some(life) = &self.life {
@@ -232,10 +233,10 @@ impl Host {
         }
     }
 
-    /// Starts the process on the disk as it is.
+    /// Starts the process and recovers from the disk's current contents.
     ///
     /// # Errors
-    /// As the journal refuses; the disk stays.
+    /// The journal cannot be opened. The host keeps the disk.
     pub(crate) fn start(&mut self, now_us: u64) -> Result<(), JournalError> {
         let mut disk = self.disk.take().expect("no process has the disk");
         self.starts += 1;
@@ -288,18 +289,18 @@ impl Host {
         Ok(())
     }
 
-    /// The process is over; what it had on the disk stays for `keep` to judge.
+    /// Terminates the process abruptly. `keep` computes the disk contents that survive.
     pub(crate) fn end(&mut self, keep: impl FnOnce(&SimDisk) -> SimDisk) {
         self.compacted = self.compacted();
         if let Some(life) = self.life.take() {
-            // The handles first: the disk is then this one's alone.
+            // Drop the node's store handles first, so that only `life.sim` refers to the disk.
             drop(life.node);
             self.disk = Some(keep(&life.sim.disk()));
         }
     }
 
-    /// Stops the process in order: all its shards have stopped. Returns the time at which its store has closed, which runs
-    /// ahead of the world.
+    /// Completes a graceful shutdown after all shards have stopped. Returns the time at which the store closed, which
+    /// can be later than the world's current time.
     pub(crate) fn stop(&mut self) -> u64 {
         self.compacted = self.compacted();
         let Some(life) = self.life.take() else { return 0 };
@@ -308,7 +309,7 @@ impl Host {
         life.boot_us + life.sim.now().mono_us
     }
 
-    /// Lets the disk, wherever it is, be changed.
+    /// Runs `change` on the disk, whether or not a process is using it.
     pub(crate) fn with_disk<T>(&mut self, change: impl FnOnce(&mut SimDisk) -> T) -> T {
         if let Some(disk) = &mut self.disk {
             return change(disk);
@@ -319,14 +320,15 @@ impl Host {
         answer.expect("the disk was there")
     }
 
-    /// The store's time is now, before anything is handed to it: what it begins begins now, and not when it was last asked.
+    /// Advances the store's clock to the present. Call it before a turn, so that disk operations start now and not at
+    /// the time of the store's last event.
     pub(crate) fn catch_up(&self, now_us: u64) {
         if let Some(life) = self.life.as_ref().filter(|life| !life.paused) {
             life.sim.advance(now_us - life.boot_us);
         }
     }
 
-    /// Moves the store on to now. True: shards have something to hear.
+    /// Advances the store to the present. Returns whether it has events for any shard.
     pub(crate) fn advance(&mut self, now_us: u64, scratch: &mut Vec<ShardId>) -> bool {
         let Some(life) = &self.life else { return false };
         if life.paused {
@@ -342,19 +344,19 @@ impl Host {
         !scratch.is_empty()
     }
 
-    /// When the store has something to say next.
+    /// Returns the time of the store's next event.
     pub(crate) fn disk_next(&self) -> Option<u64> {
         let life = self.life.as_ref().filter(|life| !life.paused)?;
         life.sim.next_event_us().map(|at| at + life.boot_us)
     }
 
-    /// When the shards want a turn even if nothing happens.
+    /// Returns the time of the shards' next timer.
     pub(crate) fn turn_next(&self) -> Option<u64> {
         let life = self.life.as_ref().filter(|life| !life.paused)?;
         life.node.next_deadline().map(|at| at.saturating_add(life.boot_us))
     }
 
-    /// The process goes on after a standstill.
+    /// Resumes a suspended process.
     pub(crate) fn wake_up(&mut self, now_us: u64) {
         if let Some(life) = &mut self.life {
             life.paused = false;
@@ -363,8 +365,8 @@ impl Host {
         }
     }
 
-    /// Bytes of bodies that settings allow it in memory: the budget, what no flush covers yet (a buffer is used by half at least), what
-    /// one turn of each shard brings, and a run of bodies that was read for each.
+    /// Returns the most body bytes that the broker may hold in memory. That is the budget, twice the unflushed bytes (a
+    /// buffer is at least half used), and for each shard one turn's input and one read of bodies from disk.
     pub(crate) fn memory_most(&self) -> u64 {
         let Some(life) = &self.life else { return 0 };
         let unflushed = life.node.shard(ShardId(0)).store().unflushed_bytes();
@@ -372,12 +374,12 @@ impl Host {
         self.setup.memory_bytes + 2 * unflushed + shards * ((512 << 10) + (320 << 10))
     }
 
-    /// Bytes that it may hold for a connection that does not read.
+    /// Returns the most output bytes that the broker may buffer for a peer that does not read.
     pub(crate) fn output_most(&self) -> u64 {
         self.setup.output_bytes as u64 + (1 << 20)
     }
 
-    /// Bytes that it holds for a connection.
+    /// Returns the output bytes that the broker has buffered for a connection.
     pub(crate) fn output_bytes(&self, shard: ShardId, connection: u64) -> u64 {
         let Some(life) = &self.life else { return 0 };
         life.node.shard(shard).output(ConnectionId(connection)).map(|chunk| chunk.len() as u64).sum()

@@ -10,7 +10,7 @@ const NETWORK_STUCK_NS: u64 = 20_000_000_000;
 /// The longest that a broker holds back a message that has gone back and forth too often.
 const BOUNCE_HOLD_US: u64 = 60_000_000;
 
-/// Returns how much longer messages may rightly wait in this world, because they can return to a broker.
+/// Returns the extra delay that is legitimate in this world because messages can return to a broker they have left.
 pub(crate) fn bounce_hold_us(books: &Books) -> u64 {
     if books.shared.iter().any(|(_, spread)| *spread == Spread::AnyRoute) { BOUNCE_HOLD_US } else { 0 }
 }
@@ -28,9 +28,9 @@ pub(crate) fn judge(books: Books, brokers: usize, digest: &mut Digest) -> Judgme
     let files = books.into_files();
     files.iter().for_each(|(_, bytes)| digest.add(bytes));
     let options = Options {
-        // Times are exact here.
+        // Virtual time is exact, so the checker needs no tolerance.
         slack_ns: 0,
-        // Twice the time-out, and a hole before.
+        // A peer may take twice the idle timeout to notice a dead connection, after a network outage that precedes it.
         unaware_ns: 20_000_000_000,
         dead_letter_queues: (0..brokers).map(|host| queue_name(host, "DLQ")).collect(),
         expiry_queues: (0..brokers).map(|host| queue_name(host, "DLQ")).collect(),

@@ -1,8 +1,18 @@
-//! The broker under one seed: brokers with simulated disks, streams and clocks, tens of clients, and everything that can go wrong between
-//! them. Everything that happens is a function of the seed, in every process.
+//! Deterministic simulation of brokers and tens of clients on simulated disks, networks and clocks, with injected
+//! faults. A run is a function of its seed, and is identical in every process.
 //!
-//! Only what `shell/` does is replaced: sockets, files, threads, clocks. What the brokers promised is judged by `core/history` from what
-//! clients saw. A driver: it may know everything, nothing knows it.
+//! Only the services of `shell/` are simulated: sockets, files, threads and clocks. `core/history` checks the brokers'
+//! guarantees against what the clients observed. This crate may depend on any other; no product crate depends on it.
+//!
+//! # Terms
+//!
+//! - A **world** is one simulated run. Its faults and workload are either drawn from the seed or given by a [`Script`].
+//! - A **host** is a simulated machine with one broker.
+//! - A **history** is the event log that the checker reads. Each client writes one, and the world writes one for the
+//!   brokers.
+//! - A fault **hits** if it takes effect while messages are in flight.
+//! - A **breach** is a violated guarantee.
+//! - A **campaign** runs many seeds.
 
 mod campaign;
 mod coverage;

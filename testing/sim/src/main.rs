@@ -26,10 +26,10 @@ With the feature `planted`: `packhorse-sim planted [--seeds N] [NAME…]` looks 
 these, in at most N worlds; `--planted NAME` beside --seed plants one in that world.
 ";
 
-/// Shards of a broker, at most: more than any machine of today has cores for.
+/// Maximum for `--shards`. It is far more than a run needs.
 const SHARDS_MOST: u64 = 64;
 
-/// The command line: names with values, each at most once.
+/// The command-line arguments that have not been parsed yet. Each option may appear once.
 struct Arguments(Vec<String>);
 
 impl Arguments {
@@ -92,7 +92,7 @@ fn ended(result: Result<bool, String>) -> ExitCode {
     }
 }
 
-/// The table of faults, or the process of one of them.
+/// Runs `planted`, which prints the table of all planted faults, or `planted-one`, its child process for one fault.
 #[cfg(feature = "planted")]
 fn planted(mut arguments: Arguments) -> Result<bool, String> {
     let (verb, seeds) = (arguments.0.remove(0), arguments.number("--seeds")?);
@@ -154,7 +154,7 @@ fn one(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
     Ok(verdict.breaches.is_empty())
 }
 
-/// Prints a story.
+/// Prints the timeline of the message or history named by `about`, merged with the brokers' logs.
 fn tell(verdict: &Verdict, about: &str) {
     let message = about.split_once('/').and_then(|(p, n)| Some(MessageId::new(p.parse().ok()?, n.parse().ok()?)));
     let mut lines = story(&verdict.files, message, about);

@@ -1,15 +1,16 @@
-//! Byte streams between brokers and their clients or peers: delayed, cut into any pieces, in order per direction, with room for so many bytes, and
-//! broken on command. A side that is gone without a word takes no bytes and sends none.
+//! Simulated byte streams between brokers and their clients or peers. Each direction is ordered and has a bounded
+//! buffer. Bytes are delayed and split at random, and faults can break a stream. An end that has vanished neither reads
+//! nor sends.
 //!
-//! Owns what is under way. Must not know who is at the ends.
+//! This module owns the bytes in transit. It must not depend on brokers or clients.
 
 use crate::draw::Draw;
 use std::collections::VecDeque;
 
-/// Bytes that a direction holds before whoever sends has to wait.
+/// Bytes that one direction buffers before the sender has to wait.
 const ROOM_BYTES: usize = 192 << 10;
 
-/// Which way bytes go.
+/// The direction of traffic on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     ToBroker = 0,
@@ -33,27 +34,27 @@ enum Piece {
 
 #[derive(Debug, Default)]
 struct Direction {
-    /// By time of arrival, ascending.
+    /// Pieces in transit, in order of arrival time.
     flying: VecDeque<(u64, Piece)>,
     /// Bytes sent and not yet read.
     held: usize,
-    /// Read when whoever is there reads: arrived.
+    /// Bytes that have arrived and wait to be read.
     inbox: Vec<u8>,
     ended: bool,
     last_at: u64,
-    /// Nothing arrives before.
+    /// Nothing arrives before this time.
     hole_until: u64,
     slow_until: u64,
     slow_by: u64,
-    /// So many bytes come one by one.
+    /// Number of upcoming bytes that are delivered one at a time.
     single: usize,
-    /// Who reads is gone: bytes are taken by nobody.
+    /// The reader has vanished, so arriving bytes are discarded.
     deaf: bool,
-    /// Who sends is gone or has ended.
+    /// The sender has vanished or has closed this direction.
     mute: bool,
-    /// Who sends waits for room.
+    /// The sender is waiting for buffer space.
     waiting: bool,
-    /// Nothing arrives until further notice.
+    /// Arrivals are held back until a script releases them.
     paused: bool,
 }
 
@@ -61,7 +62,8 @@ struct Direction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remote {
     Client(usize),
-    /// Another broker, which knows the connection as stream `twin`. The end that dialed has the token of its request.
+    /// Another broker, which knows the connection as stream `twin`. `token` identifies the connect request, and is set
+    /// only at the end that dialed.
     Broker {
         twin: usize,
         token: Option<u64>,
@@ -74,21 +76,21 @@ pub(crate) struct Stream {
     pub(crate) remote: Remote,
     pub(crate) host: usize,
     pub(crate) shard: u16,
-    /// The broker's process that has it: its number of starts.
+    /// The broker process that owns the stream, identified by the host's start count.
     pub(crate) life: u32,
-    /// The broker does not know it (any more).
+    /// The broker has dropped the stream.
     pub(crate) forgotten: bool,
-    /// The client does not know it (any more).
+    /// The client has dropped the stream.
     pub(crate) left: bool,
-    /// The broker was told of it.
+    /// The broker has been notified of the connection.
     pub(crate) accepted: bool,
-    /// The broker does not read it for a while.
+    /// The broker has paused reading.
     pub(crate) stopped: bool,
-    /// The broker closes it.
+    /// The broker has asked to close the stream.
     pub(crate) closing: bool,
-    /// The machine at the other end lost its power: it says so when it is up again.
+    /// The broker's machine lost power. The remote end sees the stream close only when the machine is back up.
     pub(crate) ghost: bool,
-    /// Its directions, which a twin has in the opposite order.
+    /// Indexes into `Net::directions`, by [`Way`]. A twin has the same two in the opposite order.
     ways: [usize; 2],
 }
 
@@ -105,10 +107,10 @@ impl Stream {
     }
 }
 
-/// A broker's end of a stream: machine, shard and number of starts.
+/// A broker's end of a stream: host, shard and start count.
 type End = (usize, u16, u32);
 
-/// All streams, by number; a number is not used again.
+/// All streams of a world, by number. Numbers are never reused.
 #[derive(Debug)]
 pub(crate) struct Net {
     draw: Draw,
@@ -169,18 +171,18 @@ impl Net {
         self.streams.len()
     }
 
-    /// So many bytes can be sent now.
+    /// Returns how many bytes can be sent now.
     pub(crate) fn room(&mut self, stream: usize, way: Way) -> usize {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
         if direction.mute { usize::MAX } else { ROOM_BYTES.saturating_sub(direction.held) }
     }
 
-    /// Whoever sends wants to know of room.
+    /// Records that the sender is waiting for buffer space.
     pub(crate) fn wait(&mut self, stream: usize, way: Way) {
         self.directions[self.streams[stream].direction(way)].waiting = true;
     }
 
-    /// A buffer to fill and send.
+    /// Returns an empty buffer from the pool, to fill and pass to `send`.
     pub(crate) fn buffer(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
     }
@@ -192,7 +194,8 @@ impl Net {
         }
     }
 
-    /// Sends bytes. Answers when something arrives that way next.
+    /// Sends bytes. If nothing was in transit in that direction, returns the arrival time, which the caller must
+    /// schedule.
     pub(crate) fn send(&mut self, now_us: u64, stream: usize, way: Way, bytes: Vec<u8>) -> Option<u64> {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
         if direction.mute || bytes.is_empty() {
@@ -200,7 +203,7 @@ impl Net {
             return None;
         }
         direction.held += bytes.len();
-        // Mostly as it was written, sometimes in pieces.
+        // Most writes arrive in one piece; some are split.
         let most = match direction.single {
             0 if self.draw.chance(6) => self.draw.range(1, 3000) as usize,
             0 => usize::MAX,
@@ -232,7 +235,7 @@ impl Net {
         first
     }
 
-    /// Ends a direction behind what was sent.
+    /// Closes a direction after the bytes already sent. Returns an arrival time to schedule, like `send`.
     pub(crate) fn end(&mut self, now_us: u64, stream: usize, way: Way) -> Option<u64> {
         if self.directions[self.streams[stream].direction(way)].mute {
             return None;
@@ -257,7 +260,7 @@ impl Net {
         idle.then_some(at)
     }
 
-    /// Takes what has arrived by now into the inbox. Answers when more arrives, and whether anything has.
+    /// Moves the pieces that are due into the inbox. Returns the next arrival time, and whether anything arrived.
     pub(crate) fn arrive(&mut self, now_us: u64, stream: usize, way: Way) -> (Option<u64>, bool) {
         let mut some = false;
         loop {
@@ -288,23 +291,23 @@ impl Net {
         }
     }
 
-    /// Nothing is under way in this direction.
+    /// Returns whether no arrival is pending in this direction.
     pub(crate) fn is_idle(&self, stream: usize, way: Way) -> bool {
         let direction = &self.directions[self.streams[stream].direction(way)];
         direction.paused || direction.flying.is_empty()
     }
 
-    /// Bytes that have arrived and were not read.
+    /// Returns the bytes that have arrived and are unread.
     pub(crate) fn inbox(&self, stream: usize, way: Way) -> &[u8] {
         &self.directions[self.streams[stream].direction(way)].inbox
     }
 
-    /// Nothing more comes that way, once the inbox is read.
+    /// Returns whether the end of the stream follows the bytes in the inbox.
     pub(crate) fn is_ended(&self, stream: usize, way: Way) -> bool {
         self.directions[self.streams[stream].direction(way)].ended
     }
 
-    /// The inbox was read. True: whoever sends waits for room, and has some.
+    /// Empties the inbox. Returns whether the sender was waiting for the space that this frees.
     pub(crate) fn read(&mut self, stream: usize, way: Way) -> bool {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
         direction.held -= direction.inbox.len();
@@ -315,7 +318,7 @@ impl Net {
         std::mem::take(&mut direction.waiting)
     }
 
-    /// A cut: what is under way is lost, both sides learn that it is over.
+    /// Cuts a connection: the bytes in transit are lost, and both ends see the end of the stream.
     pub(crate) fn cut(&mut self, now_us: u64, stream: usize) -> [Option<u64>; 2] {
         [Way::ToBroker, Way::ToClient].map(|way| {
             let direction = &mut self.directions[self.streams[stream].direction(way)];
@@ -326,7 +329,8 @@ impl Net {
         })
     }
 
-    /// One side is gone without a word: it takes nothing and sends nothing any more. What it sent before arrives, unless `at_once`.
+    /// Makes the end that reads direction `reads` vanish without closing the stream: it no longer reads or sends. The
+    /// bytes that it has already sent still arrive, unless `at_once` is set.
     pub(crate) fn vanish(&mut self, stream: usize, reads: Way, at_once: bool) {
         let deaf = &mut self.directions[self.streams[stream].direction(reads)];
         deaf.deaf = true;
@@ -338,12 +342,12 @@ impl Net {
         }
     }
 
-    /// Whoever reads that way learns at once that nothing more comes.
+    /// Makes the reader of this direction see the end of the stream immediately.
     pub(crate) fn hear_end(&mut self, stream: usize, way: Way) {
         self.directions[self.streams[stream].direction(way)].ended = true;
     }
 
-    /// For a while everything takes longer.
+    /// Adds `by_us` of latency in both directions until `until_us`.
     pub(crate) fn slow(&mut self, stream: usize, until_us: u64, by_us: u64) {
         for index in self.streams[stream].ways {
             let direction = &mut self.directions[index];
@@ -351,7 +355,7 @@ impl Net {
         }
     }
 
-    /// Nothing arrives that way until then.
+    /// Delays all arrivals in one direction until `until_us`.
     pub(crate) fn hole(&mut self, stream: usize, way: Way, until_us: u64) {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
         direction.hole_until = direction.hole_until.max(until_us);
@@ -362,7 +366,7 @@ impl Net {
         self.directions[self.streams[stream].direction(way)].paused = paused;
     }
 
-    /// The next bytes come one by one.
+    /// Delivers the next `bytes` bytes of each direction one at a time.
     pub(crate) fn single(&mut self, stream: usize, bytes: usize) {
         for index in self.streams[stream].ways {
             let direction = &mut self.directions[index];

@@ -1,50 +1,50 @@
-//! What operators do to the queues of brokers: which acts a seed has, each with its time. They belong to some seeds only, so that worlds in
-//! which nothing but clients takes messages remain.
+//! Plans the operator actions of a seed, and their times. Only some seeds have actions on queues, so that in the other
+//! worlds only clients remove messages.
 
 use crate::draw::Draw;
 use crate::host::Setup;
 use crate::plan::Topology;
 
-/// One act.
+/// One planned operator action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Act {
     pub(crate) at_us: u64,
     pub(crate) host: usize,
     pub(crate) deed: Deed,
-    /// Its own dice.
+    /// Seed for the action's own random choices.
     pub(crate) dice: u64,
-    /// Full queues of this world may drop their oldest.
+    /// Whether queue limits in this world may use the drop-oldest policy.
     pub(crate) drops: bool,
 }
 
-/// What is done.
+/// The kind of an operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Deed {
-    /// All that nobody holds goes.
+    /// Removes all messages of a queue that no consumer holds.
     Purge,
-    /// The queue goes with everything in it; the next link makes it again.
+    /// Deletes a queue and its messages. The next link recreates it.
     Delete,
-    /// The dead-letter queue goes.
+    /// Deletes the dead-letter queue.
     DeleteDeadLetters,
-    /// Ready messages go to another queue; never back, so that their order can be judged.
+    /// Moves ready messages to another queue. Moves never go back, so that the checker can verify order.
     Move,
-    /// The same of the queue of this number: it is deleted while messages are being moved out of it.
+    /// Deletes the queue with this index while messages are being moved out of it.
     DeleteSource(usize),
-    /// A queue gets limits, and loses them after a while.
+    /// Sets limits on a queue, and removes them after a while.
     Limit,
-    /// The dead-letter queue takes only a few for a while.
+    /// Sets a very low limit on the dead-letter queue for a while.
     LimitDeadLetters,
-    /// A queue is made that is there, or not.
+    /// Creates a queue, which may already exist.
     Create,
-    /// A branch in doubt is decided, if there is one; else later, so many times.
+    /// Commits or rolls back an in-doubt branch. If there is none, retries later up to this many times.
     Decide(u32),
     /// A cluster node begins to drain, or a broker loses its bridges.
     Withdraw,
-    /// That is undone.
+    /// Undoes `Withdraw`.
     Rejoin,
 }
 
-/// The acts of a seed, by descending time: the next is the last.
+/// Returns the actions of a seed, latest first, so that the next one can be popped.
 pub(crate) fn acts(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Act> {
     let mut acts = if has_operators(seed) { deeds(seed, hosts, work_us) } else { Vec::new() };
     let mut draw = Draw::new(seed, 7);
@@ -62,11 +62,11 @@ pub(crate) fn acts(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Act> {
     acts
 }
 
-/// What is done to queues.
+/// Draws the actions on queues.
 fn deeds(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Act> {
     let mut draw = Draw::new(seed, 6);
-    // A message that was never delivered can be a dead letter only if a full queue drops: then nothing else takes dead letters away,
-    // for nobody could say what they were.
+    // With drop-oldest, a message can become a dead letter without ever being delivered. Such worlds never delete the
+    // dead-letter queue, because the checker could not tell which messages were in it.
     let drops = draw.chance(50);
     let mut acts: Vec<Act> = (0..draw.range(6, 16))
         .map(|_| {
@@ -87,12 +87,12 @@ fn deeds(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Act> {
     acts
 }
 
-/// Whether a seed has them.
+/// Returns whether operators act on queues in the world of this seed.
 pub(crate) fn has_operators(seed: u64) -> bool {
     seed.is_multiple_of(3)
 }
 
-/// Whether a seed may have browsers.
+/// Returns whether the world of this seed may have browsing clients.
 pub(crate) fn has_browsers(seed: u64) -> bool {
     seed % 3 != 1
 }

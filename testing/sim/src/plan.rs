@@ -1,5 +1,5 @@
-//! What a seed stands for: brokers, queues, clients and their habits, and the faults with their times. Everything here is drawn before
-//! anything happens, each part with dice of its own, so that leaving out a fault changes nothing else of the plan.
+//! Derives the plan of a world from its seed: brokers, queues, clients and their behavior, and timed faults. The plan
+//! is drawn before the run. Each part has its own random stream, so omitting a fault changes nothing else.
 
 mod network;
 
@@ -20,47 +20,48 @@ use crate::times::{Timing, backoff_rule};
 use crate::topics::{self, Topics};
 use packhorse_workload::Protocol;
 
-/// How a world is set up.
+/// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Everything follows from it.
+    /// The seed from which every random choice is derived.
     pub seed: u64,
-    /// Shards of each broker; `None`: the seed says.
+    /// Shards per broker. With `None`, the seed decides.
     pub shards: Option<u16>,
-    /// The faults of the plan that happen, by number; `None`: all.
+    /// Numbers of the planned faults to inject. `None` enables all of them.
     pub faults: Option<Vec<u32>>,
-    /// Operators do what the seed says; otherwise nothing.
+    /// Whether the planned operator actions are performed.
     pub operators: bool,
-    /// Keeps what brokers log and why connections end, for whoever looks for a cause. Changes nothing else.
+    /// Whether to record the brokers' logs and the reasons why connections end, for debugging. Does not affect the run.
     pub notes: bool,
 }
 
 impl Settings {
-    /// The usual world of a seed.
+    /// Returns the default settings for a seed: all faults and operator actions are enabled.
     pub fn new(seed: u64) -> Settings {
         Settings { seed, shards: None, faults: None, operators: true, notes: false }
     }
 }
 
-/// One fault to come.
+/// A planned fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
     pub(crate) number: u32,
     pub(crate) at_us: u64,
     pub(crate) kind: Kind,
     pub(crate) host: usize,
-    /// Its own dice.
+    /// Seed for the fault's own random choices.
     pub(crate) dice: u64,
 }
 
-/// A client to come.
+/// A planned client.
 pub(crate) struct Cast {
     pub(crate) host: usize,
     pub(crate) role: Role,
     pub(crate) connects_at: u64,
 }
 
-/// Chooses the protocol of each client. A quarter of the worlds use only AMQP, whose drain makes the check of order exact.
+/// Chooses the protocol of each client. A quarter of the worlds use only AMQP, whose drain makes the check of order
+/// exact.
 pub(crate) struct Protocols(Option<Draw>);
 
 impl Protocols {
@@ -74,26 +75,26 @@ impl Protocols {
     }
 }
 
-/// See the module.
+/// Everything that is decided about a world before it runs.
 pub(crate) struct Plan {
     pub(crate) hosts: Vec<Setup>,
     /// `None` if the brokers are not linked, or a script links them.
     pub(crate) topology: Option<Topology>,
     pub(crate) cast: Vec<Cast>,
     pub(crate) topics: Topics,
-    /// By descending time: the next is the last.
+    /// Latest first, so that the next fault can be popped.
     pub(crate) faults: Vec<Fault>,
-    /// More of them, for a world in which too many of the others found nothing to hit. Their times count from when they are called, by
-    /// descending time.
+    /// Extra faults, used if too few of the others hit. Latest first. Their times are relative to when they are
+    /// activated.
     pub(crate) reserve: Vec<Fault>,
-    /// By descending time.
+    /// Operator actions, latest first.
     pub(crate) acts: Vec<Act>,
 }
 
-/// Faults that hit work in flight, in a world that is worth its name.
+/// Minimum number of faults that must hit work in flight for a run to count as a useful test.
 pub(crate) const HITS: u64 = 20;
 
-/// All faults that a seed has, called or not, by number.
+/// Returns all planned faults of a seed, including the reserve, sorted by number.
 pub(crate) fn faults_of(seed: u64) -> Vec<Fault> {
     let Plan { faults, reserve, .. } = Plan::draw(&Settings::new(seed));
     let mut all = [faults, reserve].concat();
@@ -101,13 +102,13 @@ pub(crate) fn faults_of(seed: u64) -> Vec<Fault> {
     all
 }
 
-/// Messages of a world, at least.
+/// Minimum number of messages that the producers of a world send.
 const MESSAGES: u64 = 2_100;
 
-/// Faults in reserve.
+/// Number of faults in the reserve.
 const RESERVE: u32 = 120;
 
-/// Between two of them, about.
+/// Planned interval between two faults of the reserve.
 pub(crate) const RESERVE_EVERY_US: u64 = 25_000;
 
 impl Plan {
@@ -117,7 +118,7 @@ impl Plan {
         let count = if topology.is_some() { 2 + draw.below(3) } else { [1, 1, 1, 2, 2, 3, 4][draw.below(7)] };
         let shards = settings.shards.unwrap_or(1 + (settings.seed % 2) as u16);
         let mut hosts: Vec<Setup> = (0..count).map(|_| Setup::draw(&mut draw, shards)).collect();
-        // In some worlds few attempts, so that messages come to their end that way.
+        // Some worlds have a low delivery limit, so that messages reach it and are dead-lettered.
         if settings.seed % 4 == 2 {
             hosts.iter_mut().for_each(|setup| setup.delivery_limit = 2);
         }
@@ -126,7 +127,7 @@ impl Plan {
         hosts.iter_mut().for_each(|setup| setup.kills_are_crashes = kills_are_crashes);
         let slow_mail = shards > 1 && Draw::new(settings.seed, 8).chance(50);
         hosts.iter_mut().for_each(|setup| setup.slow_mail = slow_mail);
-        // In some worlds transactions reach the limit of what they may hold in memory.
+        // Some worlds have a low memory limit for transactions, so that they reach it.
         if Draw::new(settings.seed, 10).chance(25) {
             hosts.iter_mut().for_each(|setup| setup.transaction_bytes = u64::from(setup.shards) * (48 << 10));
         }
@@ -143,7 +144,8 @@ impl Plan {
         hosts.iter_mut().for_each(|setup| setup.node.addresses.extend(Matching::of_seed(settings.seed).address_rule()));
         let work_us = draw.range(1_500_000, 4_000_000);
         let acts = if settings.operators { operator::acts(settings.seed, &hosts, work_us) } else { Vec::new() };
-        // What a queue remembers goes with it, or after a day: what is sent again to one that was deleted, or years later, is stored again.
+        // A queue forgets duplicate ids when it is deleted, or after a day. A message resent after a deletion or a
+        // clock jump of years is stored again, so such worlds do not use duplicate ids.
         let deletes = acts.iter().any(|act| matches!(act.deed, Deed::Delete | Deed::Move | Deed::DeleteSource(_)));
         let lasting = !has_years(settings.seed) && !deletes;
         let mut cast = Vec::new();
@@ -166,12 +168,13 @@ impl Plan {
     }
 }
 
-/// The clients of a broker: so many messages for queues that are never deleted, if `lasting`.
+/// Adds the non-transactional clients of a broker, whose producers send about `messages` in total. `lasting` says that
+/// queues remember duplicate ids for the whole run, so that producers may rely on them.
 fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool), work_us: u64, cast: &mut Vec<Cast>) {
     let mut draw = Draw::new(seed, 20 + host as u64);
     let queue = |draw: &mut Draw| Queue::new(host, &setup.queues[draw.below(setup.queues.len())]);
     let dice = |cast: &[Cast]| Draw::new(seed, 1_000 + cast.len() as u64);
-    // Now and then tens of clients at one broker, each with a few messages.
+    // Some brokers get tens of clients, each with a few messages.
     let crowd = draw.chance(20);
     let producers = if crowd { draw.range(8, 20) } else { draw.range(2, 5).min(messages / 200).max(1) };
 
@@ -225,7 +228,7 @@ fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool
                 hold_us: [3_000, 20_000, 90_000][draw.below(3)],
                 accepts: draw.range(70, 100),
             };
-            // Each queue has somebody.
+            // The first links cover the queues in order, so that each gets a consumer.
             let queue = match (number * 2 + link) as usize {
                 at if at < setup.queues.len() => Queue::new(host, &setup.queues[at]),
                 _ => queue(&mut draw),
@@ -272,13 +275,13 @@ fn repliers(seed: u64, hosts: usize, cast: &mut Vec<Cast>) {
     }
 }
 
-/// The clients of a broker that have transactions, local ones and such of two phases.
+/// Adds the clients of a broker that use local or XA transactions.
 fn transactors(seed: u64, host: usize, setup: &Setup, consumes: bool, work_us: u64, cast: &mut Vec<Cast>) {
     let mut draw = Draw::new(seed, 40 + host as u64);
     for number in 0..draw.range(2, 4) {
         let work = work(&mut draw, host, setup, consumes);
         let transactions = draw.range(6, 40);
-        // About six steps each.
+        // A transaction takes about six steps.
         let beat_us = work_us / transactions / 8;
         let dice = Draw::new(seed, 3_000 + cast.len() as u64);
         let board = (number == 0 && draw.chance(70)).then(Board::default);
@@ -300,7 +303,7 @@ fn transactors(seed: u64, host: usize, setup: &Setup, consumes: bool, work_us: u
     }
 }
 
-/// The links of a client that works in transactions.
+/// Draws the links of a transactional client.
 fn work(draw: &mut Draw, host: usize, setup: &Setup, consumes: bool) -> Work {
     let queue = |draw: &mut Draw| Queue::new(host, &setup.queues[draw.below(setup.queues.len())]);
     let outs = (0..draw.range(1, 3)).map(|_| {
@@ -322,14 +325,16 @@ fn work(draw: &mut Draw, host: usize, setup: &Setup, consumes: bool) -> Work {
     Work::new(outs, ins.collect())
 }
 
-/// Whether clocks may be moved by years in this world: not in half of them, with one shard and with two, so that what a day forgets lasts there.
+/// Returns whether the wall clock may jump by years. It does not in half of the worlds, at either shard count, so that
+/// duplicate ids, which expire after a day, stay valid there.
 fn has_years(seed: u64) -> bool {
     (seed / 2).is_multiple_of(2)
 }
 
 fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<Fault>) {
     let mut draw = Draw::new(settings.seed, 3);
-    // A changed clock excuses early times across a restart, so some worlds have none.
+    // After a clock change, the checker tolerates early expiry and delivery across a restart, so some worlds keep their
+    // clocks steady.
     let has_steady_clocks = Draw::new(settings.seed, 71).chance(40);
     let weight = |kind: Kind| match kind {
         _ if has_steady_clocks && kind.changes_the_clock() => 0,
@@ -340,7 +345,7 @@ fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<F
     let count = draw.range(38, 48) as u32;
     let mut faults: Vec<Fault> = (0..count).map(|number| fault(&mut draw, number, hosts, work_us, weight)).collect();
     let mut draw = Draw::new(settings.seed, 5);
-    // Only such as hit at once: the others would find nothing once more.
+    // The reserve has only kinds that hit immediately, because the others might miss again.
     let weight = |kind: Kind| if kind.waits() { 0 } else { weight(kind) };
     let mut reserve: Vec<Fault> = (0..RESERVE)
         .map(|at| {

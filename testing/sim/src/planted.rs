@@ -1,8 +1,9 @@
-//! Faults planted in the broker on purpose: each must be found by ordinary worlds, and for what it is.
+//! Tests the simulator with faults planted in the broker: ordinary worlds must detect each fault as a breach of the
+//! invariant that it breaks.
 //!
-//! A fault is the choice of a whole process, so each has a process of its own (`packhorse-sim planted-one NAME`), two at a time. The
-//! control is a process without a fault, whose worlds must be clean. Must not know what a fault does; what it must be found as is the
-//! table here.
+//! A planted fault is global to a process, so each runs in its own (`packhorse-sim planted-one NAME`), two at a time. A
+//! control process without a fault must find no breach. This module must not depend on how a fault works; [`expected`]
+//! only lists the invariants that must detect it.
 
 use crate::plan::{NETWORK_SEEDS, Settings};
 use crate::trial::trial;
@@ -14,23 +15,23 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Worlds within which each fault must be found.
+/// Number of seeds within which each fault must be detected.
 const SEEDS: u64 = 300;
 
-/// Worlds without a fault.
+/// Number of seeds that the control runs, without a fault.
 const CONTROL_SEEDS: u64 = 10;
 
-/// Processes at a time.
+/// Number of parallel processes.
 const JOBS: usize = 2;
 
-/// What the control is called.
+/// The fault name that selects the control.
 const NONE: &str = "none";
 
-/// The verb of a process with one fault.
+/// The subcommand that runs a single fault.
 const ONE: &str = "planted-one";
 
-/// What each fault breaks: at least one of these must be named. In a world other things may break as well, for a message that is not
-/// where the broker thinks has more than one consequence.
+/// Returns the invariants that a fault breaks, of which at least one must be reported. Other breaches may be reported
+/// too, because a misplaced message can have several consequences.
 pub(crate) fn expected(fault: Planted) -> &'static [&'static str] {
     match fault {
         Planted::SkipFlush | Planted::ConfirmEarly | Planted::DropLastRecord => &["I1"],
@@ -54,15 +55,15 @@ pub(crate) fn expected(fault: Planted) -> &'static [&'static str] {
         Planted::CountRestarts => &["I13"],
         Planted::IgnoreStoreClock => &["I14"],
         Planted::RouteBeforeJoin => &["I15"],
-        // A number that two messages have: what is said of one of them is done to the other.
+        // When two messages share a sequence number, an operation on one is applied to the other.
         Planted::ReuseSequence => &["I1", "I2", "I3"],
     }
 }
 
-/// Occasions for each time, in a world of two thousand messages.
+/// Returns `n` such that the fault triggers once in `n` opportunities. Tuned for a world of 2,000 messages.
 fn one_in(fault: Planted) -> u32 {
     match fault {
-        // What is never flushed is missed at the next start, which is refused, and no message is judged.
+        // If no flush ever happened, the next start would be refused for missing data and no message would be checked.
         Planted::SkipFlush => 3,
         // Most swaps involve a redelivery or two producers, and break no order.
         Planted::ConfirmEarly | Planted::SwapMessages => 20,
@@ -72,7 +73,7 @@ fn one_in(fault: Planted) -> u32 {
     }
 }
 
-/// What is added to the seeds of a fault: those of lanes need linked brokers.
+/// Returns the offset added to the seeds for a fault. Faults in lanes need the seeds with linked brokers.
 fn seed_offset(name: &str) -> u64 {
     match Planted::named(name) {
         Some(
@@ -86,19 +87,19 @@ fn seed_offset(name: &str) -> u64 {
     }
 }
 
-/// What came of one fault.
+/// The result for one planted fault: a row of the table.
 #[derive(Debug, Default)]
 struct Row {
     fault: String,
     expected: &'static [&'static str],
-    /// Everything that was named in the worlds that were run, invariants first.
+    /// The codes of all breaches that were reported, invariants first.
     named: BTreeSet<String>,
     seeds: u64,
-    /// The first breach of all, and the one that counts.
+    /// The first breach of any code. The next field has the first breach with an expected code.
     first: String,
     told: String,
     took: Duration,
-    /// How the process ended, if not as it should.
+    /// The error, if the child process failed.
     failed: Option<String>,
 }
 
@@ -108,7 +109,7 @@ impl Row {
         self.failed.is_none() && (if self.fault == NONE { self.named.is_empty() } else { found })
     }
 
-    /// One line of what a process says of a world: `seed N`, or `breach CODE TEXT`.
+    /// Parses one line of the child's output: `seed N` or `breach CODE TEXT`.
     fn take(&mut self, line: &str) {
         if let Some(seed) = line.strip_prefix("seed ").and_then(|rest| rest.parse().ok()) {
             self.seeds = seed;
@@ -149,11 +150,11 @@ impl fmt::Display for Row {
     }
 }
 
-/// Runs each fault, or only these, and the control; prints the table and a line of counts. `seeds`: most worlds for each. Answer: all
-/// is as it must be.
+/// Runs the faults named in `only` (if it is empty, all faults and the control) for at most `seeds` worlds each, and
+/// prints a table and a summary. Returns whether every fault was detected and the control was clean.
 ///
 /// # Errors
-/// There is no such fault: a sentence.
+/// A name in `only` is not a planted fault.
 pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     only.iter().try_for_each(|name| plant(name))?;
     let all = std::iter::once(NONE).chain(Planted::VARIANTS.iter().copied().map(Planted::name));
@@ -207,10 +208,10 @@ fn listen(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("its process ended with {status}")) }
 }
 
-/// Plants this fault in the worlds of this process, from now on; `none`: no fault.
+/// Enables the named fault for all later worlds of this process. `none` disables it.
 ///
 /// # Errors
-/// There is no such fault: a sentence.
+/// There is no fault with this name.
 pub fn plant(name: &str) -> Result<(), String> {
     let fault = Planted::named(name);
     if fault.is_none() && name != NONE {
@@ -221,15 +222,15 @@ pub fn plant(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The process of one fault: worlds until one breaks what the fault must break, at most `seeds`.
+/// Runs up to `seeds` worlds with one fault, stopping at the first that reports an expected breach.
 ///
 /// # Errors
-/// There is no such fault: a sentence.
+/// There is no fault with this name.
 pub fn one(name: &str, seeds: u64) -> Result<bool, String> {
     let wanted = Planted::named(name).map_or(&[][..], expected);
     for seed in 1..=seeds {
         println!("seed {seed}");
-        // Anew for each world, so that one alone is the same.
+        // Reset the fault for each world, so that a single seed reproduces the result.
         plant(name)?;
         let breaches = trial(&Settings::new(seed_offset(name) + seed)).breaches;
         for breach in &breaches {

@@ -1,5 +1,6 @@
-//! Places at the seam between a broker and its store where a script lets the process end: those of the failpoints of the real process
-//! (`shell/runtime/src/failpoints`), told by the operations of a batch. Without a script nothing is armed and nothing is remembered.
+//! Failpoints between a broker and its store, at which a script terminates the process. They mirror the failpoints of
+//! the real process (`shell/runtime/src/failpoints`), and select a batch by its operations. Unless one is armed, the
+//! wrapper only forwards calls.
 
 use packhorse_journal::sim::{CrashMode, SimStore};
 use packhorse_model::{BrokerClock, BrokerId};
@@ -10,28 +11,28 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// What a batch must hold to be meant.
+/// The operation that a batch must contain to trigger a failpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A persistent message that comes in.
+    /// A persistent message is enqueued.
     Enqueue,
-    /// An acknowledgement.
+    /// A message is acknowledged.
     Acknowledge,
-    /// A message that comes back.
+    /// A message is returned for redelivery.
     Redeliver,
-    /// A message that goes to another queue.
+    /// A message is moved to another queue.
     Relocate,
-    /// A mark: its messages may go out from when it is durable.
+    /// A dispatch mark. The messages that it covers may be delivered once it is durable.
     Mark,
-    /// A transaction, or a branch in one phase, that is committed.
+    /// A local transaction commits, or a branch commits in one phase.
     Commit,
-    /// A branch that is prepared.
+    /// A branch is prepared.
     Prepare,
-    /// A prepared branch that is decided by its manager.
+    /// A transaction manager commits or rolls back a prepared branch.
     Decide,
-    /// One that is decided by an operator.
+    /// An operator commits or rolls back a prepared branch.
     Heuristic,
-    /// One whose heuristic outcome is forgotten.
+    /// The heuristic outcome of a branch is forgotten.
     Forget,
     /// A lane opens an epoch. At a target, this is the fence.
     Epoch,
@@ -64,35 +65,35 @@ impl Kind {
     }
 }
 
-/// How far a batch is when the process ends.
+/// The stage of a batch at which the process is terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    /// It is about to be handed to the store.
+    /// The batch is about to be submitted to the store.
     BeforeSync,
-    /// The store has begun to write it, and it is not safe.
+    /// The store has begun to write the batch, which is not yet durable.
     DuringSync,
-    /// It is durable, and the shard does not know.
+    /// The batch is durable, but the shard has not been notified.
     AfterSync,
-    /// The shard has taken that in, and no frame has gone out.
+    /// The shard has been notified, but has sent no frame yet.
     BeforeFrames,
 }
 
 impl Point {
-    /// All of them, in the order of their times.
+    /// All points, in the order in which a batch passes them.
     pub const ALL: [Point; 4] = [Point::BeforeSync, Point::DuringSync, Point::AfterSync, Point::BeforeFrames];
 }
 
-/// How a process ends by force.
+/// How a process is terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Death {
-    /// kill -9: what the system has of its files stays.
+    /// `kill -9`: unsynced writes survive in the page cache.
     Kill,
-    /// The machine's power goes; what of the unsynced is kept.
+    /// Power loss. The mode says which unsynced writes survive.
     Power(CrashMode),
 }
 
 impl Death {
-    /// All that differ for a disk.
+    /// One value for each distinct effect on the disk.
     pub const ALL: [Death; 5] = [
         Death::Kill,
         Death::Power(CrashMode::Lose),
@@ -107,21 +108,21 @@ struct Armed {
     kind: Kind,
     point: Point,
     death: Death,
-    /// So many passes are still to come, this one included.
+    /// Number of passes left until the failpoint triggers, including the triggering one.
     passes: u64,
 }
 
-/// What all shards of a machine, and whoever drives it, know of an end to come. It outlives processes.
+/// The failpoint state of one host, shared by its shards and the code that drives it. It survives restarts.
 #[derive(Debug, Default)]
 pub(crate) struct Seam {
     armed: Cell<Option<Armed>>,
-    /// The process is to end at the end of this turn, before a frame goes out.
+    /// Set if the process must be terminated at the end of this turn, before any frame is sent.
     over: Cell<Option<Death>>,
-    /// Nothing that the process does has an effect any more.
+    /// The failpoint has triggered, so further writes and store events are dropped.
     dead: Cell<bool>,
-    /// The power goes at the next write of a block.
+    /// The disk must be armed to crash during its next block write.
     at_write: Cell<bool>,
-    /// How, then.
+    /// How to terminate the process when the disk reaches its crash point.
     then: Cell<Option<Death>>,
 }
 
@@ -130,39 +131,39 @@ impl Seam {
         self.armed.set(Some(Armed { kind, point, death, passes }));
     }
 
-    /// None is to come.
+    /// Cancels a failpoint that has not triggered yet.
     pub(crate) fn disarm(&self) {
         self.armed.set(None);
         self.then.set(None);
         self.at_write.set(false);
     }
 
-    /// Whether an end is still to come.
+    /// Returns whether a termination is still pending.
     pub(crate) fn is_armed(&self) -> bool {
         self.armed.get().is_some() || self.over.get().is_some() || self.then.get().is_some()
     }
 
-    /// How the process is to end now, if it is.
+    /// Takes the termination that is due at the end of this turn, if any.
     pub(crate) fn take_over(&self) -> Option<Death> {
         self.over.take()
     }
 
-    /// The disk is armed by somebody else: how the process ends when it meets what is to come.
+    /// Sets how to terminate the process at a crash point that the caller has armed on the disk.
     pub(crate) fn at_the_disk(&self, death: Death) {
         self.then.set(Some(death));
     }
 
-    /// The disk has met what was to come: how the process ends.
+    /// Takes the termination to apply now that the disk has reached its crash point.
     pub(crate) fn take_then(&self) -> Option<Death> {
         self.then.take()
     }
 
-    /// Whether the power goes at the next write of a block from now on; said once.
+    /// Returns true, once, if the disk must now be armed to crash during its next block write.
     pub(crate) fn is_due(&self) -> bool {
         self.at_write.take()
     }
 
-    /// Passes a point. True: this is where it ends.
+    /// Records that a batch of `kind` has reached `point`. Returns whether the failpoint triggers.
     fn pass(&self, kind: Kind, point: Point) -> bool {
         let Some(mut armed) = self.armed.get().filter(|armed| (armed.kind, armed.point) == (kind, point)) else {
             return false;
@@ -188,17 +189,17 @@ impl Seam {
     }
 }
 
-/// A shard's handle, watched.
+/// A shard's store handle, wrapped to check the failpoints.
 pub(crate) struct SeamStore {
     inner: SimStore,
     seam: Rc<Seam>,
-    /// Batches on their way that are of the armed kind.
+    /// Submitted batches of the armed kind that are not yet durable.
     flying: VecDeque<(Ticket, Kind)>,
     events: Vec<Event>,
 }
 
 impl SeamStore {
-    /// For a process that begins.
+    /// Wraps the handle of a newly started process.
     pub(crate) fn new(inner: SimStore, seam: Rc<Seam>) -> SeamStore {
         seam.dead.set(false);
         SeamStore { inner, seam, flying: VecDeque::new(), events: Vec::new() }

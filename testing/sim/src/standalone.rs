@@ -8,14 +8,14 @@ use packhorse_journal::sim::CrashMode;
 use packhorse_model::{ConnectionId, ShardId};
 use std::collections::BTreeMap;
 
-/// What the broker wants of a connection.
+/// The broker's interest in a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interest {
-    /// It takes input.
+    /// The broker accepts input.
     Reading,
-    /// It takes no input for now.
+    /// The broker has paused reading.
     Paused,
-    /// It is over once the output is written.
+    /// The connection closes once its output is written.
     Closed,
 }
 
@@ -76,7 +76,7 @@ impl Standalone {
         number
     }
 
-    /// Returns what the broker wants of a connection.
+    /// Returns the broker's interest in a connection.
     pub fn interest(&self, number: u64) -> Interest {
         self.connections.get(&number).map_or(Interest::Closed, |(_, interest)| *interest)
     }
@@ -95,7 +95,7 @@ impl Standalone {
         self.run(Some((shard, input)), now_us);
     }
 
-    /// Offers a connection's output to `write`, until that takes nothing. Call it after every turn.
+    /// Passes a connection's output to `write` until it returns 0 or no output is left. Call it after every turn.
     pub fn write(&mut self, number: u64, mut write: impl FnMut(&[u8]) -> usize) {
         let (Some(life), Some((shard, _))) = (&mut self.host.life, self.connections.get(&number)) else { return };
         let shard = life.node.shard_mut(*shard);

@@ -1,13 +1,13 @@
-//! The story of one message, or of the brokers alone, out of all histories of a run, in the order of time: for whoever looks for a cause.
+//! Builds a timeline from all histories of a run, for debugging a failed seed.
 
 use packhorse_history::{Event, MessageId, Source};
 
-/// The lines: time in µs, whose book, what. Of one message, or of one whole book.
+/// Returns the timeline as lines of time in µs, history name and event. It includes the events of brokers and faults,
+/// all events of the history named `book`, and those of the message `about` with all attaches and detaches.
 pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) -> Vec<String> {
     let mut lines: Vec<(u64, String)> = Vec::new();
     for (name, bytes) in files {
         let Ok(Some(mut source)) = Source::open(name.clone(), bytes.as_slice()) else { continue };
-        // Links of this book that have had the message.
         while let Ok(true) = source.advance() {
             let Ok(event) = source.event() else { break };
             let concerns = match event {

@@ -10,7 +10,7 @@ pub(crate) use packhorse_workload::topics::{Listener, PUBLISHER, TOPIC, Topics, 
 
 const WILDCARD: &str = "topic://net.topics.*";
 
-/// Per publisher.
+/// Messages per publisher.
 const MESSAGES: u64 = 150;
 
 /// Returns the offset, length and id of each body of a topic's message in `bytes`.
@@ -52,7 +52,8 @@ pub(crate) fn draw(
         topics.oracle.allow_any_order();
     }
     let is_two_way = matches!(topology, Some(Topology::Dynamic | Topology::Cluster));
-    // A node that joins late is owed no grace: its clients publish as soon as the others have acknowledged the subscriptions.
+    // A node that joins late gets no grace period: its clients publish as soon as the other nodes have acknowledged the
+    // subscriptions.
     let newcomer = (hosts[last].joins_at_us > 0).then_some(last);
     for (address, is_selective) in [(TOPIC, false), (TOPIC, true), (WILDCARD, false)] {
         let host = if is_two_way { draw.below(newcomer.unwrap_or(hosts.len())) } else { last };

@@ -1,4 +1,4 @@
-//! One world from outside: a panic in it is a breach of that seed, not the end of whoever runs it.
+//! Runs one world and catches its panics, so that a panic fails the seed and not the caller.
 
 use crate::coverage::Coverage;
 use crate::fault::Kind;
@@ -9,11 +9,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
 thread_local! {
-    /// What the panic of this thread's world said; `None`: no world runs here.
+    /// The panic message of this thread's world, or `None` if the thread is not running a world.
     static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs the world of these settings; a panic is a breach `panic`. Panics of worlds are not printed from the first call on.
+/// Runs a world, and reports a panic as a breach with the code `panic`. The first call installs a panic hook that
+/// suppresses the output of such panics.
 pub fn trial(settings: &Settings) -> Verdict {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -32,7 +33,7 @@ pub fn trial(settings: &Settings) -> Verdict {
         }));
     });
     SAID.set(Some(String::new()));
-    // Nothing of the world is left behind a panic.
+    // Unwinding is safe, because a panic drops the whole world.
     let verdict = catch_unwind(AssertUnwindSafe(|| crate::world::run(settings)));
     let said = SAID.take().unwrap_or_default();
     verdict.unwrap_or_else(|_| Verdict {

@@ -1,15 +1,16 @@
-//! What a world came to: broken promises, what happened, what was hit.
+//! The result of a run: its breaches, statistics and fault coverage.
 
 use crate::coverage::Coverage;
 use crate::fault::Kind;
 use std::fmt;
 
-/// A broken promise.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Breach {
-    /// `I1` to `I15` of the checker; `start`, `exit`, `liveness`, `audit`, `topic`, `protocol`, `history`, `panic` of the world.
+    /// One of the checker's invariants, `I1` to `I15`, or one of the simulator's own checks: `start`, `exit`,
+    /// `liveness`, `audit`, `topic`, `protocol`, `history` or `panic`.
     pub code: String,
-    /// In words.
+    /// A readable description.
     pub what: String,
 }
 
@@ -21,7 +22,7 @@ impl Breach {
 
 impl fmt::Display for Breach {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The checker's sentences begin with their code.
+        // The checker's descriptions already begin with their code.
         if self.what.starts_with(&self.code) {
             f.write_str(&self.what)
         } else {
@@ -30,28 +31,28 @@ impl fmt::Display for Breach {
     }
 }
 
-/// What happened in a world, or in many.
+/// Statistics of one run, or their sum over many runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Events of all histories.
     pub events: u64,
     /// Messages sent.
     pub sent: u64,
-    /// Of those, confirmed.
+    /// Messages confirmed.
     pub confirmed: u64,
-    /// Deliveries seen.
+    /// Deliveries received by clients.
     pub received: u64,
-    /// Acknowledgements told.
+    /// Acknowledgements recorded by clients.
     pub acknowledged: u64,
-    /// Dead letters seen.
+    /// Dead letters received by clients.
     pub dead_letters: u64,
-    /// Starts of brokers.
+    /// Broker starts.
     pub starts: u64,
-    /// Connections.
+    /// Connections opened.
     pub connections: u64,
-    /// Turns of brokers.
+    /// Broker turns.
     pub turns: u64,
-    /// Steps of the world.
+    /// Simulation events processed.
     pub steps: u64,
     /// Virtual time, µs.
     pub virtual_us: u64,
@@ -60,10 +61,10 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// How many numbers these are.
+    /// The number of fields.
     pub(crate) const COUNT: usize = 12;
 
-    /// Each of them, in order.
+    /// Returns references to the fields, in declaration order.
     fn each(&mut self) -> [&mut u64; Totals::COUNT] {
         let Totals { events, sent, confirmed, received, acknowledged, dead_letters, .. } = self;
         let Totals { starts, connections, turns, steps, virtual_us, compacted, .. } = self;
@@ -83,54 +84,54 @@ impl Totals {
         ]
     }
 
-    /// As they stand, in order.
+    /// Returns the values of the fields, in declaration order.
     pub(crate) fn values(mut self) -> [u64; Totals::COUNT] {
         self.each().map(|value| *value)
     }
 
-    /// Out of their values.
+    /// The inverse of `values`.
     pub(crate) fn of(values: [u64; Totals::COUNT]) -> Totals {
         let mut totals = Totals::default();
         totals.each().into_iter().zip(values).for_each(|(slot, value)| *slot = value);
         totals
     }
 
-    /// Of both.
+    /// Adds `other` field by field.
     pub(crate) fn add(&mut self, other: &Totals) {
         self.each().into_iter().zip(other.values()).for_each(|(sum, value)| *sum += value);
     }
 }
 
-/// A fault that was carried out.
+/// A fault that was injected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Occurred {
-    /// Its number in the plan: what `Settings::faults` takes.
+    /// The fault's number in the plan, as used in `Settings::faults`.
     pub number: u32,
-    /// When, virtual µs.
+    /// Virtual time of the injection, in microseconds.
     pub at_us: u64,
-    /// What.
+    /// The kind of fault.
     pub kind: Kind,
-    /// Which broker.
+    /// Name of the affected broker.
     pub host: String,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     /// Equal runs have equal digests.
     pub digest: u64,
-    /// What happened.
+    /// Statistics of the run.
     pub totals: Totals,
-    /// Promises broken; must be empty.
+    /// The violated guarantees. Empty if the run passed.
     pub breaches: Vec<Breach>,
     /// Faults that hit work in flight, by kind.
     pub hits: [u64; Kind::COUNT],
-    /// Transitions by fault.
+    /// Entry transitions, by the kind of fault that was active.
     pub coverage: Coverage,
-    /// The faults that were carried out, in order.
+    /// The injected faults, in order.
     pub faults: Vec<Occurred>,
     /// The histories: name and content.
     pub files: Vec<(String, Vec<u8>)>,
-    /// If asked for: time in µs, and what a broker logged or why a connection ended.
+    /// With `Settings::notes`, the brokers' log lines and the reasons why connections ended, each with its time in µs.
     pub notes: Vec<(u64, String)>,
 }

@@ -1,7 +1,7 @@
-//! The world: virtual time, machines with brokers, clients, and streams between them; one event after the other, in an order that the
-//! seed alone decides.
+//! The event loop of a simulation. It runs brokers, clients and the streams between them in virtual time, one event at
+//! a time, in an order that depends only on the seed.
 //!
-//! This file owns time and traffic. Faults are in `world/trouble.rs`, the way to the end in `world/phases.rs`.
+//! This file handles time and traffic. `world/faults.rs` injects faults, and `world/phases.rs` brings a run to its end.
 
 mod bounds;
 mod operators;
@@ -37,45 +37,45 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use trouble::Spell;
 
-/// Bytes that a broker takes in one turn, over all its connections.
+/// Input bytes that a broker reads in one turn, over all its connections.
 const TURN_BYTES: usize = 256 << 10;
 
 /// The redeliveries after which activemq-client dead-letters a message.
 const CLIENT_LIMIT: u32 = 6;
 
-/// Between two looks at the whole.
+/// Interval between two periodic checks of the bounds and the phase.
 const LOOK_US: u64 = 25_000;
-/// The same in a script, which only measures.
+/// Interval between two periodic checks in a script, where they only verify bounds.
 const LOOK_OF_SCRIPT_US: u64 = 250_000;
 
-/// What is due.
+/// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
-    /// Something arrives on a stream.
+    /// Data arrives on a stream. The flag is true for the direction to the client.
     Net(usize, bool),
     /// A broker's turn.
     Turn(usize),
-    /// A disk has something to say.
+    /// A host's store has an event.
     Disk(usize),
-    /// A client wants to do something.
+    /// A client's timer fires.
     Client(usize),
-    /// The next fault of the plan.
+    /// The next planned fault is due.
     Fault,
     /// A broker is started.
     Start(usize),
-    /// The end of a spell.
+    /// The active fault with this index ends, or takes its next step.
     Heal(usize),
-    /// A look at the whole.
+    /// The periodic check of the bounds and the phase.
     Look,
-    /// The next act of an operator.
+    /// The next operator action is due.
     Operator,
-    /// Limits of a broker's queues are taken away.
+    /// The limits of a broker's queues are removed.
     Lift(usize),
-    /// Only time passes.
+    /// Does nothing but advance the clock to its time.
     Nothing,
 }
 
-/// See the module.
+/// The whole state of one simulation: hosts, clients, network, pending events, faults and histories.
 pub(crate) struct World {
     now_us: u64,
     heap: BinaryHeap<Reverse<(u64, u64, Due)>>,
@@ -87,7 +87,7 @@ pub(crate) struct World {
     aim: peers::Aim,
     people: Vec<Person>,
     books: Books,
-    /// The book of what happens to brokers.
+    /// Index of the history that records the events of brokers, faults and operators.
     book: usize,
     press: Press,
     digest: Digest,
@@ -96,21 +96,21 @@ pub(crate) struct World {
     phase: Phase,
     phase_since: u64,
     faults: Vec<Fault>,
-    /// More of them, if these hit too little.
+    /// Extra faults, used if too few of `faults` hit.
     reserve: Vec<Fault>,
-    /// All of `reserve` is wanted, however much was hit: somebody has chosen.
+    /// The faults were selected explicitly, so all of `reserve` is injected regardless of the number of hits.
     chosen: bool,
-    /// What was carried out.
+    /// The faults injected so far.
     told: Vec<Occurred>,
     operators: Operators,
-    /// How often the next fault has been put off.
+    /// Number of times that the next fault has been postponed.
     put_off: u32,
     spells: Vec<Spell>,
-    /// Faults of streams that last until both ends have noticed.
+    /// By stream, the names of the faults that stay active until both ends have dropped that stream.
     noticed: BTreeMap<usize, Vec<String>>,
-    /// Troubles that a disk may meet: which fault each is of.
+    /// The host and kind of each fault that was armed on a disk, by id.
     planted: BTreeMap<u64, (usize, Kind)>,
-    /// Those of disks that were broken and have been replaced.
+    /// Ids of the `DiskBroken` faults whose disk has been replaced.
     replaced: BTreeSet<u64>,
     replies: Vec<(u64, Reply)>,
     asked: u64,
@@ -121,7 +121,7 @@ pub(crate) struct World {
     coverage: Coverage,
     wrong: Vec<String>,
     breaches: Vec<Breach>,
-    /// Codes with which brokers have ended by themselves.
+    /// Exit codes of the brokers that exited without being killed.
     exits: Vec<i32>,
     turns: u64,
     steps: u64,
@@ -133,7 +133,7 @@ pub fn run(settings: &Settings) -> Verdict {
     World::new(settings).run()
 }
 
-/// Returns what the listener for a protocol tells its broker.
+/// Returns the connection properties that a listener for `protocol` passes to the broker.
 fn listener(protocol: Protocol) -> Security {
     let mut security = Security::default();
     security.protocol = match protocol {
@@ -270,7 +270,7 @@ impl World {
         self.verdict()
     }
 
-    /// The next thing happens. False: the world is at its end.
+    /// Processes the next event. Returns false if the run is over.
     fn step_on(&mut self) -> bool {
         if self.phase != Phase::Done
             && let Some(Reverse((at, _, due))) = self.heap.pop()
@@ -418,7 +418,7 @@ impl World {
         }
     }
 
-    /// Moves a disk on, and sets the next times of its broker.
+    /// Advances a host's store, and schedules the host's next disk event and turn.
     fn advance(&mut self, host: usize) {
         let mut wakes = std::mem::take(&mut self.wakes);
         if self.hosts[host].advance(self.now_us, &mut wakes) {
@@ -440,7 +440,7 @@ impl World {
         }
     }
 
-    /// A broker's turn: everything that has come is handed in, everything that it says is sent.
+    /// Runs a broker's turn: passes it the pending input, and applies its effects.
     fn turn(&mut self, host: usize) {
         self.turns += 1;
         self.hosts[host].catch_up(self.now_us);
@@ -514,7 +514,7 @@ impl World {
             }
             if self.net.is_ended(stream, Way::ToBroker) {
                 self.forget(stream);
-                // Whoever reads the end of a stream closes it.
+                // The shell closes a connection when it reads the end of the stream.
                 let at = self.net.end(self.now_us, stream, Way::ToClient);
                 self.arm_net(at, stream, Way::ToClient);
             }
@@ -541,7 +541,7 @@ impl World {
             Effect::StoreFailed { what } => Some(what.clone()),
             _ => None,
         }) {
-            // The process ends before it says another word.
+            // The process exits before any other effect of this turn is applied.
             self.exit_failed(host, &what);
             return;
         }
@@ -586,13 +586,14 @@ impl World {
         }
     }
 
-    /// Writes what a broker has to say on a connection, as far as there is room.
+    /// Writes as much of a broker's output for a connection as the stream has space for.
     fn write(&mut self, host: usize, shard: ShardId, stream: usize) {
         if self.net.get(stream).forgotten || self.net.get(stream).life != self.hosts[host].starts {
             return;
         }
         let closing = self.net.get(stream).closing;
-        // What is left at a close is written however little the peer reads: a real socket would give up in the end.
+        // On a close, write all remaining output even if the peer is not reading. A real socket would eventually time
+        // out.
         let room = if closing { usize::MAX } else { self.net.room(stream, Way::ToClient) };
         let mut bytes = self.net.buffer();
         let Some(life) = &mut self.hosts[host].life else { return };
@@ -627,13 +628,13 @@ impl World {
         }
     }
 
-    /// The broker does not know a stream any more.
+    /// Records that the broker has dropped a stream.
     fn forget(&mut self, stream: usize) {
         self.net.get_mut(stream).forgotten = true;
         self.notice(stream);
     }
 
-    /// Ends what lasts until both ends of a stream have noticed, if they have.
+    /// Ends the faults of a stream if both ends have dropped it.
     fn notice(&mut self, stream: usize) {
         let one = self.net.get(stream);
         if !(one.forgotten && one.left) {
@@ -647,7 +648,7 @@ impl World {
 
     // ---- clients ----
 
-    /// When a client is to be looked after.
+    /// Schedules a client's next step for the time that the client asks for.
     fn alarm(&mut self, client: usize) {
         let person = &mut self.people[client];
         let Some(at) = person.next_at(self.now_us) else { return };
@@ -666,7 +667,7 @@ impl World {
         }
     }
 
-    /// A client reads, acts and writes.
+    /// Runs one step of a client: it reads, acts and writes.
     fn step(&mut self, client: usize) {
         if self.people[client].stage == Stage::Gone {
             return;
@@ -720,14 +721,14 @@ impl World {
         self.alarm(client);
     }
 
-    /// A client closes its stream, or has found it closed.
+    /// Closes the client's end of a stream, on its own initiative or after the broker closed it.
     fn hang_up(&mut self, client: usize, stream: usize) {
         let at = self.net.end(self.now_us, stream, Way::ToBroker);
         self.arm_net(at, stream, Way::ToBroker);
         self.leave(client, stream);
     }
 
-    /// A client does not know a stream any more.
+    /// Records that the client has dropped a stream, and notifies the client's state machine.
     fn leave(&mut self, client: usize, stream: usize) {
         self.net.get_mut(stream).left = true;
         self.net.read(stream, Way::ToClient);
@@ -751,7 +752,7 @@ impl World {
         let is_held_back = matches!(person.role, Role::Consume(_))
             && self.hosts[host].sole_consumer.is_some_and(|sole| sole != client);
         if is_held_back || self.hosts[host].life.as_ref().is_none_or(|life| life.stopping.is_some()) {
-            // Refused.
+            // The connection is refused, so the client retries later.
             person.connects_at = Some(self.now_us + self.draw.range(5_000, 60_000));
             return;
         }
@@ -764,7 +765,8 @@ impl World {
         self.want_turn(host, 30);
     }
 
-    /// Messages without a confirm and deliveries without an end, at clients of a broker or of those linked to it.
+    /// Counts the unconfirmed messages and unsettled deliveries at the clients of a broker and of the brokers linked to
+    /// it.
     fn in_flight(&self, host: usize) -> u64 {
         self.people.iter().filter(|person| person.host == host || self.is_linked()).map(Person::in_flight).sum()
     }

@@ -1,8 +1,8 @@
-//! The command that plants faults: what is found, what is not found in time, and what does not exist.
+//! Tests the `planted` command with a fault that is detected, one that is not detected in time, and an unknown name.
 
 use std::process::Command;
 
-/// Whether it passed, and what it said.
+/// Runs the command. Returns whether it succeeded, and its output.
 fn planted(arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_packhorse-sim"));
     let output = command.arg("planted").args(arguments).output().expect("the simulator runs");

@@ -1,5 +1,6 @@
-//! Long runs: worlds of many seeds, in processes side by side. What they came to is kept in a file, so that a run that was stopped goes on;
-//! a seed that fails is made small; a run that is long enough has to have seen every kind of fault and every transition of an entry.
+//! Campaigns: runs many seeds in parallel worker processes. Progress is saved to a file, so an interrupted campaign
+//! resumes. A failing seed is shrunk to fewer faults. A long campaign fails unless it has covered every kind of fault
+//! and every entry transition.
 
 mod outcome;
 mod shrink;
@@ -22,33 +23,33 @@ use std::time::{Duration, Instant};
 use worker::Worker;
 pub use worker::{numbers, work};
 
-/// Between two writes of the state, and between two lines for people.
+/// Interval at which the state is saved and a progress line is printed.
 const EVERY: Duration = Duration::from_secs(10);
 
-/// Seeds of one way to fail whose faults are made few: more of the same say nothing new.
+/// Maximum number of seeds shrunk per breach code. Further failures with that code are unlikely to show anything new.
 const SHRUNK: usize = 5;
 
-/// Worlds that making one small may take.
+/// Maximum number of runs spent on shrinking one seed.
 const TRIES: u32 = 300;
 
-/// What is to be run.
+/// The parameters of a campaign.
 #[derive(Clone, Debug)]
 pub struct Campaign {
     /// The first seed.
     pub from: u64,
-    /// How many.
+    /// Number of consecutive seeds to run.
     pub seeds: u64,
-    /// Processes side by side.
+    /// Number of parallel worker processes.
     pub jobs: usize,
-    /// Where the state is kept; made if it is not there.
+    /// Directory of the state file. Created if missing.
     pub dir: PathBuf,
-    /// Where what all of it came to is written, as JSON.
+    /// File to which the JSON report is written.
     pub report: Option<PathBuf>,
-    /// What is built, for people.
+    /// Label of the build under test, shown in the output.
     pub commit: String,
 }
 
-/// What the jobs share.
+/// State shared by the threads that drive the workers.
 struct Shared<'a> {
     campaign: &'a Campaign,
     path: PathBuf,
@@ -60,14 +61,14 @@ struct Run {
     next: u64,
     begun: Instant,
     saved: Instant,
-    /// Seeds of this run.
+    /// Number of seeds finished since this process started.
     done: u64,
-    /// No worker can be started, no state written.
+    /// The error that aborts the campaign: a worker could not be started, or the state could not be written.
     broken: Option<io::Error>,
 }
 
 impl Campaign {
-    /// Runs what is not done, and prints what all of it came to. True: nothing failed.
+    /// Runs the seeds that are not done yet and prints a summary. Returns whether the campaign passed.
     ///
     /// # Errors
     /// No worker can be started, or the state cannot be read or written.
@@ -113,7 +114,7 @@ impl Campaign {
     }
 }
 
-/// Prints what it came to.
+/// Prints the failures, the coverage table and the totals.
 fn tell(run: &Run, gaps: &[String]) {
     let Run { state, done, begun, .. } = run;
     for failure in &state.failures {
@@ -135,7 +136,7 @@ fn tell(run: &Run, gaps: &[String]) {
     println!("{} passed, {} failed", seeds - state.failed(), state.failed() + gaps.len() as u64);
 }
 
-/// The same for programs.
+/// Formats the campaign's results as JSON.
 fn report(state: &State, gaps: &[String]) -> String {
     let totals = &state.totals;
     let counts = [
@@ -160,7 +161,7 @@ fn report(state: &State, gaps: &[String]) -> String {
     format!("{report:#}\n")
 }
 
-/// What failed, how, and how to see it again.
+/// Describes a failure, with the command that reproduces it.
 fn describe(failure: &Failure, commit: &str) -> String {
     let mut text = format!("seed {} on {commit}: {}\n  {}", failure.seed, failure.breach, failure.replay());
     for fault in failure.faults.iter().flatten() {
@@ -175,7 +176,7 @@ fn describe(failure: &Failure, commit: &str) -> String {
     text
 }
 
-/// Which program this is: what another one did does not count.
+/// Returns a digest of this executable. State saved by a different executable is discarded.
 fn program() -> io::Result<u64> {
     let mut digest = Digest::new();
     digest.add(&fs::read(std::env::current_exe()?)?);
@@ -188,7 +189,7 @@ impl Shared<'_> {
         self.run.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One seed after the other.
+    /// Runs seeds on one worker until none are left.
     fn job(&self) {
         let mut worker = Worker::new();
         while let Some(seed) = self.next() {
@@ -218,7 +219,7 @@ impl Shared<'_> {
             Some(breach) => {
                 let like = |failure: &&Failure| failure.faults.is_some() && failure.breach.code == breach.code;
                 let enough = self.lock().state.failures.iter().filter(like).count() >= SHRUNK;
-                // More faults are no cure of a dull world.
+                // A `dull` run had too few hits or messages, so removing faults from it would show nothing.
                 let faults = if enough || breach.code == "dull" { None } else { few(worker, &outcome, &breach.code)? };
                 Some(Failure { seed, breach, faults })
             }
@@ -247,17 +248,18 @@ impl Shared<'_> {
     }
 }
 
-/// Failing seeds outlive the state, and the program that they failed with.
+/// Appends a failure to the `failures` file. Unlike the state, that file is kept when the executable changes.
 fn note(dir: &Path, text: &str) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().create(true).append(true).open(dir.join("failures"))?;
     writeln!(file, "{text}")
 }
 
-/// The fewest faults with which a seed still fails that way; `None`: it does not fail with those that were carried out alone.
+/// Shrinks the faults of a failing seed to a small set that still causes a breach with `code`. Returns `None` if the
+/// breach does not recur when only the faults that were injected are enabled.
 fn few(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<Vec<Occurred>>> {
     let seed = outcome.seed;
     let numbers: Vec<u32> = match &outcome.faults[..] {
-        // Nobody told which were carried out.
+        // The run reported no injected faults (it may have panicked), so start from all planned ones.
         [] => faults_of(seed).iter().map(|fault| fault.number).collect(),
         some => some.iter().map(|fault| fault.number).collect(),
     };
@@ -274,9 +276,9 @@ fn few(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<
         return Err(error);
     }
     let Some(found) = found else { return Ok(None) };
-    // Once more, for their times.
+    // Run once more to learn when the remaining faults are injected.
     let times = worker.run(seed, Some(&found))?.faults;
-    // A world that panics does not tell them: then as they were planned.
+    // A run that panics reports no times, so fall back to the planned ones.
     let planned = faults_of(seed).into_iter().filter(|fault| found.contains(&fault.number)).map(|fault| {
         let told = times.iter().find(|told| told.number == fault.number).cloned();
         let Fault { number, at_us, kind, host, .. } = fault;

@@ -1,4 +1,4 @@
-//! What a seed came to, as a worker tells it: lines of text that end with `end`.
+//! The result of one seed, and the text format in which a worker sends it: one line per field, then the line `end`.
 
 use crate::coverage::CELLS;
 use crate::fault::Kind;
@@ -6,13 +6,14 @@ use crate::plan::HITS;
 use crate::verdict::{Breach, Occurred, Totals, Verdict};
 use std::fmt::Write;
 
-/// Messages of a world that is worth its name.
+/// Minimum number of messages that a run must send to count as a useful test.
 const MESSAGES: u64 = 2_000;
 
-/// Transitions, by kind of fault (the last row: without any) and pair of state and event.
+/// Transition counts, indexed by kind of fault and then by (state, event) pair. The last row is for times without a
+/// fault.
 pub(crate) type Cells = Vec<[u64; CELLS]>;
 
-/// See the file's head.
+/// The part of a seed's [`Verdict`] that a campaign needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub(crate) seed: u64,
@@ -22,7 +23,7 @@ pub(crate) struct Outcome {
     pub(crate) cells: Cells,
     pub(crate) faults: Vec<Occurred>,
     pub(crate) breaches: Vec<Breach>,
-    /// Time of the processor, µs.
+    /// CPU time of the run, in microseconds.
     pub(crate) cpu_us: u64,
 }
 
@@ -32,7 +33,7 @@ impl Outcome {
         Outcome { seed, digest, totals, hits, cells: coverage.cells, faults, breaches, cpu_us }
     }
 
-    /// A worker has ended without a word about its seed.
+    /// Returns the outcome for a seed whose worker exited without reporting a valid result.
     pub(crate) fn silent(seed: u64, why: String) -> Outcome {
         Outcome {
             seed,
@@ -46,7 +47,8 @@ impl Outcome {
         }
     }
 
-    /// A world of all its faults has to be a world in which something happened.
+    /// Adds a `dull` breach if an otherwise clean run had too few hits or messages. Only for runs with all faults
+    /// enabled.
     pub(crate) fn demand(&mut self) {
         let hits: u64 = self.hits.iter().sum();
         if self.breaches.is_empty() && (hits < HITS || self.totals.sent < MESSAGES) {
@@ -69,7 +71,7 @@ impl Outcome {
         text
     }
 
-    /// Out of its lines, without `end`.
+    /// Parses the output of `write`, without the final `end` line.
     pub(crate) fn read(text: &str) -> Option<Outcome> {
         let mut outcome = Outcome::silent(0, String::new());
         outcome.breaches.clear();
@@ -117,7 +119,7 @@ pub(crate) fn write_counts(text: &mut String, hits: &[u64; Kind::COUNT], cells: 
     }
 }
 
-/// `hits`, of a line without that word.
+/// Parses the rest of a `hits` line.
 pub(crate) fn read_hits(rest: &str) -> Option<[u64; Kind::COUNT]> {
     numbers(rest)?.try_into().ok()
 }

@@ -1,6 +1,7 @@
-//! Makes a failing seed's faults few: parts of them are left out as long as it fails without (Zeller's delta debugging, complements only).
+//! Shrinks the fault list of a failing seed by removing chunks for as long as the seed still fails (Zeller's delta
+//! debugging, complements only).
 
-/// The fewest of `faults` that were found with which `fails` still answers true; `tries` bounds how often it is asked.
+/// Returns the smallest subset of `faults` found for which `fails` returns true. Calls `fails` at most `tries` times.
 pub(crate) fn shrink(faults: Vec<u32>, mut tries: u32, mut fails: impl FnMut(&[u32]) -> bool) -> Vec<u32> {
     let mut kept = faults;
     let mut parts = 2;

@@ -1,5 +1,4 @@
-//! What a campaign has so far, in one file: which seeds are done with which program, what they came to, which failed. Replaced as a whole,
-//! so that a campaign that is killed goes on where the file was written last.
+//! The saved progress of a campaign. The file is replaced atomically, so a killed campaign resumes from its last save.
 
 use super::outcome::{self, Cells, Outcome};
 use crate::coverage::CELLS;
@@ -10,7 +9,7 @@ use std::fmt::Write;
 use std::io;
 use std::path::Path;
 
-/// The first line.
+/// First line of the state file, which identifies its format.
 const HEAD: &str = "packhorse-sim campaign 1";
 
 /// A seed that failed.
@@ -19,12 +18,13 @@ pub(crate) struct Failure {
     pub(crate) seed: u64,
     /// The first of its breaches.
     pub(crate) breach: Breach,
-    /// The fewest faults that were found with which it fails that way; `None`: nobody looked, or only all of them do.
+    /// The smallest set of faults found that causes the same breach. `None` if the seed was not shrunk, or fails only
+    /// with all its faults.
     pub(crate) faults: Option<Vec<Occurred>>,
 }
 
 impl Failure {
-    /// The command that shows it.
+    /// Returns the command that reproduces the failure.
     pub(crate) fn replay(&self) -> String {
         let numbers = self.faults.as_ref().map(|faults| {
             let mut numbers: Vec<u32> = faults.iter().map(|fault| fault.number).collect();
@@ -35,18 +35,18 @@ impl Failure {
     }
 }
 
-/// See the file's head.
+/// The seeds that one executable has finished, their accumulated results and their failures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct State {
-    /// Digest of the program.
+    /// Digest of the executable that ran the seeds.
     pub(crate) program: u64,
-    /// For people.
+    /// Label of the build, shown in the output.
     pub(crate) commit: String,
     pub(crate) totals: Totals,
     pub(crate) cpu_us: u64,
     pub(crate) hits: [u64; Kind::COUNT],
     pub(crate) cells: Cells,
-    /// First and last seed of each run of seeds without a gap.
+    /// The finished seeds as inclusive ranges, from first seed to last seed.
     done: BTreeMap<u64, u64>,
     pub(crate) failures: Vec<Failure>,
 }
@@ -69,12 +69,12 @@ impl State {
         self.done.range(..=seed).next_back().is_some_and(|(_, last)| *last >= seed)
     }
 
-    /// Seeds that are done.
+    /// Returns the number of finished seeds.
     pub(crate) fn seeds(&self) -> u64 {
         self.done.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// The same for people: `1–300, 500`.
+    /// Formats the finished seeds, for example `1–300, 500`.
     pub(crate) fn ranges(&self) -> String {
         let one = |(first, last): (&u64, &u64)| match first == last {
             true => first.to_string(),
@@ -87,7 +87,7 @@ impl State {
         self.failures.len() as u64
     }
 
-    /// Takes in what a seed came to.
+    /// Adds a seed's outcome to the totals and marks the seed as finished.
     pub(crate) fn add(&mut self, outcome: &Outcome) {
         let seed = outcome.seed;
         self.totals.add(&outcome.totals);
@@ -159,7 +159,7 @@ impl State {
         Some(state)
     }
 
-    /// The state in a file; `None`: there is none yet, or it is of another version of this program's.
+    /// Reads the state file. Returns `None` if the file is missing or has another format.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -171,10 +171,10 @@ impl State {
         }
     }
 
-    /// Replaces the file.
+    /// Replaces the state file atomically.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         std::fs::write(&new, self.write())?;

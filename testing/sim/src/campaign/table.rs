@@ -1,28 +1,29 @@
-//! The coverage table of a campaign: state of an entry × event × fault, and what of it must not be empty.
+//! The coverage table of a campaign (entry state × event × fault), and the minimum coverage that a long campaign needs.
 
 use super::outcome::Cells;
 use crate::fault::Kind;
 use packhorse_queue::entry::{Event, State, transition};
 use std::fmt::Write;
 
-/// Hits without which a long run has not seen a kind of fault.
+/// Minimum number of times that each kind of fault must hit work in flight in a long campaign.
 const HITS: u64 = 20;
 
-/// Seeds from which on a campaign has to have seen everything. The rarest kinds hit once in three worlds, the rarest transition about once in
-/// forty: in 1,000 worlds none is missing by chance.
+/// Number of seeds from which a campaign must have full coverage. The rarest kinds of fault hit once in three runs, and
+/// the rarest transition occurs about once in forty, so none is missing by chance after 1,000 runs.
 const SEEDS: u64 = 1_000;
 
 fn cell(state: State, event: Event) -> usize {
     state as usize * Event::VARIANTS.len() + event as usize
 }
 
-/// The pairs that an entry allows.
+/// Returns the (state, event) pairs that are valid entry transitions.
 fn pairs() -> Vec<(State, Event)> {
     let all = State::ALL.into_iter().flat_map(|state| Event::VARIANTS.iter().copied().map(move |event| (state, event)));
     all.filter(|(state, event)| transition(*state, *event).is_ok()).collect()
 }
 
-/// What is missing after so many seeds: kinds that hit too little, pairs and kinds without a transition. A sentence each.
+/// Returns one sentence per coverage gap: a kind of fault with too few hits or with no transition, or a transition that
+/// never occurred. A campaign of fewer than [`SEEDS`] seeds has no gaps.
 pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, linked_only: bool) -> Vec<String> {
     // `Abandon` needs a queue to be deleted during a move between two shards, which is too rare in linked worlds alone.
     let is_required = |(_, event): &(State, Event)| !(linked_only && *event == Event::Abandon);
@@ -51,7 +52,7 @@ pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, linked_
     gaps
 }
 
-/// In four places.
+/// Formats a count in at most four characters.
 fn short(count: u64) -> String {
     match count {
         0 => ".".to_owned(),
@@ -62,7 +63,7 @@ fn short(count: u64) -> String {
     }
 }
 
-/// The table: a row for each kind of fault, a column for each pair.
+/// Formats the table, with a row for each kind of fault and a column for each valid transition.
 pub(crate) fn table(hits: &[u64; Kind::COUNT], cells: &Cells) -> String {
     let pairs = pairs();
     let mut text = String::from("transitions of entries while a fault lasted\n");

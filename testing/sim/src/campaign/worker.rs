@@ -1,7 +1,8 @@
-//! Workers: processes of this program that run one world after the other, because what an entry's transitions are counted in is the
-//! process's, and because a world may take its process with it.
+//! Worker processes, each of which runs one world at a time. They are processes because the transition counters are
+//! global to a process, and because a run may abort or hang.
 //!
-//! To a worker: `SEED\n` or `SEED NUMBER,NUMBER\n` (only these faults; `-`: none). Back: an outcome, `outcome.rs`.
+//! A request is the line `SEED`, or `SEED NUMBER,NUMBER` to enable only those faults (`-` for none). The reply is an
+//! outcome in the format of `outcome.rs`.
 
 use super::outcome::Outcome;
 use crate::plan::Settings;
@@ -11,16 +12,16 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// No world takes so many seconds, in whatever build: it hangs.
+/// Seconds after which a run counts as hung. No run takes this long in any build profile.
 const HANGS: u32 = 120;
 
-/// Of a worker whose world hangs.
+/// Exit code of a worker whose run hangs.
 const HUNG: i32 = 3;
 
-/// Does what a worker does, until its input ends.
+/// The main loop of a worker process: serves requests from standard input until it ends.
 ///
 /// # Errors
-/// Its input or output is broken.
+/// Standard input or output fails, or a request is malformed.
 pub fn work() -> std::io::Result<()> {
     let (begin, begun) = channel::<bool>();
     std::thread::spawn(move || {
@@ -47,8 +48,8 @@ pub fn work() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Waits for the end of the world that has begun; true: it does not come. Seconds are counted one by one, so that time in which the whole
-/// process stands still, stopped from outside, counts as one of them at most.
+/// Waits for the current run to end, and returns true if it times out. The wait is made of one-second steps, so that a
+/// period in which the process is suspended counts as one second at most.
 fn hangs(begun: &Receiver<bool>, second: Duration) -> bool {
     (0..HANGS).all(|_| begun.recv_timeout(second) == Err(RecvTimeoutError::Timeout))
 }
@@ -62,7 +63,7 @@ fn asked(line: &str) -> Option<Settings> {
     Some(Settings { faults, ..Settings::new(seed.parse().ok()?) })
 }
 
-/// Numbers of faults as a command line has them: `3,17`; `-` for none.
+/// Parses a list of fault numbers in command-line syntax: `3,17`, or `-` for none.
 pub fn numbers(text: &str) -> Option<Vec<u32>> {
     if text == "-" {
         return Some(Vec::new());
@@ -70,7 +71,7 @@ pub fn numbers(text: &str) -> Option<Vec<u32>> {
     text.split(',').map(|word| word.parse().ok()).collect()
 }
 
-/// The other way round.
+/// Formats fault numbers in the syntax that [`numbers`] parses.
 pub(crate) fn list(numbers: &[u32]) -> String {
     match numbers {
         [] => "-".to_owned(),
@@ -78,7 +79,7 @@ pub(crate) fn list(numbers: &[u32]) -> String {
     }
 }
 
-/// Time that the processor has spent on this process's first thread, µs; where the system does not say, the time of day.
+/// Returns the CPU time of the main thread in microseconds, or the wall time if the system does not report CPU time.
 fn cpu_us() -> u64 {
     let told = std::fs::read_to_string("/proc/self/schedstat").ok();
     let nanos = told.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
@@ -88,7 +89,7 @@ fn cpu_us() -> u64 {
     )
 }
 
-/// A worker as its campaign knows it.
+/// The campaign's handle to a worker process, which is started on first use.
 pub(crate) struct Worker {
     process: Option<(Child, BufReader<ChildStdout>)>,
 }
@@ -113,7 +114,8 @@ impl Worker {
         Ok(self.process.as_mut().expect("it was just started"))
     }
 
-    /// Runs a world in it. A worker that ends over it is a breach of that seed, and the next call starts another one.
+    /// Runs one seed in the worker. If the worker exits, the outcome has an `abort` breach and the next call starts a
+    /// new worker.
     ///
     /// # Errors
     /// No worker can be started.
@@ -123,7 +125,7 @@ impl Worker {
             None => format!("{seed}\n"),
             Some(faults) => format!("{seed} {}\n", list(faults)),
         };
-        // One that has ended does not read; its output says so next.
+        // If the worker has exited, the write fails and the read below sees the end of its output.
         let _written = child.stdin.as_mut().expect("it is piped").write_all(line.as_bytes());
         let mut text = String::new();
         loop {

@@ -14,13 +14,15 @@ pub(super) type Readings = BTreeMap<(usize, u32, String), (QueueLimits, u64)>;
 const LANE_TIMERS_US: u64 = 45_000_000;
 
 impl World {
-    /// Checks that no queue has grown to more than twice its limit. It may hold more from before it had the limit.
+    /// Checks that no queue has grown to more than twice its limit. A queue may already hold more when the limit is
+    /// set.
     pub(super) fn check_ceilings(&mut self) {
         let previous = std::mem::take(&mut self.operators.readings);
-        // A blocking queue stores the excess of producers without credit, within an allowance that no world reaches.
+        // Producers of protocols without credit can overfill a blocking queue, up to an allowance that no world
+        // reaches.
         let overflows = self.people.iter().any(|person| person.protocol != Protocol::Amqp);
         for (host, name) in self.operators.limited.clone() {
-            // A shutdown stores the settled messages that wait, whatever the limit.
+            // A graceful shutdown stores waiting pre-settled messages regardless of the limit.
             if self.hosts[host].life.as_ref().is_none_or(|life| life.stopping.is_some()) {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Operators at work: their commands go to the brokers while clients work and things go wrong, their answers come when they are durable.
-//! What dies with its broker has no answer, and nobody knows whether it happened.
+//! Performs the planned operator actions while clients work and faults are injected. A command is answered once it is
+//! durable. If its broker dies first, there is no reply and the outcome is unknown.
 
 use super::{Due, World};
 use crate::books::queue_name;
@@ -10,36 +10,36 @@ use packhorse_history::Event;
 use packhorse_model::{OnFull, QueueLimits, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Between two looks whether something is in doubt.
+/// Interval between two searches for an in-doubt branch.
 const LOOK_AGAIN_US: u64 = 15_000;
 
-/// An act whose broker does not run is put off by so much.
+/// Delay before an action is retried when its broker is not running.
 const PUT_OFF_US: u64 = 20_000;
 
-/// What a command without an answer is about.
+/// A command that awaits its reply.
 #[derive(Clone, Debug)]
 struct Asked {
     host: usize,
-    /// How the history tells it, without its answer.
+    /// The operation as it is recorded in the history, without its result.
     told: Option<Told>,
-    /// The limits that it is about.
+    /// The change of limits that the command makes.
     limits: Option<Limiting>,
-    /// A branch that is decided: its name, and whether it is committed.
+    /// The XID of the branch that the command decides, and whether it commits.
     decides: Option<(String, bool)>,
 }
 
-/// A change of a queue's limits that is under way.
+/// A pending change of a queue's limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Limiting {
     queue: Limited,
-    /// It takes them away, and none were given since it was asked for.
+    /// The change removes the limits, and no new limits have been requested since.
     lifts: bool,
 }
 
-/// A broker's number, and the name of a queue there.
+/// A host's index and the name of one of its queues.
 type Limited = (usize, String);
 
-/// An operation of the history.
+/// A purge, deletion or move, as it is recorded in the history.
 #[derive(Clone, Debug)]
 struct Told {
     operation: u64,
@@ -54,20 +54,20 @@ enum What {
     Move(String),
 }
 
-/// See the module.
+/// The operators' state: planned actions, pending commands, and the queues whose limits must still be removed.
 #[derive(Default)]
 pub(super) struct Operators {
-    /// By descending time.
+    /// The remaining actions, latest first.
     pub(super) acts: Vec<Act>,
     asked: BTreeMap<u64, Asked>,
-    /// Queues with limits, by broker.
+    /// Queues that have limits.
     pub(super) limited: BTreeSet<Limited>,
     pub(super) readings: super::bounds::Readings,
-    /// Queues with limits that were not there when these were to be lifted. Whatever ended them may not be safe: then the next start finds
-    /// them, and their limits.
+    /// Queues that no longer existed when their limits were to be removed. The deletion may not be durable, in which
+    /// case the next start recovers the queue with its limits.
     gone: BTreeSet<Limited>,
     operations: u64,
-    /// The commands that are being given: what is refused at once was not begun.
+    /// Ids of the commands passed to the broker in the current turn. A command refused in that same turn had no effect.
     pub(super) asking: Vec<u64>,
 }
 
@@ -76,12 +76,12 @@ impl Operators {
         Operators { acts, ..Operators::default() }
     }
 
-    /// Nothing is to come, nothing is under way, nothing has limits.
+    /// Returns whether no action is left, no command is pending and no queue has limits.
     pub(super) fn are_done(&self) -> bool {
         self.acts.is_empty() && self.asked.is_empty() && self.limited.is_empty()
     }
 
-    /// A broker has ended: nobody gets an answer.
+    /// Records that a broker's process has ended, so its pending commands will get no reply.
     pub(super) fn ended(&mut self, host: usize) {
         self.asked.retain(|_, asked| asked.host != host);
         let here = |queue: &Limited| queue.0 == host;
@@ -89,7 +89,7 @@ impl Operators {
         self.gone.retain(|queue| !here(queue));
     }
 
-    /// A queue is given limits. Whatever is to lift earlier ones, and was not answered yet, says nothing of these.
+    /// Records new limits for a queue. A pending removal of earlier limits does not remove these.
     fn limits(&mut self, queue: Limited) -> Limiting {
         for limiting in self.asked.values_mut().filter_map(|asked| asked.limits.as_mut()) {
             if limiting.queue == queue {
@@ -101,8 +101,8 @@ impl Operators {
         Limiting { queue, lifts: false }
     }
 
-    /// The queues of a broker whose limits can be lifted: none of their changes is under way, for commands may go by different shards and
-    /// overtake each other.
+    /// Returns a removal for each limited queue of a host that has no pending change. Two changes must not overlap,
+    /// because commands sent through different shards can overtake each other.
     fn to_lift(&self, host: usize) -> Vec<Limiting> {
         let under_way = |queue: &Limited| {
             self.asked.values().any(|asked| asked.limits.as_ref().is_some_and(|limiting| limiting.queue == *queue))
@@ -111,14 +111,14 @@ impl Operators {
         liftable.map(|queue| Limiting { queue: queue.clone(), lifts: true }).collect()
     }
 
-    /// A change of limits is done.
+    /// Records that a change of limits has succeeded.
     fn changed(&mut self, limiting: &Limiting) {
         if limiting.lifts {
             self.limited.remove(&limiting.queue);
         }
     }
 
-    /// The queue whose limits were to be changed is not there, and so it has none, as long as its broker lives.
+    /// Records that a change of limits found no queue. That queue has no limits until its broker restarts.
     fn not_there(&mut self, limiting: &Limiting) {
         if limiting.lifts && self.limited.remove(&limiting.queue) {
             self.gone.insert(limiting.queue.clone());
@@ -126,7 +126,7 @@ impl Operators {
     }
 }
 
-/// Who decides what is in doubt, and why.
+/// Returns the operator name and reason that a command on in-doubt branches requires.
 fn insists() -> By {
     By { who: "operator".into(), reason: "by the dice".into() }
 }
@@ -164,7 +164,7 @@ impl World {
                 let from = draw.below(to);
                 self.operate(host, &mut draw, &queues[from].clone(), What::Move(queues[to].clone()));
                 if draw.chance(25) {
-                    // Some are offered to the other queue just now.
+                    // Delete the source while some of its messages are being offered to the target queue.
                     let (at_us, deed) = (self.now_us + draw.range(1, 120), Deed::DeleteSource(from));
                     self.operators.acts.push(Act { at_us, deed, dice: draw.number(), ..act });
                 }
@@ -185,7 +185,7 @@ impl World {
             }
             Deed::LimitDeadLetters => {
                 let on_full = if draw.chance(50) { OnFull::Block } else { OnFull::Reject };
-                // Only bytes count there: so few that it takes nothing, or a few messages.
+                // The dead-letter queue enforces only byte limits. Choose one that admits no message, or a few.
                 let bytes = if draw.chance(50) { 1 } else { draw.range(100, 1_500) };
                 let limits = QueueLimits { max_messages: None, max_bytes: Some(bytes), on_full };
                 self.limit(host, &mut draw, "DLQ", limits);
@@ -219,7 +219,7 @@ impl World {
         let told = Told { operation: self.operators.operations, queue: queue_name(host, name), what: what.clone() };
         self.tell_operation(host, &told, None);
         let name = name.to_owned();
-        // Some insist, whatever is in doubt there.
+        // Half of the commands override the protection of in-doubt branches.
         let by = draw.chance(50).then(insists);
         let command = match what {
             What::Purge => Command::QueuePurge { name, by },
@@ -232,7 +232,7 @@ impl World {
         self.command(draw, Asked { host, told: Some(told), decides: None, limits: None }, command);
     }
 
-    /// Decides a branch in doubt, or looks again later.
+    /// Commits or rolls back a random in-doubt branch. If there is none, schedules a retry.
     fn decide(&mut self, act: Act, tries: u32, draw: &mut Draw) {
         let host = act.host;
         let all = Command::TxList { after: None, states: vec![TxState::Prepared], limit: 100 };
@@ -265,7 +265,7 @@ impl World {
         self.at(lift_at, Due::Lift(host));
     }
 
-    /// Takes all limits of a broker's queues away, as far as that is not under way.
+    /// Removes the limits of all queues of a broker, except those with a pending change.
     pub(super) fn lift(&mut self, host: usize) {
         let life = self.hosts[host].life.as_ref();
         if life.is_none_or(|life| life.paused || life.stopping.is_some()) {
@@ -278,29 +278,29 @@ impl World {
         }
     }
 
-    /// Everything is to come to its end: no limits any more.
+    /// Removes the queue limits on all brokers, so that the workload can finish.
     pub(super) fn lift_all(&mut self) {
         (0..self.hosts.len()).for_each(|host| self.lift(host));
     }
 
-    /// Gives a command to one of a broker's shards. The answer comes now or later.
+    /// Queues a command for one of a broker's shards. The reply may arrive in a later turn.
     fn command(&mut self, draw: &mut Draw, asked: Asked, command: Command) {
         let host = asked.host;
         let shard = draw.below(usize::from(self.hosts[host].setup.shards)) as u16;
-        // The home of all branches.
+        // Shard 0 is the home of all branches.
         let shard = ShardId(if asked.decides.is_some() { 0 } else { shard });
         self.asked += 1;
         let id = self.asked;
         self.note(|_| format!("operator asks {id}: {command:?}"));
         self.operators.asked.insert(id, asked);
         if let Some(life) = &mut self.hosts[host].life {
-            // In the next turn, behind what clients said: what that sets off is under way when the command comes.
+            // The next turn passes the command after the clients' input, so it meets the work that this input starts.
             life.commands.push((shard, id, command));
         }
         self.want_turn(host, [1, 2, 3, 300][draw.below(4)]);
     }
 
-    /// An answer came. True: it is an operator's.
+    /// Handles an admin reply. Returns false if it does not belong to an operator's command.
     pub(super) fn operator_answered(&mut self, id: u64, reply: &Reply) -> bool {
         let Some(asked) = self.operators.asked.remove(&id) else { return false };
         self.note(|_| format!("operator hears of {id}: {reply:?}"));
@@ -309,7 +309,8 @@ impl World {
                 Reply::Purged { messages } | Reply::Moved { messages } | Reply::Deleted { messages } => {
                     self.tell_operation(asked.host, told, Some(*messages));
                 }
-                // What is refused later leaves open how much was done: the broker stopped, the queue was deleted.
+                // Only an immediate refusal means that nothing was done. After a later one (the broker stopped, or the
+                // queue was deleted), the count is unknown.
                 Reply::Refused(_) if self.operators.asking.contains(&id) => {
                     self.tell_operation(asked.host, told, Some(0));
                 }
@@ -319,7 +320,7 @@ impl World {
         if let Some((xid, commit)) = &asked.decides {
             let code = match reply {
                 Reply::Decided { .. } => Some(0),
-                // What is unavailable is not known, or stays as it is.
+                // `Unavailable` means that the outcome is unknown or the branch is unchanged, so it is not recorded.
                 Reply::Refused(refusal) if refusal.kind != RefusalKind::Unavailable => Some(-6),
                 _ => None,
             };
@@ -365,8 +366,8 @@ mod tests {
         operators.changed(&asked.limits.expect("it is about limits"));
     }
 
-    /// Seeds 2943, 3189, 3645, 4836 and 5868: on a disk that stood still a lift was answered after the next limits had been given, and a
-    /// dead-letter queue took nothing for ever.
+    /// On a stalled disk, the reply to a removal can arrive after new limits were requested. If it cleared those too,
+    /// the dead-letter queue would stay limited forever.
     #[test]
     fn limits_that_were_given_while_others_were_being_lifted_are_lifted_as_well() {
         let mut operators = Operators::default();
@@ -388,8 +389,8 @@ mod tests {
         assert!(operators.are_done());
     }
 
-    /// Seed 7392 of d9a4e2c: a queue was ended, which was not safe on a full disk, its limits could not be lifted for it was not there, and
-    /// the next start found both; its producers waited for ever.
+    /// On a full disk, a queue's deletion may not be durable. Removing its limits then fails, and the next start
+    /// recovers both the queue and its limits. Unless they are removed again, its producers wait forever.
     #[test]
     fn limits_of_a_queue_that_is_not_there_are_lifted_if_the_next_start_may_find_it() {
         let mut operators = Operators::default();

@@ -1,4 +1,5 @@
-//! Connections between brokers: dialing, partitions, the timing of faults, and what happens to them at the end of a world.
+//! Connections between brokers: dialing, partitions, the timing of faults, and what happens to them at the end of a
+//! world.
 
 use super::World;
 use crate::client::Stage;
@@ -17,7 +18,7 @@ pub(super) struct Partitions {
     pub(super) isolated: bool,
 }
 
-/// How often a fault looks for a transfer to hit, and how many times.
+/// Interval at which a fault polls for a transfer between brokers, and the maximum number of polls.
 pub(super) const AIM_EVERY_US: u64 = 150;
 const AIM_ATTEMPTS: u32 = 500;
 
@@ -30,8 +31,8 @@ pub(super) struct Aim {
 }
 
 impl World {
-    /// Delays most faults until messages leave some broker, because a transfer is too short to be hit by chance. Returns the
-    /// fault when it is due, often redirected to that broker.
+    /// Delays most faults until messages leave some broker, because a transfer is too short to be hit by chance.
+    /// Returns the fault when it is due, often redirected to that broker.
     pub(super) fn aim(&mut self, fault: Fault) -> Option<Fault> {
         if self.topology.is_none() || fault.dice.is_multiple_of(5) || self.aim.attempts >= AIM_ATTEMPTS {
             return Some(fault);
@@ -81,7 +82,7 @@ impl World {
         .collect()
     }
 
-    /// Drops what is under way on a stream, and tells both ends.
+    /// Discards the bytes in transit on a stream, and closes it at both ends.
     pub(super) fn cut(&mut self, stream: usize) {
         let [to_broker, to_client] = self.net.cut(self.now_us, stream);
         self.arm_net(to_broker, stream, Way::ToBroker);
@@ -102,7 +103,8 @@ impl World {
     }
 
     /// Separates all brokers once the clients are gone and nothing is moving, so that each can be inspected at rest.
-    /// Joins them again if a message left at the last moment. Returns whether they are separate and know it.
+    /// Reconnects them if a message left at the last moment. Returns whether they are separated and have dropped their
+    /// connections.
     pub(super) fn isolate(&mut self) -> bool {
         let hosts = 0..self.hosts.len();
         let is_at_rest = self.people.iter().all(|person| person.stage == Stage::Gone)
@@ -115,7 +117,7 @@ impl World {
         is_at_rest && streams.is_empty()
     }
 
-    /// Lets whoever writes to a stream go on, because its broker has read from it.
+    /// Wakes the sender of a stream after the broker has read from it.
     pub(super) fn wake_sender(&mut self, stream: usize) {
         match self.net.get(stream).remote {
             Remote::Client(client) => self.alarm_now(client),
@@ -123,7 +125,7 @@ impl World {
         }
     }
 
-    /// Lets a broker write to a stream that has room again.
+    /// Resumes a broker's output on a stream that has buffer space again.
     pub(super) fn resume_writing(&mut self, stream: usize) {
         let (host, shard) = (self.net.get(stream).host, self.net.get(stream).shard);
         if self.hosts[host].is_running() {

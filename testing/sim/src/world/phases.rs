@@ -1,5 +1,5 @@
-//! The way to the end: faults are over, clients leave, nothing is under way; then everything is counted, looked for, consumed and
-//! counted again. Each step has to come to its end within bounded time.
+//! The phases that end a run. After the last fault, the clients leave and the brokers become idle. Then the queues are
+//! counted, surveyed, drained and counted again. Each phase must finish within a timeout.
 
 use super::World;
 use crate::books::{SHARED_PREFIX, queue_name};
@@ -12,25 +12,25 @@ use packhorse_broker::{Command, Input, LaneFilter, NetworkCommand, QueueReport, 
 use packhorse_history::{Counters, Event};
 use packhorse_model::ShardId;
 
-/// Virtual time within which each step has to be through.
+/// Virtual time within which each phase must finish.
 const PATIENCE_US: u64 = 60_000_000;
 
-/// How far the world is.
+/// The stage that a run has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// A script says what happens.
+    /// A script controls the clients and faults.
     Script,
-    /// Clients work and things go wrong.
+    /// Clients run their workload while faults are injected.
     Work,
-    /// Everybody leaves.
+    /// All clients disconnect.
     Leaving,
-    /// Everything is looked for.
+    /// New clients record which messages each queue holds, without consuming them.
     Survey,
-    /// Everything is consumed.
+    /// New clients consume all remaining messages.
     Draining,
-    /// Whoever consumed leaves.
+    /// The draining clients disconnect.
     Closing,
-    /// The end.
+    /// The run is over.
     Done,
 }
 
@@ -40,7 +40,7 @@ impl World {
         self.phase_since = self.now_us;
     }
 
-    /// A look at the whole: whether the next phase can begin.
+    /// The periodic check: verifies the bounds, and enters the next phase if the current one is finished.
     pub(super) fn look(&mut self) {
         self.measure();
         self.check_ceilings();
@@ -53,7 +53,7 @@ impl World {
             let what =
                 format!("phase {:?} did not come to its end within {} s: {left}", self.phase, timeout_us / 1_000_000);
             self.breaches.push(Breach::new("liveness", what));
-            // Where nobody has been for so long nothing is under way, whatever the broker's own counters say.
+            // With all clients gone for this long, nothing can be in flight, even if the broker's counters disagree.
             if self.people.iter().all(|person| person.stage == Stage::Gone) {
                 self.count(true);
             }
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// Everybody is to go.
+    /// Tells all working clients to disconnect.
     pub(super) fn dismiss(&mut self) {
         for client in 0..self.people.len() {
             let person = &mut self.people[client];
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// New clients, one for each queue, that do nothing but their duty.
+    /// Adds one well-behaved client per queue, which only surveys or drains it.
     fn send_in(&mut self, purpose: Use) {
         for host in 0..self.hosts.len() {
             let mut queues = self.hosts[host].setup.queues.clone();
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// Asks a shard of a broker something.
+    /// Runs a command on one shard. Returns the reply if it arrives within the same turn.
     pub(super) fn ask(&mut self, host: usize, shard: u16, command: Command) -> Option<Reply> {
         self.asked += 1;
         let id = self.asked;
@@ -197,7 +197,7 @@ impl World {
         names
     }
 
-    /// A message that expired during the survey would be found in two queues.
+    /// Returns whether messages can still expire. One that expired during the survey would be found in two queues.
     fn may_expire(&self) -> bool {
         self.press.timing == Timing::Drawn && self.now_us < self.phase_since + 2_000 * LONGEST_MS
     }
@@ -206,7 +206,7 @@ impl World {
         (!self.is_linked() || self.isolate()) && self.is_quiet()
     }
 
-    /// Nobody is there and nothing is under way.
+    /// Returns whether all clients are gone and no broker has work in progress.
     fn is_quiet(&mut self) -> bool {
         if self.people.iter().any(|person| person.stage != Stage::Gone) {
             return false;
@@ -216,7 +216,7 @@ impl World {
             let quiet = self.hosts[host].life.as_ref().is_some_and(|life| life.sim.quiet());
             let nobody = |report: &ShardReport| {
                 let totals = &report.totals;
-                // What waits for room in the dead-letter queue is shown to nobody.
+                // A message that waits for space in the dead-letter queue would be invisible to the survey.
                 let on_its_way = totals.staged + totals.scheduled + totals.acquired + totals.moving + totals.removing;
                 report.connections == 0 && on_its_way == 0
             };
@@ -233,7 +233,7 @@ impl World {
         })
     }
 
-    /// Reads all counters.
+    /// Records the counters of all queues in the history.
     fn count(&mut self, quiet: bool) {
         for (queue, _) in self.books.shared.clone() {
             let reports = (0..self.hosts.len()).filter_map(|host| self.queue_from_owner(host, &queue));
@@ -259,7 +259,7 @@ impl World {
                     dead_lettered: told(report.counters.dead_lettered_total)
                         .filter(|_| report.counters.expired_total == 0),
                 };
-                // Nobody sends to the dead-letter queue, so nobody can say what it should hold.
+                // No client sends to the dead-letter queue, so the checker cannot predict its counters.
                 if name != "DLQ" {
                     let queue = queue_name(host, &name);
                     self.books.put_at(at, self.book, &Event::Counters { queue: &queue, counters });
@@ -268,7 +268,7 @@ impl World {
         }
     }
 
-    /// Says that all queues are empty, dead-letter queues last.
+    /// Records in the history that all subscriptions and queues are empty, dead-letter queues last.
     fn drained(&mut self) {
         for index in 0..self.books.topics.listeners.len() {
             self.books.put(self.book, &Event::Drained { queue: &subscription_name(index) });
@@ -285,7 +285,7 @@ impl World {
         }
     }
 
-    /// The same of one broker.
+    /// Records in the history that the queues of one broker are empty.
     pub(super) fn drained_at(&mut self, host: usize) {
         for name in self.queue_names(host) {
             let queue = queue_name(host, &name);
@@ -298,7 +298,7 @@ impl World {
         self.books.put(self.book, &Event::Gauge { kind, target, value, most });
     }
 
-    /// Measures what is bounded by settings.
+    /// Records the memory, connection and output gauges, each with the bound that the settings imply.
     fn measure(&mut self) {
         for host in 0..self.hosts.len() {
             if !self.hosts[host].is_running() {
@@ -318,14 +318,15 @@ impl World {
                     longest = longest.max(self.hosts[host].output_bytes(ShardId(one.shard), stream as u64));
                 }
             }
-            // A client may have an old connection beside its new one, and another that its broker has not missed yet.
+            // A client may have three connections: its new one, an old one, and one whose loss the broker has not
+            // noticed.
             self.gauge("handles", host, open, connections * 3 + 8);
             let most = self.hosts[host].output_most();
             self.gauge("output", host, longest, most);
         }
     }
 
-    /// What is left when everybody is gone and everything is consumed.
+    /// Records the resources that the brokers still hold after all clients have left and all messages are consumed.
     fn idle(&mut self) {
         for host in 0..self.hosts.len() {
             let (mut links, mut memory, mut damaged) = (0, 0, 0);
@@ -341,12 +342,12 @@ impl World {
             let large = self.hosts[host].with_disk(|disk| {
                 disk.names().filter(|name| matches!(name, packhorse_journal::FileName::Large(_))).count() as u64
             });
-            // One that is set aside keeps what there is of its file.
+            // A message that was set aside as damaged keeps the remains of its file.
             self.gauge("large files at rest", host, large, damaged);
         }
     }
 
-    /// What a world that is stuck has, in a sentence.
+    /// Describes the brokers, clients and faults of a stuck run in one line.
     pub(super) fn left(&mut self) -> String {
         let mut parts = Vec::new();
         for host in 0..self.hosts.len() {

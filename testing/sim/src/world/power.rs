@@ -1,4 +1,5 @@
-//! Ends and starts of brokers: killed, without power, failed, stopped in order; refused starts, and when a refusal is right.
+//! Terminates and starts brokers: kills, power loss, store failures and graceful shutdowns. Also decides whether an
+//! exit or a refused start is justified by an injected fault.
 
 use super::{Due, World};
 use crate::books::SHARED_PREFIX;
@@ -13,17 +14,18 @@ use packhorse_journal::JournalError;
 use packhorse_journal::sim::{CrashMode, SimDisk, When};
 use packhorse_model::ShardId;
 
-/// How a process ends by force.
+/// How a process is terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// kill -9, or by itself: what the system has of its files stays.
+    /// `kill -9`, or the process exits. The machine stays up and closes the process's connections.
     Process(CrashMode),
-    /// Without power.
+    /// The machine loses power.
     Power(CrashMode),
 }
 
 impl World {
-    /// Brokers are told apart in the history from the first event on.
+    /// Records which broker owns each unshared queue, so that the checker can tell brokers apart from the first event
+    /// on.
     pub(super) fn tell_whose_queues(&mut self) {
         for (number, host) in self.hosts.iter().enumerate() {
             for queue in host
@@ -44,7 +46,7 @@ impl World {
         self.books.put(self.book, &Event::Node { broker: &self.hosts[host].name, change });
     }
 
-    /// The process ends by force; `damage` is done to its disk before it starts again. Answers whether it ran.
+    /// Terminates a broker, applies `damage` to its disk and schedules a restart. Returns false if it was already down.
     pub(super) fn end(&mut self, host: usize, end: End, damage: impl FnOnce(&mut SimDisk)) -> bool {
         if !self.hosts[host].is_up() {
             return false;
@@ -57,7 +59,7 @@ impl World {
         true
     }
 
-    /// The process ends by force, as a script says.
+    /// Terminates a broker as a script has requested.
     pub(super) fn die(&mut self, host: usize, death: Death) {
         let end = match death {
             Death::Kill => End::Process(CrashMode::Kill),
@@ -66,7 +68,7 @@ impl World {
         self.end(host, end, |_| {});
     }
 
-    /// The process has ended by itself, for its store has failed.
+    /// Handles a broker's exit after a store failure. That is a breach unless a disk fault explains it.
     pub(super) fn exit_failed(&mut self, host: usize, what: &str) {
         self.tell_change(host, BrokerChange::Exit(Some(70)));
         self.exits.push(70);
@@ -91,7 +93,7 @@ impl World {
         self.close_streams(host, power);
     }
 
-    /// All streams of the process that was are over. A machine without power says nothing.
+    /// Drops all streams of a process that has ended. After a power loss, the peers are not notified yet.
     fn close_streams(&mut self, host: usize, power: bool) {
         let life = self.hosts[host].starts;
         for stream in 0..self.net.count() {
@@ -123,12 +125,12 @@ impl World {
         self.at(at, Due::Start(host));
     }
 
-    /// Starts a broker. A refusal is right if its disk is ill or full.
+    /// Starts a broker. A refused start is a breach unless its disk is failing, full or corrupted.
     pub(super) fn start(&mut self, host: usize) {
         if self.hosts[host].is_up() || self.hosts[host].starts_at != Some(self.now_us) {
             return;
         }
-        // The machine has power again, and says of its old streams that it does not know them.
+        // The machine has power again, and resets the connections that it had before.
         for stream in 0..self.net.count() {
             let one = self.net.get_mut(stream);
             if one.host == host && std::mem::take(&mut one.ghost) {
@@ -152,7 +154,7 @@ impl World {
         }
     }
 
-    /// Undoes what was flipped in confirmed blocks. False: nothing of it is there.
+    /// Restores the bits that were flipped in confirmed blocks. Returns false if none of them still exists.
     fn brought_back(&mut self, host: usize) -> bool {
         let flipped = std::mem::take(&mut self.hosts[host].flipped);
         self.hosts[host].with_disk(|disk| flipped.into_iter().filter(|one| one.undo(disk)).count() > 0)
@@ -162,7 +164,7 @@ impl World {
         self.note(|world| format!("{} is refused: {error}", world.hosts[host].name));
         let seed = self.draw.number();
         if self.hosts[host].with_disk(|disk| disk.crashed()) {
-            // The power went in the middle of it.
+            // The disk reached a crash point during recovery.
             let drawn = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096), CrashMode::Torn(usize::MAX)]
                 [(seed % 4) as usize];
             let mode = match self.hosts[host].seam.take_then() {
@@ -173,7 +175,7 @@ impl World {
             let disk = self.hosts[host].disk.take().expect("it was refused");
             self.hosts[host].disk = Some(disk.crash(mode, seed));
         } else if error.exit_code() == 65 && self.brought_back(host) {
-            // A block that was confirmed is damaged: the operator brings back the file.
+            // A confirmed block is corrupt, and the operator has restored the file.
             self.hit(Kind::FlipHeader);
         } else if !(self.disk_is_ill(host) && error.exit_code() == 70) {
             let name = &self.hosts[host].name;
@@ -181,25 +183,25 @@ impl World {
             self.breaches.push(Breach::new("start", what));
         }
         if self.breaches.len() > 5 {
-            // What it holds is lost for everybody, as if its queues were empty.
+            // Give up. The broker's messages are unreachable, so record its queues as empty.
             self.drained_at(host);
             self.phase = super::Phase::Done;
             return;
         }
-        // What the system remembers of a disk that failed goes with the next attempt as it does in a restart.
+        // Between two attempts, the failed disk loses the same state as in any restart of the process.
         let disk = self.hosts[host].disk.take().expect("it was refused");
         self.hosts[host].disk = Some(disk.crash(CrashMode::Kill, seed));
         let wait = self.draw.range(10_000, 100_000);
         self.start_in(host, wait);
     }
 
-    /// The power goes again at some operation of the next start.
+    /// Arms a power loss at a random disk operation of the next start.
     pub(super) fn power_in_recovery(&mut self, host: usize, dice: u64) {
         let when = [When::Before, When::During, When::After][(dice % 3) as usize];
         self.hosts[host].with_disk(|disk| disk.crash_at(1 + dice / 3 % 60, when));
     }
 
-    /// Asks a broker to stop in order.
+    /// Requests a graceful shutdown of a broker.
     pub(super) fn ask_to_stop(&mut self, host: usize) {
         self.stop_shards(host, 0..self.hosts[host].setup.shards);
     }
@@ -218,7 +220,7 @@ impl World {
         self.advance(host);
     }
 
-    /// A shard has stopped.
+    /// Records that one shard has stopped.
     pub(super) fn stopped(&mut self, host: usize) {
         let shards = self.hosts[host].setup.shards;
         let Some(life) = &mut self.hosts[host].life else { return };
@@ -229,7 +231,7 @@ impl World {
         }
     }
 
-    /// All shards of a broker have stopped.
+    /// Completes a graceful shutdown if all shards have stopped, and schedules the restart.
     pub(super) fn all_stopped(&mut self, host: usize) {
         let shards = self.hosts[host].setup.shards;
         if self.hosts[host].life.as_ref().is_none_or(|life| life.stopping != Some(shards)) {

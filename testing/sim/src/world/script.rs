@@ -1,8 +1,8 @@
-//! A world that a script leads: brokers, clients that do as they are told, faults at exact places. It is the same world as a drawn
-//! one, with the same machine, streams, disk, books and judgment; only what happens is written down instead of drawn. Delays, pieces,
-//! times of the disk and settings of the broker still come from the seed, so a script is to hold for every seed.
+//! Scripted worlds, in which a test controls the clients and injects faults at exact points. They use the same hosts,
+//! streams, disks, histories and checker as random worlds. Latencies, fragmentation, disk timing and broker settings
+//! still come from the seed, so a script must pass for every seed.
 //!
-//! Owns the words of scripts. Must not know any one scenario.
+//! This module provides the operations that scripts use. It must not depend on any one scenario.
 
 mod branches;
 mod network;
@@ -33,16 +33,16 @@ use packhorse_journal::sim::{CrashMode, Effect, Trouble, Verb, When};
 use packhorse_model::ShardId;
 use packhorse_store::Store;
 
-/// By kill -9.
+/// Termination by `kill -9`.
 const KILLED: End = End::Process(CrashMode::Kill);
 
-/// Virtual time within which what a script waits for has to come.
+/// Virtual time after which a script's wait fails.
 const PATIENCE_US: u64 = 60_000_000;
 
-/// Nothing happens for so long: what is under way is through.
+/// How long the world must stay idle before it counts as being at rest.
 const REST_US: u64 = 3_000;
 
-/// A client of a script, over one connection.
+/// A handle to a scripted client, which has one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Who(usize);
 
@@ -60,27 +60,27 @@ pub struct Receiver {
     input: usize,
 }
 
-/// See the module.
+/// A world that a test drives step by step. Commands to clients are queued, and take effect while the script waits.
 pub struct Script {
     world: World,
-    /// The broker that verbs concern.
+    /// The selected broker, to which operations apply.
     host: usize,
     shards: u16,
     dice: Draw,
     dead_letters: Queue,
-    /// What managers of branches were answered.
+    /// The replies that the script's transaction managers have received.
     log: branches::Log,
-    /// Of operators, so far.
+    /// Number of operator operations recorded in the history so far.
     operations: u64,
 }
 
 impl Script {
-    /// A broker with so many shards on an empty disk, which runs. It is judged for these queues.
+    /// Starts one broker on an empty disk. `queues` are the queues that the final check covers.
     pub fn new(seed: u64, shards: u16, queues: &[&str]) -> Script {
         Script::with_checkpoints(seed, shards, queues, None)
     }
 
-    /// The same; a checkpoint is due every so many µs.
+    /// Like [`Script::new`], with the checkpoint interval set to `every_us` if it is given.
     pub fn with_checkpoints(seed: u64, shards: u16, queues: &[&str], every_us: Option<u64>) -> Script {
         let mut setup = Setup::draw(&mut Draw::new(seed, 2), shards);
         setup.checkpoint_us = every_us.unwrap_or(setup.checkpoint_us);
@@ -116,7 +116,7 @@ impl Script {
 
     // ---- time ----
 
-    /// The next thing happens.
+    /// Processes the next event.
     pub fn step(&mut self) {
         if !self.world.step_on() {
             self.give_up("nothing happens any more");
@@ -130,10 +130,10 @@ impl Script {
         }
     }
 
-    /// Until something is so.
+    /// Runs the world until `so` returns true. `what` describes the condition in the panic message.
     ///
     /// # Panics
-    /// If it does not come to be so within a minute of virtual time.
+    /// If the condition does not hold within a minute of virtual time.
     pub fn until(&mut self, what: &str, mut so: impl FnMut(&mut Script) -> bool) {
         let since = self.world.now_us;
         while !so(self) {
@@ -144,7 +144,7 @@ impl Script {
         }
     }
 
-    /// For so many µs.
+    /// Runs the world for `us` microseconds.
     pub fn wait(&mut self, us: u64) {
         let until = self.world.now_us + us;
         self.world.at(until, Due::Nothing);
@@ -153,7 +153,7 @@ impl Script {
         }
     }
 
-    /// Until nothing is under way: no order, no byte, no batch, no answer.
+    /// Runs the world until it is at rest: no client command, byte, batch or reply is pending.
     pub fn rest(&mut self) {
         let mut since: Option<(u64, u64)> = None;
         self.until("nothing is under way", |script| {
@@ -162,7 +162,7 @@ impl Script {
                 return false;
             };
             let now = script.world.now_us;
-            // What is staged for long is so in a transaction.
+            // Messages that stay staged belong to an open transaction, so only a change in their count is activity.
             if since.is_none_or(|(_, before)| before != staged) {
                 script.world.at(now + REST_US, Due::Nothing);
                 since = Some((now, staged));
@@ -171,7 +171,7 @@ impl Script {
         });
     }
 
-    /// If nothing is under way as far as one can see: how much is staged.
+    /// Returns the number of staged messages if the world appears idle, and `None` otherwise.
     fn still(&mut self) -> Option<u64> {
         let World { hosts, people, net, .. } = &self.world;
         let lives = hosts.iter().map(|host| host.life.as_ref()).collect::<Option<Vec<_>>>()?;
@@ -203,7 +203,7 @@ impl Script {
 
     // ---- clients ----
 
-    /// A client that connects.
+    /// Adds a client, which connects to the selected broker.
     pub fn client(&mut self) -> Who {
         let number = self.world.people.len();
         let role = Role::Script(Scripted::new(Draw::new(self.world.seed, 1_000 + number as u64), None));
@@ -212,19 +212,19 @@ impl Script {
         Who(number)
     }
 
-    /// A producing link of a client.
+    /// Attaches a producing link.
     pub fn producer(&mut self, who: Who, queue: &str) -> Sender {
         let out = self.orders(who, |order| matches!(order, Order::Produce(_))) + self.scripted(who).outcomes.len();
         self.order(who, Order::Produce(Queue::new(self.host, queue)));
         Sender { who, out }
     }
 
-    /// A consuming link of a client with its first credit; it wants answers to ends of deliveries.
+    /// Attaches a consuming link with initial credit. It asks the broker to confirm each settlement.
     pub fn consumer(&mut self, who: Who, queue: &str, credit: u32) -> Receiver {
         self.attach(who, queue, credit, true, None)
     }
 
-    /// One that wants no answers.
+    /// Attaches a consuming link that does not ask the broker to confirm settlements.
     pub fn careless_consumer(&mut self, who: Who, queue: &str, credit: u32) -> Receiver {
         self.attach(who, queue, credit, false, None)
     }
@@ -246,7 +246,7 @@ impl Script {
         Receiver { who, input }
     }
 
-    /// Sends so many ordinary messages.
+    /// Sends `count` messages of the default shape.
     pub fn send(&mut self, sender: Sender, count: u64) {
         for _ in 0..count {
             self.send_shaped(sender, Shape::default());
@@ -268,52 +268,52 @@ impl Script {
         self.order(sender.who, Order::Send { out: sender.out, shape, tx: None });
     }
 
-    /// Sets the credit of a link: so many more may come.
+    /// Sets the credit of a link, so that `credit` more messages may arrive.
     pub fn grant(&mut self, receiver: Receiver, credit: u32) {
         self.order(receiver.who, Order::Grant { input: receiver.input, credit });
     }
 
-    /// Ends a delivery.
+    /// Settles a delivery with the given outcome.
     pub fn decide(&mut self, receiver: Receiver, delivery: u32, verdict: Outcome<'static>) {
         self.order(receiver.who, Order::Decide { input: receiver.input, delivery, verdict, tx: None });
     }
 
-    /// Says of a delivery, whether it is there or not, that it is accepted or given back.
+    /// Accepts or releases a delivery id, even one that the client does not hold.
     pub fn claim(&mut self, who: Who, delivery: u32, accept: bool) {
         self.order(who, Order::Claim { delivery, accept, tx: None });
     }
 
-    /// Ends a link in order.
+    /// Detaches a link gracefully.
     pub fn detach(&mut self, receiver: Receiver) {
         self.order(receiver.who, Order::Detach { input: receiver.input });
     }
 
-    /// Ends the session of a client in order.
+    /// Ends a client's session gracefully.
     pub fn end_session(&mut self, who: Who) {
         self.order(who, Order::EndSession);
     }
 
-    /// Closes the connection of a client in order.
+    /// Closes a client's connection gracefully.
     pub fn close(&mut self, who: Who) {
         self.order(who, Order::Close);
     }
 
-    /// The client's process is gone; what it has sent arrives.
+    /// Kills a client's process. The bytes that it has sent still arrive, followed by the end of the stream.
     pub fn kill_client(&mut self, who: Who) {
         if let Some(stream) = self.world.people[who.0].stream {
             self.world.hang_up(who.0, stream);
         }
     }
 
-    /// The connection is cut: what is on its way is lost, and both sides know.
+    /// Cuts a client's connection. The bytes in transit are lost, and both ends see it close.
     pub fn cut(&mut self, who: Who) {
         if let Some(stream) = self.world.people[who.0].stream {
             self.world.cut(stream);
         }
     }
 
-    /// The client is gone without a word: what it has sent arrives, and the broker believes in its connection until it finds the silence
-    /// too long.
+    /// Makes a client vanish without closing its connection. The bytes that it has sent still arrive, and the broker
+    /// keeps the connection until the idle timeout.
     pub fn vanish(&mut self, who: Who) {
         if let Some(stream) = self.world.people[who.0].stream {
             self.world.net.vanish(stream, Way::ToClient, false);
@@ -321,7 +321,7 @@ impl Script {
         }
     }
 
-    /// The next bytes of a client come one by one.
+    /// Delivers the next `bytes` bytes in each direction of a client's connection one at a time.
     pub fn single(&mut self, who: Who, bytes: usize) {
         if let Some(stream) = self.world.people[who.0].stream {
             self.world.net.single(stream, bytes);
@@ -346,20 +346,20 @@ impl Script {
         self.world.alarm_now(who.0);
     }
 
-    // ---- what clients saw ----
+    // ---- client observations ----
 
-    /// Everything that came on a link, in order.
+    /// Returns all deliveries that a link has received, in order.
     pub fn got(&self, receiver: Receiver) -> &[Got] {
         self.scripted(receiver.who).got.get(receiver.input).map_or(&[], Vec::as_slice)
     }
 
-    /// Everything that came on a link since the `from`-th, when `count` have come since then.
+    /// Waits until a link has `count` deliveries from index `from` on, and returns all from that index.
     pub fn receive(&mut self, receiver: Receiver, from: usize, count: usize) -> Vec<Got> {
         self.until("deliveries come", |script| script.got(receiver).len() >= from + count);
         self.got(receiver)[from..].to_vec()
     }
 
-    /// The messages of a link that the broker has taken.
+    /// Returns the messages of a link that the broker has accepted.
     pub fn confirmed(&self, sender: Sender) -> Vec<u64> {
         self.answered_with(sender, Decision::Accepted)
     }
@@ -379,34 +379,34 @@ impl Script {
         self.scripted(receiver.who).is_attached(receiver.input)
     }
 
-    /// Whether a client is there still.
+    /// Returns whether a client has not yet left.
     pub fn is_there(&self, who: Who) -> bool {
         self.world.people[who.0].stage != Stage::Gone
     }
 
     // ---- the broker ----
 
-    /// Whether it runs.
+    /// Returns whether the broker is up and not suspended.
     pub fn is_running(&self) -> bool {
         self.world.hosts[self.host].is_running()
     }
 
-    /// Starts so far.
+    /// Returns the number of start attempts so far.
     pub fn starts(&self) -> u32 {
         self.world.hosts[self.host].starts
     }
 
-    /// The codes with which it has ended by itself.
+    /// Returns the exit codes of the broker processes that exited without being killed.
     pub fn exits(&self) -> Vec<i32> {
         self.world.exits.clone()
     }
 
-    /// Of a queue, what the broker reports.
+    /// Returns the broker's report on a queue.
     pub fn queue(&mut self, name: &str) -> Option<QueueReport> {
         self.world.queue(self.host, name)
     }
 
-    /// Of every shard, what it reports.
+    /// Returns the status report of each shard.
     pub fn reports(&mut self) -> Vec<ShardReport> {
         self.world.reports(self.host)
     }
@@ -422,7 +422,7 @@ impl Script {
         sizes.reduce(|sum, size| sum + size).expect("the table exists")
     }
 
-    /// Creates a queue with a limit of deliveries.
+    /// Creates a queue with a delivery limit.
     pub fn create(&mut self, name: &str, max_deliveries: u32) {
         let patch = QueuePatch { max_deliveries: Some(max_deliveries), ..QueuePatch::default() };
         let command = Command::QueuePut { name: name.to_owned(), patch };
@@ -430,48 +430,49 @@ impl Script {
         assert!(matches!(reply, Some(Reply::Created { .. })), "{reply:?}");
     }
 
-    /// What the broker logged, and why it was refused a start.
+    /// Returns the brokers' log lines, and the reasons for refused starts and closed connections.
     pub fn notes(&self) -> impl Iterator<Item = &str> {
         self.world.notes.iter().flatten().map(|(_, note)| note.as_str())
     }
 
-    /// The last block that anybody was told of.
+    /// Returns the number of the last block that the store has reported as durable.
     pub fn durable_block(&self) -> u64 {
         let life = self.world.hosts[self.host].life.as_ref().expect("the broker runs");
         life.node.shard(ShardId(0)).store().status().durable_block
     }
 
-    /// Segments that the broker's compaction has emptied, over all its lives.
+    /// Returns the number of segments that compaction has emptied, across restarts.
     pub fn compacted(&self) -> u64 {
         self.world.hosts[self.host].compacted()
     }
 
     // ---- faults ----
 
-    /// The process ends when such a batch is so far, for the `passes`-th time (from 1) from now on, over all its lives.
+    /// Arms a failpoint: the process is terminated the `passes`-th time that a batch of `kind` reaches `point`. Passes
+    /// count from 1, and across restarts.
     pub fn arm(&mut self, kind: Kind, point: Point, passes: u64, death: Death) {
         self.world.hosts[self.host].seam.arm(kind, point, passes, death);
     }
 
-    /// Whether that end is still to come.
+    /// Returns whether an armed termination is still pending.
     pub fn is_armed(&self) -> bool {
         self.world.hosts[self.host].seam.is_armed()
     }
 
-    /// The power goes at the `n`-th of the operations of the disk from now on that fit.
+    /// Terminates the process at the `n`-th disk operation from now on that matches `fits`.
     pub fn arm_disk(&mut self, fits: fn(&DiskOp) -> bool, n: u64, when: When, death: Death) {
         let host = &mut self.world.hosts[self.host];
         host.seam.at_the_disk(death);
         host.with_disk(|disk| disk.crash_on(fits, n, when));
     }
 
-    /// What is still to come does not.
+    /// Cancels the armed failpoint and disk crash point.
     pub fn disarm(&mut self) {
         self.world.hosts[self.host].seam.disarm();
         self.world.hosts[self.host].with_disk(|disk| disk.crash_never());
     }
 
-    /// The next operation of a kind fails; the process is right to end for it.
+    /// Applies `effect` to the next disk operation of kind `verb`. The process may exit because of it without a breach.
     pub fn trouble(&mut self, verb: Verb, effect: Effect) {
         let id = self.world.planted.len() as u64;
         self.world.planted.insert(id, (self.host, fault::Kind::SyncError));
@@ -484,7 +485,7 @@ impl Script {
         self.world.hosts[self.host].with_disk(|disk| disk.set_volume(total_bytes, foreign_bytes));
     }
 
-    /// The process ends now, and is started again.
+    /// Terminates the process now, and schedules its restart.
     pub fn kill(&mut self, death: Death) {
         self.world.die(self.host, death);
     }
@@ -495,28 +496,30 @@ impl Script {
         self.world.hosts[self.host].startup = crate::host::Startup { launch_ms, recovery_ms };
     }
 
-    /// It ends again, at the `n`-th operation of the disk of its next start; the process is down.
+    /// Terminates the next start at its `n`-th disk operation. The process must be down.
     pub fn kill_start(&mut self, n: u64, when: When, death: Death) {
         let host = &mut self.world.hosts[self.host];
         host.seam.at_the_disk(death);
         host.with_disk(|disk| disk.crash_at(n, when));
     }
 
-    /// Damages a sector of a block above `durable`, the last one that anybody was told of; the process is down. False: there is none.
+    /// Corrupts a sector of a block above `durable`, the last block reported as durable. Returns false if there is no
+    /// such block. The process must be down.
     pub fn flip_tail(&mut self, durable: u64) -> bool {
         let Script { world, dice, .. } = self;
         world.hosts[self.host].with_disk(damage::forget_flushes);
         world.hosts[self.host].with_disk(|disk| damage::flip_tail(disk, durable, false, dice)).is_some()
     }
 
-    /// Loses the end of the last block, as a write that was torn does; the process is down. False: it is not above `durable`.
+    /// Zeroes the end of the last block, like a torn write. Returns false if that block is not above `durable`. The
+    /// process must be down.
     pub fn tear_tail(&mut self, durable: u64) -> bool {
         let Script { world, dice, .. } = self;
         world.hosts[self.host].with_disk(damage::forget_flushes);
         world.hosts[self.host].with_disk(|disk| damage::tear_tail(disk, durable, dice))
     }
 
-    /// The process is killed, and a bit flips in the body of a stored message. Answers whose: link and number.
+    /// Kills the process and flips a bit in a stored message body. Returns the message's producer and sequence number.
     pub fn flip_body(&mut self) -> Option<(u32, u64)> {
         let dice = &mut self.dice;
         let mut flipped = None;
@@ -526,8 +529,9 @@ impl Script {
         Some((message.producer, message.sequence))
     }
 
-    /// The process is killed, and a bit flips in the header or the metadata of a block that another one proves. When a start was
-    /// refused for it, the operator brings back the file. False: there is no such block.
+    /// Kills the process and flips a bit in the header or metadata of a block that a later block proves durable. Once a
+    /// start has been refused for it, the simulated operator restores the file. Returns false if there is no such
+    /// block.
     pub fn flip_header(&mut self) -> bool {
         let dice = &mut self.dice;
         let mut flipped = None;
@@ -539,14 +543,14 @@ impl Script {
         flipped.is_some()
     }
 
-    /// The process stands still; what comes for it waits.
+    /// Suspends the process. Its input accumulates.
     pub fn freeze(&mut self) {
         if let Some(life) = &mut self.world.hosts[self.host].life {
             life.paused = true;
         }
     }
 
-    /// It goes on, with everything that has come by now in one turn, connections in any order.
+    /// Resumes the process. It reads all accumulated input in one turn, with the connections in random order.
     pub fn thaw(&mut self) {
         let soon = self.world.now_us + 10;
         self.world.at(soon, Due::Nothing);
@@ -563,21 +567,21 @@ impl Script {
         self.world.wake(self.host);
     }
 
-    /// A number from `low` to `high`, of the seed's dice.
+    /// Returns a number from `low` to `high` inclusive, derived from the seed.
     pub fn draw(&mut self, low: u64, high: u64) -> u64 {
         self.dice.range(low, high)
     }
 
-    /// Brings a list into any order.
+    /// Shuffles a list in an order derived from the seed.
     pub fn shuffle<T>(&mut self, list: &mut [T]) {
         for at in (1..list.len()).rev() {
             list.swap(at, self.dice.below(at + 1));
         }
     }
 
-    // ---- the end ----
+    // ---- finishing ----
 
-    /// A new client takes everything that a queue holds, one after the other, and accepts it; what it saw, in order.
+    /// Consumes and accepts all messages of a queue with a new client. Returns the deliveries in order.
     pub fn drain(&mut self, queue: &str) -> Vec<Got> {
         self.rest();
         let Some(report) = self.queue(queue) else { return Vec::new() };
@@ -603,10 +607,10 @@ impl Script {
         got
     }
 
-    /// Everybody leaves; everything is looked for, consumed, counted and judged as in every world.
+    /// Disconnects all clients, then surveys, drains, counts and checks the queues as in a random world.
     ///
     /// # Panics
-    /// If a promise was broken.
+    /// If a guarantee was violated.
     pub fn finish(mut self) -> Verdict {
         self.until("all brokers run", |script| script.world.hosts.iter().all(Host::is_running));
         self.world.dismiss();

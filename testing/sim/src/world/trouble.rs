@@ -1,4 +1,4 @@
-//! Faults as they are carried out: each hits while work is in flight, or is put off until there is some.
+//! Injects and ends faults. A fault is injected while work is in flight, and is postponed until there is some.
 
 use super::peers::{AIM_EVERY_US, Aim};
 use super::power::End;
@@ -14,49 +14,50 @@ use packhorse_history::{Event, MessageId};
 use packhorse_journal::sim::{CrashMode, Effect, Struck, Trouble, Verb};
 use packhorse_workload::Protocol;
 
-/// Spells from here on are stops that are through.
+/// `Due::EndFault(STOPPED + host)` refers to no fault: it completes the graceful shutdown of that host.
 pub(super) const STOPPED: usize = 1 << 40;
 
-/// How long a fault that finds nothing in flight is put off, and how often.
+/// Delay before a fault that found nothing in flight is retried, and the maximum number of retries.
 const PUT_OFF_US: u64 = 4_000;
 const PUT_OFF_MOST: u32 = 100;
-/// So often even if nobody has anything to do any more.
+/// Minimum number of retries, even if the broker's clients have finished their work.
 const VAIN: u32 = 25;
 
-/// So many faults come at once from the reserve, while each producing link has so many messages more.
+/// Faults taken from the reserve per extra round, and the extra messages that each producing link sends in it.
 const ENCORE: usize = 8;
 const ENCORE_MESSAGES: u64 = 40;
 
-/// Transactions that each client with transactions has then.
+/// Extra transactions that each transactional client runs per extra round.
 const ENCORE_TRANSACTIONS: u64 = 4;
 
-/// The mean time between the stops in a run of restarts. It lets clients reconnect in most lives.
+/// Mean time between the shutdowns in a series of restarts. It is long enough for clients to reconnect after most of
+/// them.
 const RESTART_EVERY_US: u64 = 130_000;
 
-/// What the end of a fault brings.
+/// The action that is due when an active fault's timer fires.
 #[derive(Clone, Debug)]
 pub(super) enum Cure {
-    /// Nothing but that it is over.
+    /// Only marks the fault as over.
     None,
-    /// The process goes on.
+    /// Resumes the suspended process.
     Continue,
-    /// There is space again.
+    /// Frees space on the disk.
     Space,
-    /// The disk is as quick as before.
+    /// Restores the disk's normal speed.
     Quick,
-    /// The wall clock is set a little, so often.
+    /// Moves the wall clock by `by_ms`, and repeats that `left` more times.
     Skew { by_ms: i64, left: u32 },
-    /// The broker is restarted so many more times.
+    /// Restarts the broker `left` more times.
     Restart { left: u64 },
-    /// All consumers may connect again.
+    /// Allows all consumers to connect again.
     Readmit,
-    /// A broken disk is replaced.
+    /// Replaces the broken disk.
     Replace,
-    /// A trouble that has not struck is taken away.
+    /// Disarms the disk fault with this id if it has not triggered.
     Spare(u64),
 }
 
-/// A fault that lasts.
+/// A fault that is active for a period of time.
 #[derive(Clone, Debug)]
 pub(super) struct Spell {
     pub(super) host: usize,
@@ -64,7 +65,7 @@ pub(super) struct Spell {
     name: String,
     cure: Cure,
     pub(super) over: bool,
-    /// It has hit something, and is counted.
+    /// The fault has been counted as a hit.
     counted: bool,
 }
 
@@ -107,13 +108,14 @@ impl World {
         }
     }
 
-    /// Whether a broker runs and nobody has anything to do with it any more.
+    /// Returns whether a broker is running and all its clients have finished their work.
     fn is_vain(&self, host: usize) -> bool {
         let mut people = self.people.iter().filter(|person| person.host == host);
         self.hosts[host].is_running() && self.in_flight(host) == 0 && people.all(Person::is_done)
     }
 
-    /// Too little was hit: there is more to do, and more goes wrong. False: it was enough, or there is no more.
+    /// If too few faults have hit, starts an extra round with more work and with faults from the reserve. Returns false
+    /// if there were enough hits or the reserve is empty.
     pub(super) fn encore(&mut self) -> bool {
         let enough = !self.chosen && self.hits.iter().sum::<u64>() >= HITS;
         if enough || self.reserve.is_empty() {
@@ -137,7 +139,7 @@ impl World {
         true
     }
 
-    /// A spell begins, told in the history.
+    /// Records the start of a fault in the history, and schedules `cure` for `us` microseconds later.
     fn spell(&mut self, fault: Fault, us: u64, cure: Cure) {
         let name = format!("{}#{}", fault.kind.name(), fault.number);
         self.tell_fault(&name, fault.host, true);
@@ -145,13 +147,14 @@ impl World {
         self.at(self.now_us + us, Due::Heal(self.spells.len() - 1));
     }
 
-    /// The fault is of an instant; what follows of it is seen for a while.
+    /// Counts an instantaneous fault as a hit. It stays active for 60 ms, so that its consequences are attributed to
+    /// it.
     fn instant(&mut self, fault: Fault) {
         self.hit(fault.kind);
         self.spell(fault, 60_000, Cure::None);
     }
 
-    /// The streams of a broker at which both ends are there.
+    /// Returns a broker's client streams that are open at both ends. If some have work in flight, returns only those.
     fn streams(&self, host: usize) -> Vec<usize> {
         let life = self.hosts[host].starts;
         let open = |stream: &usize| {
@@ -171,7 +174,7 @@ impl World {
         if some.is_empty() { all } else { some }
     }
 
-    /// Carries a fault out. False: it finds nothing to hit now.
+    /// Injects a fault. Returns false if it has nothing to hit at the moment.
     fn carry_out(&mut self, fault: Fault) -> bool {
         let Fault { kind, host, dice, .. } = fault;
         let mut draw = Draw::new(dice, 1);
@@ -285,14 +288,14 @@ impl World {
         queues.map(|name| In::new(Queue::new(host, name), Use::Consume, manner)).collect()
     }
 
-    /// Adds a consumer that takes a few messages in each life of a broker.
+    /// Adds a consumer that takes only a few messages between two restarts.
     fn add_slow_consumer(&mut self, host: usize, draw: Draw) {
         let mut consumer = Consumer::new(self.links_to_all_queues(host, 2, 50_000), Use::Consume, draw, u64::MAX >> 2);
         consumer.calm = true;
         self.join(host, Role::Consume(consumer), self.now_us);
     }
 
-    /// Adds a transacted OpenWire consumer, whose library dead-letters what has too many redeliveries.
+    /// Adds a transacted OpenWire consumer, whose client library dead-letters messages with too many redeliveries.
     fn add_strict_consumer(&mut self, host: usize) {
         let work = Work::new(Vec::new(), self.links_to_all_queues(host, 20, 5_000));
         let transactor = Transactor::new(work, host, Draw::new(self.draw.number(), 4), 6, 3_000);
@@ -314,7 +317,7 @@ impl World {
         true
     }
 
-    /// What goes wrong on a stream.
+    /// Injects a network fault on a random stream of the broker. Returns false if there is no suitable stream.
     fn disturb(&mut self, fault: Fault, draw: &mut Draw) -> bool {
         let streams = if self.is_linked() && draw.chance(80) {
             self.peer_streams(fault.host).into_iter().map(|(stream, _)| stream).collect()
@@ -355,7 +358,8 @@ impl World {
                 self.spell(fault, us + 50_000, Cure::None);
             }
             (_, None) => {
-                // This broker goes on sending for a moment, then loses the connection. Its peer learns of all that much later.
+                // This broker goes on sending for a moment, then loses the connection. Its peer learns of all that much
+                // later.
                 let late_us =
                     if fault.kind == Kind::HalfOpenBroker { 12_000_000 } else { draw.range(100_000, 600_000) };
                 self.net.hole(stream, Way::ToClient, now + late_us);
@@ -380,7 +384,7 @@ impl World {
                 self.alarm(client);
             }
             _ => {
-                // The broker's end: it hears that the peer is gone, the peer hears nothing.
+                // `HalfOpenBroker`: the broker sees the stream end, but the client is not notified.
                 self.lasts(fault, stream);
                 let [to_broker, _] = self.net.cut(now, stream);
                 self.arm_net(to_broker, stream, Way::ToBroker);
@@ -395,14 +399,14 @@ impl World {
         true
     }
 
-    /// The fault of a stream lasts until both ends have noticed.
+    /// Starts a fault that stays active until both ends have dropped the stream.
     fn lasts(&mut self, fault: Fault, stream: usize) {
         let name = format!("{}#{}", fault.kind.name(), fault.number);
         self.tell_fault(&name, fault.host, true);
         self.noticed.entry(stream).or_default().push(name);
     }
 
-    /// A trouble of the disk that strikes when an operation comes that it fits.
+    /// Arms a disk fault, which triggers on the next `times` operations that match `verb`.
     fn plant(&mut self, fault: Fault, verb: Verb, effect: Effect, times: u64) -> bool {
         let id = u64::from(fault.number);
         self.planted.insert(id, (fault.host, fault.kind));
@@ -417,14 +421,14 @@ impl World {
         true
     }
 
-    /// Takes in what disks have met.
+    /// Collects the faults that have triggered on a host's disk, and records their hits and the messages they damaged.
     pub(super) fn look_for_struck(&mut self, host: usize) {
         let mut struck = std::mem::take(&mut self.struck);
         self.hosts[host].with_disk(|disk| disk.take_struck(&mut struck));
         for one in struck.drain(..) {
             let in_flight = self.in_flight(host) > 0;
             if one.id == Struck::NO_SPACE {
-                // A disk that is full is one fault, however often it says so.
+                // A full disk counts as one hit, however many operations fail.
                 let full = |spell: &&mut Spell| {
                     spell.host == host && spell.kind == Kind::DiskFull && !spell.over && !spell.counted
                 };
@@ -435,7 +439,7 @@ impl World {
                 continue;
             }
             let Some((_, kind)) = self.planted.get(&one.id).copied() else { continue };
-            // A disk that is broken is one fault, however much it breaks.
+            // A broken disk counts as one hit, however many operations fail.
             if in_flight && !self.hosts[host].ill.contains(&one.id) {
                 self.hit(kind);
             }
@@ -453,7 +457,7 @@ impl World {
         self.struck = struck;
     }
 
-    /// These may be missing from here on.
+    /// Tells the checker that these messages are damaged, and so may be missing from now on.
     fn damaged(&mut self, messages: &[MessageId]) {
         for message in messages {
             if message.producer == crate::topics::PUBLISHER {
@@ -467,7 +471,7 @@ impl World {
         }
     }
 
-    /// Whether a broker may end with 70, or be refused, for its disk.
+    /// Returns whether a disk fault justifies exit code 70 or a refused start.
     pub(super) fn disk_is_ill(&self, host: usize) -> bool {
         let full = self.spells.iter().any(|spell| {
             spell.host == host && !spell.over && matches!(spell.kind, Kind::DiskFull | Kind::DiskFullAtStart)
@@ -475,7 +479,8 @@ impl World {
         full || !self.hosts[host].ill.is_empty()
     }
 
-    /// The broker runs: what was wrong with its disk is over, unless it goes on being wrong.
+    /// Clears a host's triggered disk faults after a successful start, except for a broken disk that is not yet
+    /// replaced.
     pub(super) fn healthy(&mut self, host: usize) {
         let mut ill = std::mem::take(&mut self.hosts[host].ill);
         ill.retain(|id| {
@@ -492,7 +497,7 @@ impl World {
             use packhorse_store::Store;
             life.node.shard(packhorse_model::ShardId(0)).store().status().durable_block
         };
-        // Only where there is something to hit.
+        // `FlipTail` needs a block that has not been reported as durable.
         let blocks = damage::blocks(&life.sim.disk());
         if fault.kind == Kind::FlipTail && blocks.last().is_none_or(|last| last.number <= told) {
             return false;
@@ -510,7 +515,7 @@ impl World {
         let hit = flipped.is_some();
         self.damaged(&flipped.unwrap_or_default());
         match fault.kind {
-            // Counted when the start is refused.
+            // This counts as a hit only when a start is refused.
             Kind::FlipHeader => {
                 self.hosts[host].flipped.extend(in_header);
                 self.spell(fault, 60_000, Cure::None);
@@ -521,7 +526,7 @@ impl World {
         ended
     }
 
-    /// A process that stood still goes on.
+    /// Resumes a suspended process.
     pub(super) fn wake(&mut self, host: usize) {
         self.hosts[host].wake_up(self.now_us);
         let unwritten = self.hosts[host].life.as_mut().map(|life| std::mem::take(&mut life.unwritten));
@@ -533,7 +538,7 @@ impl World {
         self.advance(host);
     }
 
-    /// The end of a spell.
+    /// Handles the timer of an active fault: ends the fault, or takes its next step.
     pub(super) fn heal(&mut self, spell: usize) {
         if spell >= STOPPED {
             return self.all_stopped(spell - STOPPED);
@@ -574,11 +579,13 @@ impl World {
             }
             Cure::Replace => {
                 self.hosts[host].with_disk(|disk| disk.repair());
-                // It is over with the next start that goes well: the process may have yet to hear of what failed.
+                // The fault justifies an exit until the next successful start, because the process may not have seen
+                // the error yet.
                 let ours = self.planted.iter().filter(|(_, (whose, kind))| (*whose, *kind) == (host, Kind::DiskBroken));
                 self.replaced.extend(ours.map(|(id, _)| *id));
             }
-            // It may have struck late, for another one stood before it: it is over with what it holds up.
+            // The fault may have triggered late, behind another stall. It ends when the operation that it delays
+            // completes.
             Cure::Spare(id) => {
                 let until = self.hosts[host].with_disk(|disk| disk.spare(id));
                 if let Some(until) = until.filter(|until| *until > self.now_us) {

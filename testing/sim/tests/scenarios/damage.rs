@@ -1,4 +1,4 @@
-//! FS-63: bytes on the disk that are not what was written there.
+//! FS-63: recovery from corrupted bytes on the disk.
 
 use crate::{Q, filled, numbers, restarted, worlds};
 use packhorse_sim::{BatchKind, Death, Point, Shape};
@@ -17,14 +17,14 @@ fn fs_63_a_torn_or_flipped_last_block_that_nobody_was_told_of_is_cut_off() {
         let size = [100, 5_000, 60_000][script.draw(0, 2) as usize];
         script.send_shaped(sender, Shape { size, ..Shape::default() });
         script.until("the broker ends", |s| !s.is_armed());
-        // As it is on the medium when a write was torn, or a sector is bad.
+        // Simulate a bad sector or a torn write.
         let hit = if script.draw(0, 1) == 0 { script.flip_tail(told) } else { script.tear_tail(told) };
         assert!(hit, "there is a block above {told}");
         script.until("the broker runs", |s| s.is_running());
         assert_eq!(script.confirmed(sender).len(), 20);
         let all = script.drain(Q);
         assert!(all.iter().all(|got| got.whole));
-        // A bit in what fills up the last unit harms nobody.
+        // The 21st message survives if the damage hit only the padding of the block's last unit.
         assert!(all.len() == 20 || all.len() == 21);
         assert_eq!(numbers(&all), (0..all.len() as u64).collect::<Vec<_>>());
         hits.set(hits.get() + usize::from(all.len() == 20));
@@ -42,7 +42,7 @@ fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         assert!(!script.is_running(), "it does not run on a log that has a hole");
         let report = script.notes().find(|note| note.contains("is refused")).expect("a report").to_owned();
         assert!(report.contains("is damaged at byte") && report.contains(".seg"), "{report}");
-        // The operator brings back the file.
+        // The simulated operator restores the file.
         script.until("the broker runs", |s| s.is_running());
         let all = script.drain(Q);
         assert_eq!(numbers(&all), (0..30).collect::<Vec<_>>());
@@ -52,7 +52,7 @@ fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
 #[test]
 fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
     worlds(6_340, 10, |script| {
-        // Of several blocks, so that the later ones prove the others.
+        // Write several blocks, so that the later ones prove the earlier ones durable.
         let who = script.client();
         let sender = script.producer(who, Q);
         for _ in 0..5 {

@@ -1,5 +1,5 @@
-//! The process ends at exact places: around the flush of an enqueue, an acknowledgement, a move; at each operation of a checkpoint; for a
-//! message that is poison; for a disk that fails once.
+//! Terminates the broker at exact points: around the flush of an enqueue, an acknowledgement or a move, and at each
+//! disk operation of a checkpoint. Also covers poison messages and a single disk error.
 
 use crate::{FAILED, Q, decide, filled, is_kept, numbers, places, restarted, worlds};
 use packhorse_client_core::Verdict;
@@ -53,7 +53,7 @@ fn fs_48_a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_range
             let all = script.drain(Q);
             assert_eq!(numbers(&all), (0..600).collect::<Vec<_>>(), "all of them, in order");
             assert!(all[..100].iter().all(|got| got.deliveries == 1), "what was in flight is flagged, once");
-            // A mark covers 256 numbers; only one was needed.
+            // A dispatch mark covers 256 sequence numbers, and one mark was enough for the 100 deliveries.
             assert!(all[256..].iter().all(|got| got.deliveries == 0), "what is in no marked range is not");
         });
     }
@@ -170,7 +170,7 @@ fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_
 fn kills_and_power_cuts_dead_letter_no_healthy_message() {
     crate::deaths(5_950, |script, death| {
         filled(script, Q, 3);
-        // More than the delivery limit.
+        // Restart more often than the delivery limit allows attempts.
         for start in 0..12 {
             let who = script.client();
             let receiver = script.consumer(who, Q, 3);
@@ -186,7 +186,7 @@ fn kills_and_power_cuts_dead_letter_no_healthy_message() {
     });
 }
 
-/// An operation on a checkpoint, or one that gives up a segment that a checkpoint stands for.
+/// Matches the operations on checkpoint files, and those that recycle or delete a segment after a checkpoint.
 fn of_a_checkpoint(op: &DiskOp) -> bool {
     match op {
         DiskOp::Create { name, .. } | DiskOp::Write { name, .. } | DiskOp::Sync { name } => {
@@ -202,16 +202,16 @@ fn of_a_checkpoint(op: &DiskOp) -> bool {
 struct Load {
     rounds: u64,
     most_bytes: u64,
-    /// Every so many messages, one is not acknowledged.
+    /// One in this many messages is not acknowledged.
     kept_each: u64,
-    /// The disk operations that are counted.
+    /// Selects the disk operations that are counted.
     fits: fn(&DiskOp) -> bool,
     /// Counting begins once compaction has emptied a segment.
     after_compaction: bool,
 }
 
-/// Ten messages come and go each millisecond for a while, until the power goes at the `n`-th counted operation. False: there
-/// were not so many.
+/// Produces and consumes ten messages per millisecond, terminates the broker at the `n`-th counted disk operation, and
+/// checks the recovery. Returns false if the load ended before that operation.
 fn loaded(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
     let mut script = Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "waiting"], Some(15_000));
     let who = script.client();
@@ -235,7 +235,7 @@ fn loaded(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
         script.send(waiting, 1);
         script.wait(2_000);
         let came = script.got(receiver)[seen..].to_vec();
-        // A part of them stays.
+        // Some messages stay unacknowledged.
         seen += came.len();
         let done: Vec<_> = came.into_iter().filter(|got| got.number % load.kept_each != 0).collect();
         decide(&mut script, receiver, &done, Verdict::Accept);
@@ -266,7 +266,7 @@ fn loaded(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
 fn fs_62_the_end_at_each_operation_of_a_checkpoint_under_load() {
     let mut most = 0;
     for (number, when) in [When::Before, When::During, When::After].into_iter().enumerate() {
-        // At every operation, until there are no more within the load.
+        // Crash at each operation in turn, until the load ends before the crash point is reached.
         for n in 1.. {
             let seed = 6_200 + 100 * number as u64 + n;
             let load =
@@ -300,7 +300,7 @@ fn fs_62_the_end_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
 
 #[test]
 fn fs_64_a_sync_that_fails_once_ends_it_all_and_nothing_confirmed_is_missing() {
-    // What a failed sync was to make safe is clean from then on and lost, or dirty still: systems differ.
+    // After a failed sync, some systems mark the pages clean and lose them, while others keep them dirty.
     let troubles = [(Verb::Sync, Effect::Error), (Verb::Sync, Effect::Unsynced), (Verb::Write, Effect::Error)];
     for (number, (verb, effect)) in troubles.into_iter().enumerate() {
         worlds(6_400 + 10 * number as u64, 6, |script| {

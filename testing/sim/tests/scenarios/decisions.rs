@@ -1,4 +1,5 @@
-//! Who decides a branch, and what becomes of it over queues, operators and logs: FS-41 to FS-46.
+//! FS-41 to FS-46: heuristic decisions, joined branches, retried commits, branches over many queues, and an external
+//! decision log.
 
 use crate::in_doubt::{finds, prepared, worked};
 use crate::{Q, back, deaths, decide, filled, is_kept, numbers, places, restarted, worlds};
@@ -23,7 +24,7 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
                     back(script);
                     let there = script.counts(Q) == [4, 0, 0, 4];
                     assert_eq!(there, is_kept(point, death).unwrap_or(there), "{end:?}");
-                    // He asks again; what was done is not done again.
+                    // The operator retries. A decision that was already durable is not applied again.
                     assert_eq!(script.decide_by_operator(&doubt.x, commit), Some(!there), "{end:?}");
                 } else {
                     assert_eq!(script.decide_by_operator(&doubt.x, commit), Some(true));
@@ -152,7 +153,7 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
             script.kill(death);
             restarted(script);
             let manager = finds(script, &[&x]);
-            // XA_HEURMIX where another queue did as it was told, else XA_HEURRB.
+            // XA_HEURMIX if the other queue committed its part, and XA_HEURRB otherwise.
             assert_eq!(script.commit(manager, &x), Some(if others { 5 } else { 6 }));
             assert_eq!(script.forget(manager, &x), Some(0));
             script.kill(death);
@@ -197,7 +198,7 @@ fn fs_44_killed_around_a_commit_it_is_known_and_a_retry_doubles_nothing() {
             assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
             assert_eq!(script.counts(Q), [u64::from(!kept), 0, 0, u64::from(!kept)]);
             if !kept {
-                // It does the same again. The number is spent.
+                // The client retries the work. Commit number 2 is used up, so only number 3 succeeds.
                 let receiver = script.consumer(who, Q, 1);
                 let again = script.receive(receiver, 0, 1);
                 assert_eq!((again[0].number, again[0].deliveries), (1, 1));
@@ -236,10 +237,10 @@ fn fs_44_a_branch_that_is_committed_in_one_phase_is_known_when_it_is_asked_for_a
     }
 }
 
-/// Queues that a branch adds to, and as many that it takes from.
+/// Number of queues that the branch sends to. It consumes from as many others.
 const HALF: usize = 25;
 
-/// Sums over these queues: `ready`, `prepared_in`, `prepared_out`, `depth`.
+/// Sums `ready`, `prepared_in`, `prepared_out` and `depth` over these queues.
 fn sums(script: &mut Script, queues: &[String]) -> [u64; 4] {
     let mut sums = [0; 4];
     for queue in queues {
@@ -250,13 +251,13 @@ fn sums(script: &mut Script, queues: &[String]) -> [u64; 4] {
     sums
 }
 
-/// The writes of blocks.
+/// Matches the writes of journal blocks.
 fn of_a_block(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Write { name: FileName::Segment(_), .. })
 }
 
-/// A branch over all fifty queues, up to its commit. Some of what it adds is so large that it goes ahead of the branch's record. False:
-/// the broker died.
+/// Runs a branch over all fifty queues through its commit, with a crash armed at the `n`-th block write. Some bodies
+/// are so large that they are written ahead of the branch's record. Returns false if the broker died.
 fn over_fifty(script: &mut Script, x: &Branch, ins: &[String], outs: &[String], n: u64, end: (When, Death)) -> bool {
     let who = script.client();
     let control = script.control(who);
@@ -297,7 +298,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
     for (number, end) in ENDS.into_iter().enumerate() {
         let seed = 4_500 + number as u64;
         let mut script = Script::new(seed, 1 + (seed % 2) as u16, &all);
-        // At its n-th write, until there are no more.
+        // Crash at each write in turn, until the branch commits without reaching the crash point.
         for n in 1.. {
             let writer = script.client();
             for queue in &outs {
@@ -339,11 +340,12 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
         }
         script.finish();
     }
-    // Before what goes ahead and the prepare; before the decision; after it.
+    // Crashes must have occurred before the prepare, between the prepare and the commit, and after the commit.
     assert!(nothing >= 5 && in_doubt >= 3 && committed >= 5, "{nothing} {in_doubt} {committed}");
 }
 
-/// Takes a message and sends it on, in a branch that is prepared then. The message's number.
+/// Consumes one message and sends another in branch `x`, and prepares the branch. Returns the consumed message's
+/// number.
 fn one_of_the_pipeline(script: &mut Script, control: Control, x: &Branch) -> u64 {
     let who = script.client_of_control(control);
     let receiver = script.consumer(who, Q, 1);
@@ -362,10 +364,11 @@ fn fs_46_a_pipeline_with_an_external_decision_log_a_thousand_deaths() {
     const DEATHS: u64 = 100;
     let (committed, with_broker) = (Cell::new(0), Cell::new(0));
     worlds(4_600, 5, |script| {
-        // A message may be rolled back any number of times.
+        // Raise the delivery limit, because a message may be rolled back many times.
         script.create(Q, 100_000);
         filled(script, Q, DEATHS);
-        // The log: by branch the message, and whether it is to be committed. Nothing else outlives a manager.
+        // The decision log maps each branch to its message and whether to commit. Only this log survives a manager's
+        // crash.
         let mut log: BTreeMap<Branch, (u64, bool)> = BTreeMap::new();
         let mut rolled_back = 0;
         for death in 0..=DEATHS {
@@ -380,7 +383,7 @@ fn fs_46_a_pipeline_with_an_external_decision_log_a_thousand_deaths() {
             }
             let x = script.branch();
             let number = one_of_the_pipeline(script, manager, &x);
-            // Now and then it dies before it has decided.
+            // Sometimes the manager dies before it has logged a decision.
             if script.draw(0, 4) > 0 {
                 let commit = script.draw(0, 4) < 3;
                 log.insert(x, (number, commit));

@@ -1,4 +1,4 @@
-//! Branches that are in doubt when a process ends, or a connection: FS-23 to FS-33.
+//! FS-23 to FS-33: branches that are in doubt when the broker dies or a connection is lost.
 
 use crate::{Q, back, deaths, decide, is_kept, places, restarted, worlds};
 use packhorse_client_core::Verdict;
@@ -6,12 +6,13 @@ use packhorse_client_core::transaction::flags;
 use packhorse_journal::sim::When;
 use packhorse_sim::{BatchKind, Branch, Control, Death, Got, Script};
 
-/// Q holds m0 to m3. Branch X has received m0 and m1 and acknowledged them, and has sent n0 and n1.
+/// The common fixture. Queue Q holds m0 to m3. Branch X has received and acknowledged m0 and m1, and has sent n0 and
+/// n1.
 pub(crate) struct Doubt {
     pub(crate) x: Branch,
-    /// Its application's.
+    /// The application's coordinator link.
     pub(crate) app: Control,
-    /// What the application received.
+    /// The deliveries that the application received.
     pub(crate) got: Vec<Got>,
     m: u32,
     n: u32,
@@ -35,7 +36,7 @@ impl Doubt {
         script.browse(Q).into_iter().map(|(producer, number)| self.name(producer, number)).collect()
     }
 
-    /// Everything that is in the queue.
+    /// Consumes the whole queue, and returns the names of its messages.
     pub(crate) fn drain(&self, script: &mut Script) -> Vec<String> {
         let got = script.drain(Q);
         assert!(got.iter().all(|got| got.whole), "{got:?}");
@@ -43,7 +44,7 @@ impl Doubt {
     }
 }
 
-/// The work in X has ended.
+/// Builds the fixture up to `xa_end` of X.
 pub(crate) fn worked(script: &mut Script) -> Doubt {
     let writer = script.client();
     let sender = script.producer(writer, Q);
@@ -69,14 +70,15 @@ pub(crate) fn worked(script: &mut Script) -> Doubt {
     doubt
 }
 
-/// X is prepared.
+/// Builds the fixture and prepares X.
 pub(crate) fn prepared(script: &mut Script) -> Doubt {
     let doubt = worked(script);
     assert_eq!(script.prepare(doubt.app, &doubt.x), Some(0));
     doubt
 }
 
-/// A manager that comes after a restart finds these in doubt, and they are what the answers before say.
+/// Connects a new transaction manager, and asserts that it recovers exactly `branches`, consistent with earlier
+/// replies.
 pub(crate) fn finds(script: &mut Script, branches: &[&Branch]) -> Control {
     let manager = script.manager();
     let listed = script.recover(manager);
@@ -133,7 +135,7 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
             assert_eq!(script.rollback(manager, &doubt.x), Some(0));
             script.rest();
             assert_eq!(script.counts(Q), [3, 0, 0, 4]);
-            // Browsers also see what K has.
+            // Browsers also see the message that consumer `k` holds.
             assert_eq!(doubt.browse(script), ROLLED_BACK);
             let rest = if gives_back {
                 decide(script, r, &held, Verdict::Release);
@@ -224,7 +226,8 @@ fn fs_27_killed_when_the_prepare_is_durable_and_nobody_knows() {
     assert!(either.iter().all(|count| *count > 0), "what is torn is there or not: {either:?}");
 }
 
-/// X is prepared and K listens; the process ends when the decision is so far. Whether it is kept, and the next manager.
+/// Prepares X, attaches a consumer, and terminates the broker when the decision's batch reaches `point`. Returns the
+/// fixture, a new transaction manager, and whether the decision survived.
 fn decided(script: &mut Script, commit: bool, point: packhorse_sim::Point, death: Death) -> (Doubt, Control, bool) {
     let doubt = prepared(script);
     let k = script.client();
@@ -283,7 +286,7 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
 
 #[test]
 fn fs_29_what_is_completed_is_forgotten_in_time() {
-    // Twice, for what its home keeps longer than its store.
+    // Twice the retention time, because the branch's home remembers an outcome for longer than the store does.
     const REMEMBERED_US: u64 = 2 * 600_000_000;
     worlds(2_999, 1, |script| {
         let (doubt, manager, _) = decided(script, true, packhorse_sim::Point::AfterSync, Death::Kill);
@@ -315,14 +318,14 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
             assert_eq!(script.prepare(manager, &doubt.x), Some(101), "XA_RBCOMMFAIL");
             let left = script.drain(Q);
             assert_eq!(doubt.names(&left), ROLLED_BACK);
-            // Whoever closes in order gives back unseen what it had not acknowledged for good.
+            // The two messages that the branch had acknowledged count as delivered, even after a graceful close.
             assert_eq!(left.iter().map(|got| got.deliveries).collect::<Vec<_>>(), [1, 1, 0, 0]);
         });
     }
 }
 
-/// Leaves a message waiting in segment after segment, until compaction has emptied several and checkpoints have freed them.
-/// It takes the emptiest first, and so also the one with a branch's bodies.
+/// Leaves one message waiting in each of several segments, until compaction has emptied some and checkpoints have freed
+/// them. Compaction takes the emptiest segments first, which include the one with the branch's bodies.
 fn force_compaction(script: &mut Script) {
     let (load, before) = (script.client(), script.compacted());
     let (sender, waiting) = (script.producer(load, "other"), script.producer(load, "waiting"));
@@ -371,7 +374,7 @@ fn fs_31_killed_again_and_again_while_recovering() {
             assert_eq!(script.commit(manager, &doubt.x), Some(0));
             script.kill(death);
             restarted(script);
-            // Bodies check themselves.
+            // Each body carries its own checksum, which `drain` verifies.
             assert_eq!(doubt.drain(script), COMMITTED);
             let manager = finds(script, &[]);
             assert_eq!(script.commit(manager, &doubt.x), Some(0), "remembered over all of them");

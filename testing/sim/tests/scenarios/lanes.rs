@@ -1,4 +1,4 @@
-//! Scenarios with several brokers, and what they share. Messages are sent to broker A unless a scenario says otherwise.
+//! Scenarios with several brokers, and their shared helpers. Messages are sent to broker A unless stated otherwise.
 
 mod connections;
 mod crashes;
@@ -33,7 +33,7 @@ fn node(bridges: impl IntoIterator<Item = Bridge>) -> NodeSetup {
     node
 }
 
-/// A pushes to B.
+/// Returns two brokers, of which A has a static bridge that pushes to B.
 fn bridged(window: u32) -> Vec<NodeSetup> {
     let mut bridge = bridge_to(B);
     bridge.window = window;
@@ -111,13 +111,13 @@ fn fill(script: &mut Script, queue: &str, count: usize) -> Sender {
     sender
 }
 
-/// A consumer on a connection of its own.
+/// Attaches a consumer on a new connection.
 fn consumer(script: &mut Script, queue: &str, credit: u32) -> (Who, Receiver) {
     let who = script.client();
     (who, script.consumer(who, queue, credit))
 }
 
-/// Waits for so many deliveries in all, and accepts them.
+/// Waits until the link has `count` deliveries in total, and accepts them.
 fn accept(script: &mut Script, receiver: Receiver, count: usize) -> Vec<Got> {
     let got = script.receive(receiver, 0, count);
     crate::decide(script, receiver, &got, Verdict::Accept);
@@ -127,7 +127,7 @@ fn accept(script: &mut Script, receiver: Receiver, count: usize) -> Vec<Got> {
     got
 }
 
-/// A new consumer takes so many messages, at most `prefetch` at a time, and leaves.
+/// Consumes `count` messages with a new client, at most `prefetch` at a time, and disconnects.
 fn consume(script: &mut Script, queue: &str, count: usize, prefetch: usize) -> Vec<Got> {
     let (who, receiver) = consumer(script, queue, 0);
     let mut taken = 0;
@@ -150,14 +150,14 @@ fn leave(script: &mut Script, who: Who) {
     script.until("a client leaves", |script| !script.is_there(who));
 }
 
-/// Asserts that exactly these messages came, in this order, intact and for the first time.
+/// Asserts that exactly these messages arrived, in this order, intact and not flagged as redelivered.
 #[track_caller]
 fn assert_fresh(got: &[Got], expected: impl IntoIterator<Item = u64>) {
     assert_eq!(numbers(got), Vec::from_iter(expected));
     assert_eq!(got.iter().find(|got| got.deliveries > 0 || !got.whole), None);
 }
 
-/// The ready and the moving messages of a queue.
+/// Returns the numbers of ready and of moving messages in a queue.
 fn counts(script: &mut Script, queue: &str) -> (u64, u64) {
     script.until("the broker runs", |script| script.is_running());
     script.queue(queue).map_or((0, 0), |report| (report.counters.ready, report.counters.moving))
@@ -201,7 +201,7 @@ fn stall(script: &mut Script, queue: &str) -> Option<&'static str> {
     outgoing_lane(script, queue)?.stall.map(|stall| stall.code)
 }
 
-/// Opens the lane from A to B: a consumer at B takes message 0, and then has so much credit left.
+/// Opens the lane from A to B by consuming message 0 at B. The consumer has `credit` left afterwards.
 fn open_lane(script: &mut Script, credit: u32) -> (Sender, Who, Receiver) {
     let (who, receiver) = consumer(script.at(B), Q, 1 + credit);
     let sender = fill(script.at(A), Q, 1);

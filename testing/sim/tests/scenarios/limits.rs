@@ -5,7 +5,7 @@ use super::*;
 use packhorse_broker::{Command, OnFull, QueueLimits, QueuePatch};
 use packhorse_client_core::transaction::flags;
 
-/// Creates a queue that blocks at a drawn number of messages, and returns that number.
+/// Creates a queue that blocks producers at a random message count, and returns that count.
 fn limited(script: &mut Script, name: &str) -> u64 {
     let max = script.draw(1, 12);
     let limits = Some(QueueLimits { max_messages: Some(max), max_bytes: None, on_full: OnFull::Block });

@@ -1,11 +1,11 @@
-//! Fault scenarios in the simulator, each as a script (`packhorse_sim::Script`) that holds for every seed and for
-//! one shard and two. At the end of each the world is drained, counted and judged like every drawn one (`core/history`).
+//! Fault scenarios in the simulator. Each is a script (`packhorse_sim::Script`) that must pass for every seed, with one
+//! shard and with two. Afterwards its world is drained, counted and checked by `core/history`, like a random world.
 //!
-//! What the numbers of scenarios ask for in the millions is shown on one queue (`core/queue/tests/it/scenarios.rs`); here the same happens
-//! through whole brokers, as often as a test of a second allows.
+//! Scenarios that call for millions of operations run at that size on a single queue, in
+//! `core/queue/tests/it/scenarios.rs`. Here they run through whole brokers, scaled down to about a second each.
 //!
-//! FS-23 to FS-46 are branches: `in_doubt`, `verbs`, `decisions`; so is T12 of the fault plan. What is in doubt after the end of a process
-//! is compared with the log of whoever manages them (`Script::recover`).
+//! FS-23 to FS-46 (`in_doubt`, `verbs`, `decisions`) and `t12` cover XA branches. After a crash, `recover` compares the
+//! broker's in-doubt branches with the transaction managers' log.
 
 mod damage;
 mod deaths;
@@ -23,13 +23,13 @@ use packhorse_client_core::Verdict;
 use packhorse_journal::sim::CrashMode;
 use packhorse_sim::{Death, Got, Point, Receiver, Script};
 
-/// The queue of most scenarios.
+/// The queue that most scenarios use.
 const Q: &str = "orders";
 
-/// A delivery that counts as an attempt, and comes back.
+/// The outcome that returns a message to its queue and counts as a failed attempt.
 const FAILED: Verdict<'static> = Verdict::Modify { failed: true, undeliverable_here: false };
 
-/// Runs a scenario for so many seeds from `first` on, each with one shard and with two.
+/// Runs a scenario for `seeds` seeds starting at `first`, each with one shard and with two.
 fn worlds(first: u64, seeds: u64, scenario: impl Fn(&mut Script)) {
     for seed in first..first + seeds {
         for shards in [1, 2] {
@@ -40,23 +40,23 @@ fn worlds(first: u64, seeds: u64, scenario: impl Fn(&mut Script)) {
     }
 }
 
-/// The same, for each way in which a process ends.
+/// Runs a scenario for each way of terminating the process, with one shard and with two.
 fn deaths(first: u64, scenario: impl Fn(&mut Script, Death)) {
     for (number, death) in Death::ALL.into_iter().enumerate() {
         worlds(first + number as u64, 1, |script| scenario(script, death));
     }
 }
 
-/// Places and ways in which a process ends.
+/// Returns every combination of a failpoint and a way of terminating the process.
 fn places() -> impl Iterator<Item = (Point, Death)> {
     Point::ALL.into_iter().flat_map(|point| Death::ALL.map(|death| (point, death)))
 }
 
-/// Whether a batch that was so far at such an end is there afterwards; `None`: it may be.
+/// Returns whether a batch survives if the process is terminated at `point`, or `None` if either result is valid.
 fn is_kept(point: Point, death: Death) -> Option<bool> {
     match (point, death) {
         (Point::BeforeSync, _) | (Point::DuringSync, Death::Power(CrashMode::Lose)) => Some(false),
-        // The system has what was written.
+        // After a kill, the page cache still has the written data.
         (Point::DuringSync, Death::Kill) | (Point::AfterSync | Point::BeforeFrames, _) => Some(true),
         (Point::DuringSync, Death::Power(_)) => None,
     }
@@ -66,14 +66,14 @@ fn numbers(got: &[Got]) -> Vec<u64> {
     got.iter().map(|got| got.number).collect()
 }
 
-/// Ends these deliveries, in this order.
+/// Settles these deliveries in order.
 fn decide(script: &mut Script, receiver: Receiver, got: &[Got], verdict: Verdict<'static>) {
     for one in got {
         script.decide(receiver, one.delivery, verdict);
     }
 }
 
-/// So many ordinary messages are in a queue; the client that brought them has gone.
+/// Sends `count` messages to a queue with a new client, waits for the confirms, and disconnects.
 fn filled(script: &mut Script, queue: &str, count: u64) {
     let who = script.client();
     let sender = script.producer(who, queue);
@@ -84,13 +84,14 @@ fn filled(script: &mut Script, queue: &str, count: u64) {
     script.rest();
 }
 
-/// Until the broker has ended as it was told to, and runs again.
+/// Waits until any armed termination has happened and a new broker process is running.
 fn restarted(script: &mut Script) {
     let starts = script.starts();
     script.until("the broker ends, and starts again", |s| !s.is_armed() && s.starts() > starts && s.is_running());
 }
 
-/// Until the broker, which has ended as it was told to, runs again.
+/// Waits until no termination is pending and the broker runs. Unlike `restarted`, it accepts a restart that is
+/// complete.
 fn back(script: &mut Script) {
     script.until("the broker starts again", |s| !s.is_armed() && s.is_running());
 }

@@ -1,4 +1,5 @@
-//! What comes back stands where it stood: out of order, from many at once, among priorities; and only what was seen counts.
+//! Returned messages regain their original positions, whether they return out of order, from several consumers or with
+//! different priorities. Only deliveries that the application saw count as attempts.
 
 use crate::{FAILED, Q, decide, filled, numbers, worlds};
 use packhorse_client_core::Verdict;
@@ -7,7 +8,7 @@ use packhorse_sim::{Branch, Control, Got, Receiver, Script, Sender, Shape};
 
 #[test]
 fn fs_53_returns_in_random_order_stand_in_the_order_of_numbers() {
-    // 500 of 2,000 through a whole broker, whose bodies leave memory. The module `long` has the full size.
+    // Returns 500 of 2,000 messages in a broker that evicts bodies from memory. The module `long` runs the full size.
     worlds(5_300, 2, |script| {
         filled(script, Q, 2_000);
         let who = script.client();
@@ -44,7 +45,7 @@ fn fs_54_three_consumers_give_back_three_times_at_once_and_a_fourth_reads_in_ord
         let receivers = clients.map(|who| script.consumer(who, Q, 0));
         let mut seen = [0; 3];
         for round in 0..3 {
-            // Everything is out, at all three.
+            // Deliver the whole queue, spread over the three consumers.
             for receiver in receivers {
                 script.grant(receiver, 33 + round);
             }
@@ -95,7 +96,7 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
             assert_eq!(came[0].deliveries as usize, attempt);
             assert!(came[1..].iter().all(|got| got.deliveries == 0), "never seen, never redelivered");
             script.rest();
-            // The application has had the first one; the client gives back what it had ahead.
+            // The application has seen only the first message. The client releases those that it had prefetched.
             let ahead = came.split_off(1);
             decide(script, receiver, &ahead, Verdict::Release);
             decide(script, receiver, &came, FAILED);
@@ -125,7 +126,7 @@ fn fs_60_what_comes_back_stands_by_priority_and_then_by_number() {
         script.rest();
         let expected: Vec<u64> = (1..40).step_by(2).chain((0..40).step_by(2)).collect();
         let clients = [script.client(), script.client()];
-        // Each has some of both; they leave at the same time, each in its way.
+        // Each consumer gets both priorities. They leave in the same turn, one by a detach and one by a close.
         let receivers = clients.map(|who| script.consumer(who, Q, 17));
         script.until("both have theirs", |s| receivers.iter().all(|r| s.got(*r).len() == 17));
         script.rest();
@@ -159,7 +160,7 @@ fn fs_96_a_cut_connection_flags_all_that_it_held_and_counts_the_oldest_alone() {
         let again = script.receive(second, 10, 10);
         assert_eq!(numbers(&again), (0..10).collect::<Vec<_>>(), "in order, none of the accepted ones");
         assert!(again.iter().all(|got| got.deliveries == 1), "after a cut none can be known unseen");
-        // Once more: of all that were held twice, one has reached the limit.
+        // Cut again. Of the messages that were held twice, only the oldest reaches the delivery limit.
         script.cut(clients[1]);
         script.until("it leaves", |s| !s.is_there(clients[1]));
         script.until("the oldest goes", |s| s.queue("DLQ").is_some_and(|dlq| dlq.counters.ready == 1));
@@ -189,7 +190,7 @@ fn fs_97_a_client_that_dies_on_its_oldest_message_loses_only_that_one() {
     });
 }
 
-/// Another queue takes and gives a message every 25 ms, which are two flushes, both of them slow ones.
+/// Asserts that another queue delivers each message within 25 ms, the time of two slow flushes.
 fn flows_meanwhile(script: &mut Script, sender: Sender, receiver: Receiver) {
     for n in 0..40 {
         script.send(sender, 1);
@@ -202,7 +203,7 @@ fn flows_meanwhile(script: &mut Script, sender: Sender, receiver: Receiver) {
 
 #[test]
 fn fs_55_a_cut_connection_with_thousands_of_deliveries_leaves_other_queues_alone() {
-    // 4,000 deliveries here, a million on one queue elsewhere.
+    // This test uses 4,000 deliveries. The tests of `core/queue` use a million.
     worlds(5_550, 2, |script| {
         filled(script, Q, 4_000);
         let (holder, other) = (script.client(), script.client());
@@ -221,7 +222,7 @@ fn fs_55_a_cut_connection_with_thousands_of_deliveries_leaves_other_queues_alone
 
 #[test]
 fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
-    // 4,000 operations here, a million of each kind on one queue elsewhere (`core/queue/tests/it/transactions/slices.rs`).
+    // This test uses 4,000 operations. `core/queue/tests/it/transactions/slices.rs` uses a million of each kind.
     const HALF: u64 = 2_000;
     let ends: [fn(&mut Script, Control, &Branch); 2] = [
         |script, control, _| script.cut(script.client_of_control(control)),

@@ -1,4 +1,4 @@
-//! Inputs in every order within a turn and between turns: acknowledgements, cancels, ends of connections, words that come late.
+//! Races within a turn and across turns: acknowledgements, cancels, lost connections and late dispositions.
 
 use crate::{FAILED, Q, decide, filled, numbers, worlds};
 use packhorse_client_core::Verdict;
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 #[test]
 fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_flight() {
-    // 4,000 turns with acknowledgements in them, 10^6 on one queue elsewhere.
+    // This test runs 4,000 turns with acknowledgements. The tests of `core/queue` run 10^6.
     worlds(5_000, 20, |script| {
         let writer = script.client();
         let sender = script.producer(writer, Q);
@@ -28,7 +28,7 @@ fn fs_50_acknowledgements_that_come_before_a_dispatch_is_over_leave_nothing_in_f
                 let open = script.got(receiver)[settled[at]..].to_vec();
                 settled[at] += open.len();
                 decide(script, receiver, &open, Verdict::Accept);
-                // Words on what this very turn will give out, and once more on what is over.
+                // Settle a delivery that this same turn is about to make, and settle a finished one again.
                 let last = script.got(receiver).last().map(|got| got.delivery);
                 let next = last.map_or(0, |last| last + 1) + script.draw(0, 2) as u32;
                 script.claim(clients[at], next, next.is_multiple_of(2));
@@ -62,7 +62,7 @@ fn fs_51_a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
         let mut count = 0;
         for round in 0..12 {
             let who = script.client();
-            // With credit from the start, or with credit that comes with the cancel.
+            // The first link's credit arrives either ahead of the cancel or together with it.
             let early = script.draw(0, 1) == 0;
             let receiver = script.consumer(who, Q, 0);
             let also = script.consumer(who, Q, 0);
@@ -103,7 +103,7 @@ fn fs_51_a_cancel_before_a_dispatch_is_over_leaves_each_message_there_once() {
 
 #[test]
 fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
-    // 1,200 races, 10^5 on one queue elsewhere.
+    // This test runs 1,200 races. The tests of `core/queue` run 10^5.
     worlds(5_200, 20, |script| {
         let writer = script.client();
         let sender = script.producer(writer, Q);
@@ -136,7 +136,7 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
             match how {
                 0 => script.kill_client(who),
                 1 => script.close(who),
-                // What is on its way is lost, a part of a frame with it.
+                // The bytes in transit are lost, possibly in the middle of a frame.
                 _ => script.cut(who),
             }
             script.thaw();
@@ -152,7 +152,8 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
             assert!(answered.iter().all(|n| !back_numbers.contains(n)), "round {round}: what was answered is gone");
             let unsaid = &held[said..];
             assert!(unsaid.iter().all(|got| back_numbers.contains(&got.number)), "round {round}: the others are there");
-            // A close in order gives back unseen; a client that is gone counts against the oldest alone, and flags all.
+            // A graceful close returns deliveries unflagged. A lost client flags all of them, but only the oldest
+            // counts as an attempt.
             assert!(back.iter().all(|got| got.deliveries == u32::from(how != 1)), "round {round}, {how}: {back:?}");
             if how < 2 {
                 let told = &held[..said];
@@ -179,7 +180,7 @@ fn fs_61_late_double_and_unknown_words_are_ignored_and_the_session_lives() {
         script.decide(receiver, first.delivery, FAILED);
         let second = script.receive(receiver, 1, 1).remove(0);
         assert_eq!((second.number, second.deliveries), (0, 1), "the same message, in another delivery");
-        // Of the delivery before; of none; of none yet.
+        // Settle the previous delivery, and delivery ids that have not been used.
         for delivery in [first.delivery, second.delivery + 1, second.delivery + 7, 1 << 30, u32::MAX] {
             for accept in [true, false] {
                 script.claim(who, delivery, accept);
@@ -191,14 +192,14 @@ fn fs_61_late_double_and_unknown_words_are_ignored_and_the_session_lives() {
         script.decide(receiver, second.delivery, Verdict::Accept);
         script.rest();
         assert!(script.got(receiver)[1].answered, "the right word counts");
-        // Twice, and then the other word.
+        // Accept the delivery a second time, and then release it.
         for accept in [true, false] {
             script.claim(who, second.delivery, accept);
         }
         script.grant(receiver, 2);
         let more = script.receive(receiver, 2, 2);
         assert_eq!(numbers(&more), [1, 2]);
-        // A link ends; words on what it had come too late.
+        // After a link detaches, dispositions for its deliveries are ignored.
         script.detach(receiver);
         script.rest();
         for got in &more {
@@ -207,7 +208,7 @@ fn fs_61_late_double_and_unknown_words_are_ignored_and_the_session_lives() {
         script.rest();
         let counters = script.queue(Q).expect("it is there").counters;
         assert_eq!((counters.ready, counters.acquired, counters.acknowledged_total), (5, 0, 1));
-        // A broker that was started again knows none of them, and the session of another client has its own numbers.
+        // A restarted broker knows none of these delivery ids, and a new session has its own numbering.
         script.kill(packhorse_sim::Death::Kill);
         crate::restarted(script);
         let late = script.client();

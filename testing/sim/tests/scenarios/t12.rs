@@ -1,6 +1,6 @@
-//! T12 of the fault plan: a branch is started, worked in, ended, prepared and decided, and at each of these steps the manager dies, or the
-//! broker, or both, or what links them. What is in doubt is decided from another connection as the manager's log says, and the branch
-//! has happened as a whole or not at all.
+//! The XA crash matrix (T12). A branch is started, used, ended, prepared and decided. At each step the transaction
+//! manager dies, or the broker, or both, or their connection. A new connection then resolves the branch from the
+//! manager's log, and the branch must have taken effect completely or not at all.
 
 use crate::{Q, numbers, restarted};
 use packhorse_client_core::transaction::flags;
@@ -8,45 +8,45 @@ use packhorse_sim::{Branch, Control, Death, Heard, Receiver, Script, Sender};
 
 const OUT: &str = "other";
 
-/// What is done with a branch.
+/// A step in the life of a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Start,
-    /// A message is taken, and another one is sent.
+    /// One message is consumed and another is sent.
     Work,
     End,
     Prepare,
     Commit,
     Rollback,
-    /// An operator was quicker than the manager, which has heard of it and forgets it.
+    /// An operator decided the branch first. The manager has received the heuristic outcome, and forgets the branch.
     Forget,
 }
 
 const STEPS: [Step; 7] =
     [Step::Start, Step::Work, Step::End, Step::Prepare, Step::Commit, Step::Rollback, Step::Forget];
 
-/// When in a step.
+/// The moment of the failure, relative to a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum When {
-    /// Nothing of it was sent.
+    /// The request has not been sent.
     Before,
-    /// It was sent, and the answer is not waited for.
+    /// The request has been sent, and its reply is not awaited.
     During,
-    /// It was answered.
+    /// The reply has arrived.
     After,
 }
 
-/// Who dies.
+/// The component that fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Who {
-    /// The manager: its log stays.
+    /// The transaction manager. Its log survives.
     Manager,
-    /// The broker, in any way in which a process ends.
+    /// The broker, by a random kind of kill or power loss.
     Broker,
     Both,
-    /// The connection: what is on its way is lost.
+    /// The connection is cut, and the bytes in transit are lost.
     Link,
-    /// The connection, and the broker is told nothing.
+    /// The connection is lost without the broker being notified.
     Silently,
 }
 
@@ -57,19 +57,19 @@ struct Cell {
     who: Who,
 }
 
-/// A branch and whoever works in it.
+/// A branch, and the links of the client that works in it.
 struct Work {
     x: Branch,
     control: Control,
     receiver: Receiver,
     sender: Sender,
-    /// In the manager's log; none: it is to be rolled back.
+    /// The decision in the manager's log (true for commit). With `None`, the branch must be rolled back.
     decision: Option<bool>,
-    /// An operator's.
+    /// The operator's heuristic decision, if any.
     heuristic: Option<bool>,
 }
 
-/// What is found in each kind of cell, so that a table that tests nothing is seen.
+/// Counts of the outcomes over all cells, to verify that the matrix exercises each of them.
 #[derive(Debug, Default)]
 struct Found {
     listed: u32,
@@ -93,7 +93,7 @@ impl Work {
         Work { x: script.branch(), control, receiver, sender, decision: None, heuristic: None }
     }
 
-    /// Asks for a step, and waits for nothing.
+    /// Sends the request of a step without waiting for the reply.
     fn post(&self, script: &mut Script, step: Step) {
         let (control, x) = (self.control, &self.x);
         match step {
@@ -131,7 +131,7 @@ impl Work {
         assert_eq!(code, Some(0), "{step:?}");
     }
 
-    /// Up to the step at which somebody dies.
+    /// Runs the branch up to the moment of the cell's failure.
     fn live(&mut self, script: &mut Script, cell: Cell) {
         for step in STEPS.into_iter().take_while(|step| *step < Step::Commit && *step < cell.step) {
             self.carry_out(script, step);
@@ -160,7 +160,7 @@ impl Work {
             When::After => self.carry_out(script, cell.step),
         }
         if (cell.step, cell.when) == (Step::Prepare, When::After) {
-            // It dies before it has decided, or after it has written that down.
+            // The manager dies either before it decides, or after it has logged its decision.
             self.decision = [None, Some(true), Some(false)][script.draw(0, 2) as usize];
         }
     }
@@ -192,7 +192,7 @@ impl Work {
         script.until("the manager is gone", |s| !s.is_there(client));
     }
 
-    /// What the log says, from another connection. Whether the branch has happened.
+    /// Resolves the branch from the manager's log over a new connection. Returns whether the branch committed.
     fn recover(&self, script: &mut Script, cell: Cell, found: &mut Found) -> bool {
         let (manager, x) = (script.manager(), &self.x);
         let listed = script.recover(manager).contains(x);
@@ -201,12 +201,12 @@ impl Work {
         let decision = self.decision.unwrap_or(false);
         let happened = match (self.heuristic, script.heard(x)) {
             (Some(commits), _) => {
-                // It is listed until it is forgotten.
+                // A heuristically completed branch is listed until it is forgotten.
                 assert!(listed || cell.when != When::Before, "listed before the forget");
                 assert!(!listed || cell.when != When::After, "not listed after it");
                 if listed {
                     let code = script.decide_branch(manager, x, decision);
-                    // The forget that was sent may have arrived only now.
+                    // The forget that was sent before the failure may have arrived only now.
                     let late = cell.when == When::During && code == Some(-4);
                     assert!(late || code == Some(heuristic(commits)), "{code:?}");
                 }
@@ -219,7 +219,7 @@ impl Work {
                 commits
             }
             (None, _) => {
-                // As long as the broker believes in the old connection, its work cannot be ended by others.
+                // While the broker considers the old connection alive, no other connection can end its work.
                 let code = loop {
                     match script.decide_branch(manager, x, decision) {
                         Some(-6) => script.wait(100_000),
@@ -236,7 +236,7 @@ impl Work {
     }
 }
 
-/// What a manager hears of an operator's decision.
+/// Returns the XA code that reports an operator's decision: `XA_HEURCOM` or `XA_HEURRB`.
 fn heuristic(commits: bool) -> i32 {
     if commits { 7 } else { 6 }
 }

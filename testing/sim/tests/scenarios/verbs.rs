@@ -1,4 +1,4 @@
-//! What a coordinator answers to the verbs of XA, and what fails inside of branches: FS-34 to FS-40.
+//! FS-34 to FS-40: the coordinator's replies to XA verbs, and failures inside branches.
 
 use crate::in_doubt::{finds, prepared, worked};
 use crate::{Q, deaths, decide, filled, numbers, restarted, worlds};
@@ -13,7 +13,7 @@ fn fs_34_one_branch_acknowledges_what_another_one_has() {
     deaths(3_400, |script, death| {
         let doubt = prepared(script);
         let (who, m0) = (script.client_of_control(doubt.app), doubt.got[0].delivery);
-        // The same delivery, said to be acknowledged in another branch and outside of any.
+        // Settle the same delivery again, both in another branch and outside any branch.
         let y = script.branch();
         let tx = script.begin(doubt.app, &y);
         script.claim_in(&tx, who, m0);
@@ -176,8 +176,9 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
     });
 }
 
-/// What each verb (column) answers in each case (row), independently of the code. It is asked by a stranger, or by
-/// the one who works in the branch (`mine`). Queue `gone` was deleted by force under a branch that is mixed.
+/// The expected reply to each verb (column) in each branch state (row), written independently of the implementation. In
+/// the rows marked `mine`, the link that works in the branch sends the verb; in the others, a different link does. For
+/// `h-mixed`, one of the branch's queues (`gone`) is deleted by force.
 const CELLS: &str = "
                  Start  Join       Resume     End        Suspend    Fail       Prepare     Commit  CommitOnePhase Rollback Forget
 none             OK     NOTA       NOTA       NOTA       NOTA       NOTA       NOTA        NOTA    NOTA           NOTA     NOTA
@@ -199,7 +200,7 @@ h-rolled-back    DUPID  PROTO      PROTO      PROTO      PROTO      PROTO      P
 h-mixed          DUPID  PROTO      PROTO      PROTO      PROTO      PROTO      PROTO       HEURMIX PROTO          HEURMIX  OK
 ";
 
-/// Cases that are the same after the end of a process.
+/// The states that survive a restart of the broker.
 const SURVIVES: [&str; 5] = ["prepared", "committed", "h-committed", "h-rolled-back", "h-mixed"];
 
 fn code(name: &str) -> i32 {
@@ -222,7 +223,7 @@ fn code(name: &str) -> i32 {
 
 fn ask(script: &mut Script, control: Control, branch: &Branch, verb: &str) -> Option<i32> {
     match verb {
-        // The name may have been used: the history has each name once.
+        // The XID may have been used before, and the history can record each XID only once.
         "Start" => {
             let again = script.again(branch);
             script.start(control, &again, flags::NONE)
@@ -241,7 +242,7 @@ fn ask(script: &mut Script, control: Control, branch: &Branch, verb: &str) -> Op
     }
 }
 
-/// Work in a branch: a message to each of these queues.
+/// Sends one message to each of these queues in a transaction.
 fn work(script: &mut Script, control: Control, tx: &Tx, queues: &[&str]) {
     let who = script.client_of_control(control);
     for queue in queues {
@@ -251,7 +252,7 @@ fn work(script: &mut Script, control: Control, tx: &Tx, queues: &[&str]) {
     script.rest();
 }
 
-/// Brings a branch into a state, by verbs of a new client.
+/// Creates a branch in the state named `case`, using a new client.
 fn bring(script: &mut Script, case: &str) -> (Control, Branch) {
     let (control, x) = (script.manager(), script.branch());
     let who = script.client_of_control(control);
@@ -302,7 +303,7 @@ fn bring(script: &mut Script, case: &str) -> (Control, Branch) {
     (control, x)
 }
 
-/// Whatever is left of a branch goes.
+/// Removes whatever is left of a branch, and closes both clients.
 fn clear(script: &mut Script, controls: [Control; 2], branch: &Branch) {
     for control in controls {
         if script.is_there(script.client_of_control(control)) {
@@ -337,12 +338,13 @@ fn fs_39_each_verb_in_each_state() {
                     }
                     let stranger = script.manager();
                     let asks = if row[0].ends_with(",mine") { control } else { stranger };
-                    // Only what is prepared, or decided by an operator, is listed; the log says what that is.
+                    // Only prepared and heuristically completed branches may be listed. `recover` checks that against
+                    // the log.
                     script.recover(stranger);
                     let answer = ask(script, asks, &x, verb);
                     assert_eq!(answer, Some(code(expected)), "{} {verb} after a death: {death:?}", row[0]);
                     script.recover(stranger);
-                    // A name that is used again is another branch, of which the history knows nothing.
+                    // Reusing an XID starts a different branch, which the history does not record.
                     let left = if (*verb, *expected) == ("Start", "OK") { script.again(&x) } else { x };
                     clear(script, [control, stranger], &left);
                     cells += 1;
@@ -395,7 +397,7 @@ fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
             script.accept_in(&first, receiver, got[0].delivery);
             script.rest();
             assert_eq!(script.end(control, &x, flags::SUSPEND), Some(0));
-            // What comes under the old id is in nothing.
+            // A message sent under the id of the suspended association belongs to no transaction and is not accepted.
             script.send_in(&first, sender, 1);
             script.rest();
             assert!(script.confirmed(sender).is_empty());

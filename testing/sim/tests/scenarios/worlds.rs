@@ -1,11 +1,12 @@
-//! The simulator itself: a seed is one history in every process, another seed is another one, and a world is worth looking at.
+//! Tests of the simulator itself: a seed gives the same run in every process, different seeds give different runs, and
+//! each run has enough messages and faults.
 
 use packhorse_history::{Event, Invariant, Options, Source, XaVerb, check_files};
 use packhorse_sim::{NETWORK_SEEDS, Settings, run};
 use std::collections::BTreeMap;
 use std::process::Command;
 
-/// What another process says of a world.
+/// Runs a seed in a separate process, and returns its output.
 fn elsewhere(seed: u64, shards: u16) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_packhorse-sim"))
         .args(["--seed", &seed.to_string(), "--shards", &shards.to_string()])
@@ -78,7 +79,7 @@ fn worlds_with_transactions_have_some_of_every_fate() {
     assert!(all.iter().all(|count| *count >= 10) && decided > 0, "{all:?}, {decided} decided by operators");
 }
 
-/// Of each branch, by process: how often it was begun, joined or resumed there.
+/// Counts how often each branch was started, joined or resumed, by XID and then by history.
 fn starts(files: &[(String, Vec<u8>)]) -> BTreeMap<String, BTreeMap<&str, u64>> {
     let mut starts: BTreeMap<String, BTreeMap<&str, u64>> = BTreeMap::new();
     for (name, bytes) in files {
@@ -93,7 +94,7 @@ fn starts(files: &[(String, Vec<u8>)]) -> BTreeMap<String, BTreeMap<&str, u64>> 
     starts
 }
 
-/// How often an operator was told that he decided a branch.
+/// Counts the operators' decisions on branches that the broker confirmed.
 fn told(files: &[(String, Vec<u8>)]) -> u64 {
     let mut decided = 0;
     for (name, bytes) in files {

@@ -1,4 +1,4 @@
-//! What scripts say of transactions: clients that ask a coordinator, the log of whoever manages branches, operators who decide.
+//! Transactions in scripts: coordinator links, the transaction managers' log, and operator decisions on branches.
 
 use super::{Receiver, Script, Sender, Who};
 use crate::books::{host_name, queue_name};
@@ -12,40 +12,40 @@ use packhorse_history::Event;
 use packhorse_model::{ShardId, Xid};
 use std::collections::BTreeMap;
 
-/// Branches on one page of a list.
+/// Page size for `xa_recover`.
 const PAGE: u32 = 2;
 
-/// A client's link to the coordinator: a thread of control of XA.
+/// A client's link to the transaction coordinator. It corresponds to an XA thread of control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Control {
     who: Who,
     at: usize,
 }
 
-/// A branch, by its name.
+/// An XA branch, identified by its XID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Branch(Subject);
 
-/// What a manager of branches knows of one, by the answers that it got.
+/// What a transaction manager knows about a branch from the replies that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// Prepare was asked for, and there is no answer.
+    /// Prepare was requested, with no reply yet.
     Asked,
     /// Prepare was answered with `XA_OK`.
     Prepared,
-    /// A decision was asked for (true: commit), and there is no answer.
+    /// A commit (true) or rollback was requested, with no reply yet.
     Deciding(bool),
-    /// That was answered.
+    /// The commit (true) or rollback succeeded.
     Decided(bool),
-    /// An operator has decided it, and it is not forgotten.
+    /// An operator has decided the branch, and it has not been forgotten.
     Heuristic,
-    /// A forget was asked for, and there is no answer.
+    /// Forget was requested, with no reply yet.
     Forgetting,
-    /// The broker has it no more.
+    /// The broker no longer has the branch.
     Gone,
 }
 
-/// The log of whoever manages branches: what was asked and answered, and nothing of the broker's own lists.
+/// The transaction managers' log. It is built only from requests and replies, never from the broker's own lists.
 #[derive(Debug, Default)]
 pub(super) struct Log(BTreeMap<Name, Heard>);
 
@@ -72,7 +72,7 @@ impl Log {
             (Verb::Commit { .. } | Verb::Rollback, 0, Some(Heard::Deciding(commit))) => Heard::Decided(commit),
             (Verb::Commit { .. } | Verb::Rollback, -4 | 100..=107, Some(Heard::Deciding(_))) => Heard::Gone,
             (Verb::Commit { .. } | Verb::Rollback, 5..=8, Some(_)) => Heard::Heuristic,
-            // It is as it was.
+            // The decision failed, so the branch is still prepared.
             (Verb::Commit { .. } | Verb::Rollback, _, Some(Heard::Deciding(_))) => Heard::Prepared,
             (Verb::Forget, 0 | -4, Some(_)) => Heard::Gone,
             _ => return,
@@ -80,7 +80,7 @@ impl Log {
         self.0.insert(name.clone(), heard);
     }
 
-    /// A line for each difference to what a broker lists.
+    /// Compares the log with the branches that a broker lists, and returns one line per difference.
     fn judge(&self, listed: &[Name]) -> Vec<String> {
         let surely = |heard: &Heard| matches!(heard, Heard::Prepared | Heard::Heuristic);
         let missing = self.0.iter().filter(|(name, heard)| surely(heard) && !listed.contains(name));
@@ -99,9 +99,9 @@ impl Log {
 }
 
 impl Script {
-    // ---- names ----
+    // ---- branch ids ----
 
-    /// A branch that nobody has begun.
+    /// Returns a new branch id, and records it in the history. The branch is not started yet.
     pub fn branch(&mut self) -> Branch {
         let tx = self.world.books.tx();
         let name = Name::new(tx, self.host);
@@ -111,20 +111,20 @@ impl Script {
         Branch(Subject { name, tx: Some(tx) })
     }
 
-    /// A name of which the history is told nothing; nothing may be prepared under it.
+    /// Returns a branch id that is not recorded in the history. It must never be prepared.
     pub fn unrecorded(&self, format: i32, global: &[u8], qualifier: &[u8]) -> Branch {
         let name = Name { format, global: global.to_vec(), qualifier: qualifier.to_vec() };
         Branch(Subject { name, tx: None })
     }
 
-    /// The same name, of which the history is told nothing more.
+    /// Returns the same XID for a further use that is not recorded in the history.
     pub fn again(&self, branch: &Branch) -> Branch {
         Branch(Subject { tx: None, ..branch.0.clone() })
     }
 
     // ---- clients ----
 
-    /// A client whose commits have names: those of this session, the next one with this number.
+    /// Adds a client that numbers its commits within `session`, starting at `next`.
     pub fn client_of(&mut self, session: [u8; 16], next: u64) -> Who {
         let number = self.world.people.len();
         let dice = Draw::new(self.world.seed, 1_000 + number as u64);
@@ -134,14 +134,14 @@ impl Script {
         Who(number)
     }
 
-    /// A link of a client to the coordinator.
+    /// Attaches a client's link to the coordinator.
     pub fn control(&mut self, who: Who) -> Control {
         let at = self.orders(who, |order| matches!(order, Order::Control)) + self.scripted(who).desks.len();
         self.order(who, Order::Control);
         Control { who, at }
     }
 
-    /// A new client's link to the coordinator.
+    /// Adds a client and attaches its link to the coordinator.
     pub fn manager(&mut self) -> Control {
         let who = self.client();
         self.control(who)
@@ -151,12 +151,12 @@ impl Script {
         self.scripted(control.who).desks.get(control.at)
     }
 
-    /// The client of a link to the coordinator.
+    /// Returns the client that owns a coordinator link.
     pub fn client_of_control(&self, control: Control) -> Who {
         control.who
     }
 
-    /// Asks, and waits. `None`: the connection ended before the answer.
+    /// Sends a request and waits for the reply. Returns `None` if the connection ends first.
     fn asked(&mut self, control: Control, question: Question) -> Option<Said> {
         let before = self.answers(control);
         self.order(control.who, Order::Ask { control: control.at, question });
@@ -182,73 +182,73 @@ impl Script {
         Some(code)
     }
 
-    /// Asks, and does not wait.
+    /// Sends an XA request without waiting for the reply.
     fn post(&mut self, control: Control, branch: &Branch, verb: Verb) {
         self.log.asks(&branch.0.name, verb);
         let question = Question::Branch(branch.0.clone(), verb);
         self.order(control.who, Order::Ask { control: control.at, question });
     }
 
-    /// `xa_start` with these flags: the code; then there is [`Script::tx`].
+    /// Calls `xa_start` with these flags. On success, [`Script::tx`] returns the transaction.
     pub fn start(&mut self, control: Control, branch: &Branch, flags: u32) -> Option<i32> {
         self.verb(control, branch, Verb::Start { flags, timeout_ms: 0 })
     }
 
-    /// A branch begins, with a timeout.
+    /// Calls `xa_start` with a timeout.
     pub fn start_for(&mut self, control: Control, branch: &Branch, timeout_ms: u64) -> Option<i32> {
         self.verb(control, branch, Verb::Start { flags: flags::NONE, timeout_ms })
     }
 
-    /// A branch begins that is new; to work in it.
+    /// Starts a new branch, which must succeed, and returns its transaction.
     pub fn begin(&mut self, control: Control, branch: &Branch) -> Tx {
         assert_eq!(self.start(control, branch, flags::NONE), Some(0), "a branch begins");
         self.tx(control)
     }
 
-    /// What was started or declared last, to work in it.
+    /// Returns the transaction that was most recently started or declared on this link.
     pub fn tx(&self, control: Control) -> Tx {
         self.desk(control).and_then(|desk| desk.txs.last()).expect("something was started").clone()
     }
 
-    /// `xa_end` with these flags.
+    /// Calls `xa_end` with these flags.
     pub fn end(&mut self, control: Control, branch: &Branch, flags: u32) -> Option<i32> {
         self.verb(control, branch, Verb::End(flags))
     }
 
-    /// `xa_prepare`
+    /// Calls `xa_prepare`.
     pub fn prepare(&mut self, control: Control, branch: &Branch) -> Option<i32> {
         self.verb(control, branch, Verb::Prepare)
     }
 
-    /// `xa_commit` of two phases, or `xa_rollback`.
+    /// Calls the two-phase `xa_commit` if `commit` is set, and `xa_rollback` otherwise.
     pub fn decide_branch(&mut self, control: Control, branch: &Branch, commit: bool) -> Option<i32> {
         if commit { self.commit(control, branch) } else { self.rollback(control, branch) }
     }
 
-    /// `xa_commit`, the second of two phases.
+    /// Calls `xa_commit` as the second of two phases.
     pub fn commit(&mut self, control: Control, branch: &Branch) -> Option<i32> {
         self.verb(control, branch, Verb::Commit { one_phase: false })
     }
 
-    /// `xa_commit(TMONEPHASE)`
+    /// Calls `xa_commit(TMONEPHASE)`.
     pub fn commit_one_phase(&mut self, control: Control, branch: &Branch) -> Option<i32> {
         self.verb(control, branch, Verb::Commit { one_phase: true })
     }
 
-    /// `xa_rollback`
+    /// Calls `xa_rollback`.
     pub fn rollback(&mut self, control: Control, branch: &Branch) -> Option<i32> {
         self.verb(control, branch, Verb::Rollback)
     }
 
-    /// `xa_forget`
+    /// Calls `xa_forget`.
     pub fn forget(&mut self, control: Control, branch: &Branch) -> Option<i32> {
         self.verb(control, branch, Verb::Forget)
     }
 
-    /// `xa_recover`, all pages. It is compared with the log of what all managers of this script were answered.
+    /// Calls `xa_recover` for all pages, and compares the result with the log of the script's transaction managers.
     ///
     /// # Panics
-    /// If it is not what they know.
+    /// If the broker's list contradicts the log.
     pub fn recover(&mut self, control: Control) -> Vec<Branch> {
         let said = self.asked(control, Question::Recover { page: PAGE });
         let Some(Said::Code(0, listed, _)) = said else { self.give_up(&format!("recover is answered with {said:?}")) };
@@ -260,34 +260,34 @@ impl Script {
         listed.into_iter().map(|name| Branch(Subject { tx: tx(&name), name })).collect()
     }
 
-    /// What the managers of this script know of a branch that they asked to prepare.
+    /// Returns what the script's transaction managers know about a branch that they asked to prepare.
     pub fn heard(&self, branch: &Branch) -> Option<Heard> {
         self.log.0.get(&branch.0.name).copied()
     }
 
-    // ---- verbs whose answers nobody waits for ----
+    // ---- requests that do not wait for the reply ----
 
-    /// A branch begins.
+    /// Sends `xa_start` without waiting.
     pub fn post_start(&mut self, control: Control, branch: &Branch) {
         self.post(control, branch, Verb::Start { flags: flags::NONE, timeout_ms: 0 });
     }
 
-    /// `xa_end(TMSUCCESS)`
+    /// Sends `xa_end(TMSUCCESS)` without waiting.
     pub fn post_end(&mut self, control: Control, branch: &Branch) {
         self.post(control, branch, Verb::End(flags::SUCCESS));
     }
 
-    /// `xa_prepare`
+    /// Sends `xa_prepare` without waiting.
     pub fn post_prepare(&mut self, control: Control, branch: &Branch) {
         self.post(control, branch, Verb::Prepare);
     }
 
-    /// `xa_commit` of two phases, or `xa_rollback`.
+    /// Sends the two-phase `xa_commit`, or `xa_rollback`, without waiting.
     pub fn post_decision(&mut self, control: Control, branch: &Branch, commit: bool) {
         self.post(control, branch, if commit { Verb::Commit { one_phase: false } } else { Verb::Rollback });
     }
 
-    /// `xa_forget`
+    /// Sends `xa_forget` without waiting.
     pub fn post_forget(&mut self, control: Control, branch: &Branch) {
         self.post(control, branch, Verb::Forget);
     }
@@ -302,13 +302,14 @@ impl Script {
         self.tx(control)
     }
 
-    /// Commits it under this number of its client's session. `None`: the connection ended before the answer; false: it was refused.
+    /// Commits `tx` under the number `counter` of the client's session. Returns whether the commit succeeded, or `None`
+    /// if the connection ended before the reply.
     pub fn commit_as(&mut self, control: Control, tx: &Tx, counter: u64) -> Option<bool> {
         let said = self.asked(control, Question::CommitAs(tx.clone(), counter))?;
         Some(said == Said::Done)
     }
 
-    /// What became of the commit of this number, of this transaction.
+    /// Asks for the outcome of the commit of `tx` that was numbered `counter`.
     pub fn status(&mut self, control: Control, tx: &Tx, counter: u64) -> TxOutcome {
         match self.asked(control, Question::Status { tx: tx.number, counter }) {
             Some(Said::Became(outcome)) => outcome,
@@ -318,7 +319,7 @@ impl Script {
 
     // ---- work ----
 
-    /// Sends so many ordinary messages in a transaction.
+    /// Sends `count` messages of the default shape in a transaction.
     pub fn send_in(&mut self, tx: &Tx, sender: Sender, count: u64) {
         for _ in 0..count {
             self.send_shaped_in(tx, sender, Shape::default());
@@ -330,7 +331,7 @@ impl Script {
         self.order(sender.who, Order::Send { out: sender.out, shape, tx: Some(tx.clone()) });
     }
 
-    /// Sends something in a transaction that no broker can read.
+    /// Sends a malformed message in a transaction.
     pub fn spoil(&mut self, tx: &Tx, sender: Sender) {
         self.order(sender.who, Order::Spoil { out: sender.out, tx: tx.clone() });
     }
@@ -341,14 +342,14 @@ impl Script {
         self.order(receiver.who, Order::Decide { input: receiver.input, delivery, verdict, tx });
     }
 
-    /// Says of a delivery, whether it is there or not, that it is accepted in a transaction.
+    /// Accepts a delivery id in a transaction, even one that the client does not hold.
     pub fn claim_in(&mut self, tx: &Tx, who: Who, delivery: u32) {
         self.order(who, Order::Claim { delivery, accept: true, tx: Some(tx.clone()) });
     }
 
-    // ---- what is there ----
+    // ---- queue contents ----
 
-    /// What a new browsing link is shown, by producing link and number.
+    /// Browses a queue with a new client. Returns the producer and sequence number of each message.
     pub fn browse(&mut self, queue: &str) -> Vec<(u32, u64)> {
         let who = self.client();
         self.order(who, Order::Browse(Queue::new(self.host, queue)));
@@ -359,12 +360,12 @@ impl Script {
         seen
     }
 
-    /// The number of a producing link in the history, as [`crate::Got`] has it; the link stands.
+    /// Returns the producer number of a link, as used in the history and in [`crate::Got`]. The link must be attached.
     pub fn number_of(&self, sender: Sender) -> u32 {
         self.scripted(sender.who).producer(sender.out).expect("the link stands")
     }
 
-    /// Of a queue: `ready`, `prepared_in`, `prepared_out`, `depth`; nothing of one that is not there.
+    /// Returns a queue's `ready`, `prepared_in`, `prepared_out` and `depth` counters, or zeros if it does not exist.
     pub fn counts(&mut self, queue: &str) -> [u64; 4] {
         self.queue(queue).map_or([0; 4], |queue| {
             let counters = queue.counters;
@@ -374,9 +375,9 @@ impl Script {
 
     // ---- operators ----
 
-    /// Gives a command to the broker. `None`: it ended before the answer.
+    /// Runs an admin command and waits for the reply. Returns `None` if the process ends first.
     pub fn operate(&mut self, command: Command) -> Option<Reply> {
-        // The answer comes when it is durable.
+        // The reply arrives only once the command is durable.
         self.world.asked += 1;
         let (id, now) = (self.world.asked, self.world.hosts[self.host].now(self.world.now_us));
         let (mut effects, starts) = (Vec::new(), self.starts());
@@ -391,7 +392,8 @@ impl Script {
         answer(self).map(|at| self.world.replies.swap_remove(at).1)
     }
 
-    /// An operator decides a branch. `None`: the broker ended before the answer; false: it was refused.
+    /// Decides a branch heuristically, as an operator. Returns whether that succeeded, or `None` if the process ended
+    /// before the reply.
     pub fn decide_by_operator(&mut self, branch: &Branch, commit: bool) -> Option<bool> {
         let (xid, book) = (branch.0.name.name(), self.world.book);
         self.world.books.put(book, &Event::Decide { xid: &xid, commit, code: None });
@@ -407,8 +409,8 @@ impl Script {
         Some(done)
     }
 
-    /// An operator deletes a queue, whatever it holds; with `insists` even if branches in doubt have work in it. Err: the code of the
-    /// refusal.
+    /// Deletes a queue and its messages, as an operator. With `by_force`, it does so even if in-doubt branches have
+    /// work in the queue. Returns the number of deleted messages, or the code of the refusal.
     pub fn delete(&mut self, queue: &str, by_force: bool) -> Result<u64, &'static str> {
         self.operations += 1;
         let (operation, full, book) = (self.operations, queue_name(self.host, queue), self.world.book);

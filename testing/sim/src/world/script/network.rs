@@ -1,4 +1,4 @@
-//! Scripts with several brokers. Every other verb of a script concerns the broker that [`Script::at`] has selected.
+//! Scripts with several brokers. Operations that name no broker apply to the one that [`Script::at`] has selected.
 
 use super::{Script, Who};
 use crate::draw::Draw;
@@ -13,8 +13,8 @@ use packhorse_journal::sim::{CrashMode, SimDisk};
 pub struct Held(Vec<usize>);
 
 impl Script {
-    /// Starts several brokers, and selects the first. A queue whose name begins with `net.` is judged as one queue over all
-    /// of them.
+    /// Starts several brokers, and selects the first. A queue whose name begins with `net.` is judged as one queue over
+    /// all of them.
     pub fn network(seed: u64, shards: u16, queues: &[&str], nodes: &[NodeSetup]) -> Script {
         let mut draw = Draw::new(seed, 2);
         let setups = nodes.iter().map(|node| Setup { node: node.clone(), ..Setup::draw(&mut draw, shards) });
@@ -27,12 +27,12 @@ impl Script {
         self
     }
 
-    /// Virtual time, µs.
+    /// Returns the virtual time in microseconds.
     pub fn now_us(&self) -> u64 {
         self.world.now_us
     }
 
-    /// The turns that all brokers have taken for input or timers.
+    /// Returns the number of turns that all brokers have taken for input or timers.
     pub fn turns(&self) -> u64 {
         self.world.turns
     }
@@ -42,7 +42,7 @@ impl Script {
         self.world.net.fixed_latency_us = Some(us);
     }
 
-    /// Runs a command about other brokers.
+    /// Runs an admin command on bridges, lanes or the cluster.
     ///
     /// # Panics
     /// If it is refused or not answered.
@@ -112,7 +112,8 @@ impl Script {
         self.world.arm_net(sent.or(ended), stream, Way::ToBroker);
     }
 
-    /// Begins a graceful shutdown of one shard of the selected broker, and of the others a little later, as threads may.
+    /// Begins a graceful shutdown of one shard of the selected broker, and of the others a little later, as threads
+    /// may.
     pub fn stop_from(&mut self, first: u16) {
         let first = first % self.shards;
         self.world.stop_shards(self.host, [first]);

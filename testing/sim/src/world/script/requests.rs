@@ -14,7 +14,8 @@ impl Script {
         self.enter(Role::Rpc(Rpc::new(queue, true)))
     }
 
-    /// Returns how many messages a requester or responder has sent with an answer from its broker, and received.
+    /// Returns two counts for a requester or responder: its sends that the broker has answered, and the messages that
+    /// it has received.
     ///
     /// # Panics
     /// If the client is neither.

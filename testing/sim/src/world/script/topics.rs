@@ -31,7 +31,7 @@ impl Script {
         self.dismiss(who);
     }
 
-    /// Starts a client that publishes unjudged messages for as long as they do not reach all subscriptions.
+    /// Starts a publisher of probe messages, which the oracle ignores, until they reach all subscriptions.
     pub fn probe(&mut self) -> Who {
         self.world.books.topics.listeners.iter_mut().for_each(|listener| listener.reached_from.clear());
         self.publisher(1)

@@ -1,4 +1,4 @@
-//! Connections that are cut, late or stopped, and peers that are gone or not who they seem.
+//! Lanes whose connections are cut, delayed or stopped, and peers that are lost or have a false identity.
 
 use super::*;
 use packhorse_broker::LinkState;
@@ -23,7 +23,7 @@ fn fs_10_a_transfer_from_an_old_connection_is_refused() {
     });
 }
 
-/// Leaves messages 1 to 50 moving to B, which has not got them, and 51 to 60 ready.
+/// Leaves messages 1 to 50 moving to B, which has not received them, and 51 to 60 ready at A.
 fn strand_fifty(script: &mut Script) -> Receiver {
     let (sender, _, receiver) = open_lane(script, 50);
     script.hold(A, B);

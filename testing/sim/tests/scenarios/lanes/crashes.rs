@@ -1,17 +1,17 @@
-//! The source, the target or both end at each durable step of a transfer.
+//! Crashes of the source, the target or both at each durable step of a transfer.
 
 use super::*;
 use crate::{back, places};
 use packhorse_sim::{BatchKind, Death, Point};
 
-/// Puts so many messages into A while it cannot reach B.
+/// Sends `count` messages to A while it cannot reach B.
 fn backlog(script: &mut Script, count: usize) {
     script.partition(A, B);
     script.wait(20 * MS);
     fill(script.at(A), Q, count);
 }
 
-/// Joins A and B until the selected broker ends at this point, and keeps them apart while it restarts.
+/// Connects A and B until the selected broker dies at this point, and keeps them partitioned while it restarts.
 fn crash_at(script: &mut Script, kind: BatchKind, point: Point, death: Death) {
     script.arm(kind, point, 1, death);
     script.reconnect(A, B);
@@ -20,7 +20,7 @@ fn crash_at(script: &mut Script, kind: BatchKind, point: Point, death: Death) {
     back(script);
 }
 
-/// Joins A and B, and checks that B gets each message once and in order.
+/// Connects A and B, and checks that B gets each message once and in order.
 fn assert_all_arrive(script: &mut Script, count: u64) {
     script.reconnect(A, B);
     await_counts(script.at(A), Q, (0, 0));
@@ -110,7 +110,7 @@ fn fs_07_the_floor_outlives_the_messages_and_their_segments() {
 fn fs_08_a_source_that_dies_before_deleting_is_answered_again() {
     each_death(80, &bridged(20), |script, death| {
         backlog(script, 50);
-        // After the confirm, and then twice after the answer to a new epoch.
+        // The first crash follows B's confirm. The other two follow B's reply to a new epoch.
         for _ in 0..3 {
             crash_at(script.at(A), BatchKind::Release, Point::BeforeSync, death);
             assert_eq!(counts(script, Q), (30, 20));

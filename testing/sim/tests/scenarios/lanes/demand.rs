@@ -5,7 +5,7 @@ use crate::{FAILED, decide};
 use packhorse_broker::LaneOptions;
 use packhorse_sim::Death;
 
-/// A consumer gets so many messages, accepts the first `accepted` of them and leaves.
+/// Receives `count` messages with a new consumer, accepts the first `accepted` of them, and disconnects.
 fn pull(script: &mut Script, count: usize, accepted: usize) {
     let (who, receiver) = consumer(script, Q, count as u32);
     let got = script.receive(receiver, 0, count);
@@ -91,7 +91,7 @@ fn fs_14_a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
 fn fs_15_demand_does_not_outlive_its_consumer() {
     run_on_demand(15, |script| {
         let (sender, ..) = open_lane(script, 100);
-        // The consumer ends with its broker, so nobody withdraws its demand.
+        // The consumer is lost with its broker, so its demand is never withdrawn.
         script.at(B).kill(Death::ALL[1]);
         script.wait(5 * SECOND);
         send(script.at(A), sender, 20);

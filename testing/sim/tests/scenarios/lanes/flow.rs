@@ -3,11 +3,11 @@
 use super::*;
 use packhorse_model::OnFull;
 
-/// Whether messages are persistent, and whether they are sent in a transaction.
+/// Each combination of (persistent, sent in a transaction).
 const KINDS: [(bool, bool); 4] = [(true, false), (true, true), (false, false), (false, true)];
 const MESSAGES_PER_TRANSACTION: usize = 2_000;
 
-/// Sends so many messages to each queue in turn, over one connection.
+/// Sends `count` messages to each queue, round-robin over one connection.
 fn publish(script: &mut Script, queues: &[&str], count: u64, size: usize, (persistent, transacted): (bool, bool)) {
     let session = u128::from(script.now_us()).to_be_bytes();
     let (who, shape) = (script.client_of(session, 1), Shape { size, persistent, ..Shape::default() });
@@ -189,7 +189,7 @@ fn fs_82_data_flows_within_its_credit_while_control_frames_are_not_read() {
         for number in 1..=100 {
             let due_us = began_us + (number as u64 - 1) * 100 * MS;
             wait_until(script, due_us);
-            // A hears no heartbeats either, and replaces the connection 10 s after the last frame that it has read.
+            // A receives no heartbeats either, so it replaces the connection 10 s after the last frame that it read.
             if number <= 98 {
                 assert_eq!((bridge(script).connects_total, counts(script, Q)), (1, (0, number as u64 - 1)));
             }

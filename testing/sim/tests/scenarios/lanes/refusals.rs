@@ -4,7 +4,7 @@ use super::*;
 use packhorse_broker::LinkState;
 use packhorse_sim::Death;
 
-/// So many messages, of which those that `is_big` selects have 20 kB.
+/// Returns `count` message shapes: 20 kB where `is_big` is true, and 100 bytes otherwise.
 fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape> {
     (0..count).map(move |n| Shape { size: if is_big(n) { 20_000 } else { 100 }, ..Shape::default() })
 }
@@ -12,7 +12,7 @@ fn mixed(count: u64, is_big: impl Fn(u64) -> bool) -> impl Iterator<Item = Shape
 #[test]
 fn fs_01_a_busy_target_gets_every_message_in_order_without_a_reconnect() {
     run_on_demand(1, |script| {
-        // Credit follows the small messages, so the big ones find the queue full.
+        // B sizes its credit by the small messages, so the big ones find the queue full.
         limit(script.at(B), Q, QueueLimits { max_bytes: Some(15_000), ..QueueLimits::default() });
         let sender = producer(script.at(A), Q);
         send_all(script, sender, mixed(300, |n| n % 5 == 4));

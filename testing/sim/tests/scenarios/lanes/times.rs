@@ -9,7 +9,7 @@ fn expired(script: &mut Script) -> [u64; 2] {
 
 #[test]
 fn fs_18_a_message_that_expires_while_it_moves_expires_exactly_once() {
-    // The link is cut before B stores the message, or before A hears that it has.
+    // The connection is cut either before B stores the message, or before A receives B's confirm.
     for (expires_at, other) in [(A, B), (B, A)] {
         run(18, &bridged(100), |script| {
             let (sender, who, _) = open_lane(script, 0);
