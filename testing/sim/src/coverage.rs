@@ -24,21 +24,21 @@ pub struct Coverage {
     /// Transition counts, indexed by kind of fault and then by (state, event) pair. The last row is for times without a
     /// fault.
     pub(crate) cells: Vec<[u64; CELLS]>,
-    lasting: [u32; Kind::COUNT],
+    active: [u32; Kind::COUNT],
     seen: Counts,
 }
 
 impl Coverage {
     /// Starts measuring from the current values of the counters.
     pub(crate) fn begin() -> Coverage {
-        Coverage { cells: vec![[0; CELLS]; Kind::COUNT + 1], lasting: [0; Kind::COUNT], seen: counts() }
+        Coverage { cells: vec![[0; CELLS]; Kind::COUNT + 1], active: [0; Kind::COUNT], seen: counts() }
     }
 
     /// Records the start or the end of a fault.
     pub(crate) fn change(&mut self, kind: Kind, start: bool) {
         self.credit();
-        let lasting = &mut self.lasting[kind as usize];
-        *lasting = if start { *lasting + 1 } else { lasting.saturating_sub(1) };
+        let active = &mut self.active[kind as usize];
+        *active = if start { *active + 1 } else { active.saturating_sub(1) };
     }
 
     /// Attributes the transitions since the previous call to the faults that are active.
@@ -46,9 +46,9 @@ impl Coverage {
         let now = counts();
         let mut none = true;
         for (kind, cells) in self.cells.iter_mut().enumerate() {
-            let lasts = self.lasting.get(kind).map_or(none, |lasting| *lasting > 0);
-            none &= !lasts;
-            if lasts {
+            let is_active = self.active.get(kind).map_or(none, |active| *active > 0);
+            none &= !is_active;
+            if is_active {
                 for (cell, (now, before)) in cells.iter_mut().zip(now.iter().zip(&self.seen)) {
                     *cell += now - before;
                 }

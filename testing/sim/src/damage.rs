@@ -156,17 +156,17 @@ pub(crate) fn tear_tail(disk: &mut SimDisk, durable: u64, draw: &mut Draw) -> bo
 }
 
 /// Flips a bit in the file of a random large message, or truncates or deletes that file. Returns the message's id.
-fn hurt_large(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
+fn damage_large_file(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
     let files: Vec<FileName> = disk.names().filter(|name| matches!(name, FileName::Large(_))).collect();
     if files.is_empty() {
         return None;
     }
     let name = files[draw.below(files.len())];
-    let mut whose = Vec::new();
-    bodies_in(disk, name, 0, 0, &mut whose);
+    let mut ids = Vec::new();
+    bodies_in(disk, name, 0, 0, &mut ids);
     let content = disk.content(name)?.to_vec();
     // A file that is still being written has no complete body. Its message is unconfirmed, so it is left alone.
-    let id = *whose.first()?;
+    let id = *ids.first()?;
     match draw.range(0, 2) {
         // Skip the 80 bytes that hold the file header and the checksum of the first unit.
         0 => flip(disk, name, 80 + draw.below(content.len() - 80), draw.range(0, 7) as u8),
@@ -179,7 +179,7 @@ fn hurt_large(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
 /// Damages the file of a large message or, if there is none, flips a bit in a body in a block that is proven durable.
 /// Returns the id of the damaged message.
 pub(crate) fn flip_body(disk: &mut SimDisk, draw: &mut Draw) -> Option<MessageId> {
-    if let Some(id) = hurt_large(disk, draw) {
+    if let Some(id) = damage_large_file(disk, draw) {
         return Some(id);
     }
     let all = blocks(disk);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_hurt_already_is_not_taken_for_one_that_nobody_was_told_of() {
+    fn a_block_with_a_corrupt_header_is_not_mistaken_for_an_unconfirmed_one() {
         let name = FileName::Segment(5);
         let numbers = |disk: &SimDisk| blocks(disk).iter().map(|block| block.number).collect::<Vec<_>>();
         for at in 0..HEADER {

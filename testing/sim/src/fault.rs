@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_stands_at_its_number_and_has_a_name_of_its_own() {
+    fn kinds_are_listed_in_order_and_have_unique_names() {
         for (number, kind) in Kind::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, number);
             assert!(Kind::ALL[..number].iter().all(|other| other.name() != kind.name()), "{}", kind.name());

@@ -128,7 +128,7 @@ impl Setup {
 }
 
 /// One run of the broker process, from its start to its exit.
-pub(crate) struct Life {
+pub(crate) struct Process {
     pub(crate) node: Node<SeamStore>,
     pub(crate) sim: Sim,
     boot_us: u64,
@@ -166,7 +166,7 @@ pub(crate) struct Host {
     seed: u64,
     /// The disk, while no process is running. A running process owns it.
     pub(crate) disk: Option<SimDisk>,
-    pub(crate) life: Option<Life>,
+    pub(crate) process: Option<Process>,
     /// Number of start attempts so far.
     pub(crate) starts: u32,
     /// Segments that compaction emptied in earlier processes.
@@ -178,7 +178,7 @@ pub(crate) struct Host {
     /// During a series of restarts, the only consumer that may connect, so that a backlog builds up.
     pub(crate) sole_consumer: Option<usize>,
     /// Ids of the disk faults that have triggered since the last successful start.
-    pub(crate) ill: Vec<u64>,
+    pub(crate) triggered_disk_faults: Vec<u64>,
     /// File ranges whose read has failed. The broker retries a read once; after a second failure the bodies in that
     /// range count as damaged.
     pub(crate) unread: std::collections::BTreeSet<(packhorse_journal::FileName, u64, u32)>,
@@ -196,14 +196,14 @@ impl Host {
             setup,
             seed,
             disk: Some(SimDisk::new(seed)),
-            life: None,
+            process: None,
             starts: 0,
             compacted: 0,
             wall_offset_ms: 0,
             starts_at: Some(0),
             startup: Startup::default(),
             sole_consumer: None,
-            ill: Vec::new(),
+            triggered_disk_faults: Vec::new(),
             unread: Default::default(),
             flipped: Vec::new(),
             seam: Rc::default(),
@@ -212,7 +212,7 @@ impl Host {
 
     /// Returns the number of segments that compaction has emptied, across restarts.
     pub(crate) fn compacted(&self) -> u64 {
-        self.compacted + self.life.as_ref().map_or(0, |life| life.sim.compaction().segments)
+        self.compacted + self.process.as_ref().map_or(0, |process| process.sim.compaction().segments)
     }
 
     fn wall_ms(&self, now_us: u64) -> i64 {
@@ -221,15 +221,15 @@ impl Host {
 
     /// Returns the time as the process sees it. Its monotonic clock starts at its launch.
     pub(crate) fn now(&self, now_us: u64) -> Now {
-        let boot_us = self.life.as_ref().map_or(now_us, |life| life.boot_us);
+        let boot_us = self.process.as_ref().map_or(now_us, |process| process.boot_us);
         Now { mono_us: now_us - boot_us, wall_ms: self.wall_ms(now_us) }
     }
 
     /// Moves the wall clock by `by_ms`.
     pub(crate) fn step_wall(&mut self, now_us: u64, by_ms: i64) {
         self.wall_offset_ms += by_ms;
-        if let Some(life) = &self.life {
-            life.sim.set_wall_ms(self.wall_ms(now_us));
+        if let Some(process) = &self.process {
+            process.sim.set_wall_ms(self.wall_ms(now_us));
         }
     }
 
@@ -273,7 +273,7 @@ impl Host {
                 _ => waiting,
             });
         }
-        self.life = Some(Life {
+        self.process = Some(Process {
             node,
             sim,
             boot_us: now_us - now.mono_us,
@@ -292,10 +292,10 @@ impl Host {
     /// Terminates the process abruptly. `keep` computes the disk contents that survive.
     pub(crate) fn end(&mut self, keep: impl FnOnce(&SimDisk) -> SimDisk) {
         self.compacted = self.compacted();
-        if let Some(life) = self.life.take() {
+        if let Some(process) = self.process.take() {
             // Drop the node's store handles first, so that only `life.sim` refers to the disk.
-            drop(life.node);
-            self.disk = Some(keep(&life.sim.disk()));
+            drop(process.node);
+            self.disk = Some(keep(&process.sim.disk()));
         }
     }
 
@@ -303,10 +303,10 @@ impl Host {
     /// can be later than the world's current time.
     pub(crate) fn stop(&mut self) -> u64 {
         self.compacted = self.compacted();
-        let Some(life) = self.life.take() else { return 0 };
-        drop(life.node);
-        self.disk = Some(life.sim.clone().stop());
-        life.boot_us + life.sim.now().mono_us
+        let Some(process) = self.process.take() else { return 0 };
+        drop(process.node);
+        self.disk = Some(process.sim.clone().stop());
+        process.boot_us + process.sim.now().mono_us
     }
 
     /// Runs `change` on the disk, whether or not a process is using it.
@@ -314,82 +314,82 @@ impl Host {
         if let Some(disk) = &mut self.disk {
             return change(disk);
         }
-        let life = self.life.as_ref().expect("a disk is with the process or with nobody");
+        let process = self.process.as_ref().expect("a disk is with the process or with nobody");
         let mut answer = None;
-        life.sim.with_disk(|disk| answer = Some(change(disk)));
+        process.sim.with_disk(|disk| answer = Some(change(disk)));
         answer.expect("the disk was there")
     }
 
     /// Advances the store's clock to the present. Call it before a turn, so that disk operations start now and not at
     /// the time of the store's last event.
     pub(crate) fn catch_up(&self, now_us: u64) {
-        if let Some(life) = self.life.as_ref().filter(|life| !life.paused) {
-            life.sim.advance(now_us - life.boot_us);
+        if let Some(process) = self.process.as_ref().filter(|process| !process.paused) {
+            process.sim.advance(now_us - process.boot_us);
         }
     }
 
     /// Advances the store to the present. Returns whether it has events for any shard.
     pub(crate) fn advance(&mut self, now_us: u64, scratch: &mut Vec<ShardId>) -> bool {
-        let Some(life) = &self.life else { return false };
-        if life.paused {
+        let Some(process) = &self.process else { return false };
+        if process.paused {
             return false;
         }
-        if self.seam.is_due() {
+        if self.seam.take_crash_on_write() {
             let a_block = |op: &DiskOp| matches!(op, DiskOp::Write { name: FileName::Segment(_), sync: true, .. });
-            life.sim.with_disk(|disk| disk.crash_on(a_block, 1, When::During));
+            process.sim.with_disk(|disk| disk.crash_on(a_block, 1, When::During));
         }
-        life.sim.advance(now_us - life.boot_us);
+        process.sim.advance(now_us - process.boot_us);
         scratch.clear();
-        life.sim.take_wakes(scratch);
+        process.sim.take_wakes(scratch);
         !scratch.is_empty()
     }
 
     /// Returns the time of the store's next event.
     pub(crate) fn disk_next(&self) -> Option<u64> {
-        let life = self.life.as_ref().filter(|life| !life.paused)?;
-        life.sim.next_event_us().map(|at| at + life.boot_us)
+        let process = self.process.as_ref().filter(|process| !process.paused)?;
+        process.sim.next_event_us().map(|at| at + process.boot_us)
     }
 
     /// Returns the time of the shards' next timer.
     pub(crate) fn turn_next(&self) -> Option<u64> {
-        let life = self.life.as_ref().filter(|life| !life.paused)?;
-        life.node.next_deadline().map(|at| at.saturating_add(life.boot_us))
+        let process = self.process.as_ref().filter(|process| !process.paused)?;
+        process.node.next_deadline().map(|at| at.saturating_add(process.boot_us))
     }
 
     /// Resumes a suspended process.
     pub(crate) fn wake_up(&mut self, now_us: u64) {
-        if let Some(life) = &mut self.life {
-            life.paused = false;
-            (life.turn_at, life.disk_at) = (None, None);
-            life.sim.wake_up(now_us - life.boot_us);
+        if let Some(process) = &mut self.process {
+            process.paused = false;
+            (process.turn_at, process.disk_at) = (None, None);
+            process.sim.wake_up(now_us - process.boot_us);
         }
     }
 
     /// Returns the most body bytes that the broker may hold in memory. That is the budget, twice the unflushed bytes (a
     /// buffer is at least half used), and for each shard one turn's input and one read of bodies from disk.
-    pub(crate) fn memory_most(&self) -> u64 {
-        let Some(life) = &self.life else { return 0 };
-        let unflushed = life.node.shard(ShardId(0)).store().unflushed_bytes();
+    pub(crate) fn max_memory_bytes(&self) -> u64 {
+        let Some(process) = &self.process else { return 0 };
+        let unflushed = process.node.shard(ShardId(0)).store().unflushed_bytes();
         let shards = u64::from(self.setup.shards);
         self.setup.memory_bytes + 2 * unflushed + shards * ((512 << 10) + (320 << 10))
     }
 
     /// Returns the most output bytes that the broker may buffer for a peer that does not read.
-    pub(crate) fn output_most(&self) -> u64 {
+    pub(crate) fn max_output_bytes(&self) -> u64 {
         self.setup.output_bytes as u64 + (1 << 20)
     }
 
     /// Returns the output bytes that the broker has buffered for a connection.
     pub(crate) fn output_bytes(&self, shard: ShardId, connection: u64) -> u64 {
-        let Some(life) = &self.life else { return 0 };
-        life.node.shard(shard).output(ConnectionId(connection)).map(|chunk| chunk.len() as u64).sum()
+        let Some(process) = &self.process else { return 0 };
+        process.node.shard(shard).output(ConnectionId(connection)).map(|chunk| chunk.len() as u64).sum()
     }
 
     pub(crate) fn is_up(&self) -> bool {
-        self.life.is_some()
+        self.process.is_some()
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.life.as_ref().is_some_and(|life| !life.paused)
+        self.process.as_ref().is_some_and(|process| !process.paused)
     }
 }

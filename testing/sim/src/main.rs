@@ -27,7 +27,7 @@ these, in at most N worlds; `--planted NAME` beside --seed plants one in that wo
 ";
 
 /// Maximum for `--shards`. It is far more than a run needs.
-const SHARDS_MOST: u64 = 64;
+const MAX_SHARDS: u64 = 64;
 
 /// The command-line arguments that have not been parsed yet. Each option may appear once.
 struct Arguments(Vec<String>);
@@ -70,18 +70,18 @@ fn main() -> ExitCode {
     }
     #[cfg(feature = "planted")]
     if arguments.0.first().is_some_and(|verb| verb.starts_with("planted")) {
-        return ended(planted(arguments));
+        return exit_code(planted(arguments));
     }
     let offset = if arguments.flag("--network") { NETWORK_SEEDS } else { 0 };
     let result = match arguments.number("--seed") {
-        Ok(Some(seed)) => one(seed.saturating_add(offset), arguments),
-        Ok(None) => many(offset, arguments),
+        Ok(Some(seed)) => run_seed(seed.saturating_add(offset), arguments),
+        Ok(None) => run_campaign(offset, arguments),
         Err(why) => Err(why),
     };
-    ended(result)
+    exit_code(result)
 }
 
-fn ended(result: Result<bool, String>) -> ExitCode {
+fn exit_code(result: Result<bool, String>) -> ExitCode {
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -103,7 +103,7 @@ fn planted(mut arguments: Arguments) -> Result<bool, String> {
     }
 }
 
-fn many(offset: u64, mut arguments: Arguments) -> Result<bool, String> {
+fn run_campaign(offset: u64, mut arguments: Arguments) -> Result<bool, String> {
     let campaign = Campaign {
         seeds: arguments.number("--seeds")?.ok_or("--seed or --seeds is wanted")?,
         from: arguments.number("--from")?.unwrap_or(1).saturating_add(offset),
@@ -116,15 +116,15 @@ fn many(offset: u64, mut arguments: Arguments) -> Result<bool, String> {
     campaign.run().map_err(|error| error.to_string())
 }
 
-fn one(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
+fn run_seed(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
     let faults = match arguments.text("--faults")? {
         None => None,
         Some(text) => Some(numbers(&text).ok_or(format!("--faults needs numbers, not `{text}`"))?),
     };
     let shards = match arguments.number("--shards")? {
         None => None,
-        Some(shards @ 1..=SHARDS_MOST) => Some(shards as u16),
-        Some(shards) => return Err(format!("--shards needs a number from 1 to {SHARDS_MOST}, not {shards}")),
+        Some(shards @ 1..=MAX_SHARDS) => Some(shards as u16),
+        Some(shards) => return Err(format!("--shards needs a number from 1 to {MAX_SHARDS}, not {shards}")),
     };
     let about = arguments.text("--about")?;
     #[cfg(feature = "planted")]
@@ -145,7 +145,7 @@ fn one(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
         println!("  BREACH {breach}");
     }
     match about {
-        Some(about) => tell(&verdict, &about),
+        Some(about) => print_timeline(&verdict, &about),
         None if verdict.breaches.is_empty() => {}
         None => println!(
             "  add `--about PRODUCER/SEQUENCE` for the story of a message, `--about world` for that of the brokers"
@@ -155,7 +155,7 @@ fn one(seed: u64, mut arguments: Arguments) -> Result<bool, String> {
 }
 
 /// Prints the timeline of the message or history named by `about`, merged with the brokers' logs.
-fn tell(verdict: &Verdict, about: &str) {
+fn print_timeline(verdict: &Verdict, about: &str) {
     let message = about.split_once('/').and_then(|(p, n)| Some(MessageId::new(p.parse().ok()?, n.parse().ok()?)));
     let mut lines = story(&verdict.files, message, about);
     lines.extend(verdict.notes.iter().map(|(at, what)| format!("{at:>12}.000 {what}")));

@@ -8,7 +8,7 @@ use crate::draw::Draw;
 use std::collections::VecDeque;
 
 /// Bytes that one direction buffers before the sender has to wait.
-const ROOM_BYTES: usize = 192 << 10;
+const CAPACITY_BYTES: usize = 192 << 10;
 
 /// The direction of traffic on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum Piece {
 #[derive(Debug, Default)]
 struct Direction {
     /// Pieces in transit, in order of arrival time.
-    flying: VecDeque<(u64, Piece)>,
+    in_transit: VecDeque<(u64, Piece)>,
     /// Bytes sent and not yet read.
     held: usize,
     /// Bytes that have arrived and wait to be read.
@@ -49,9 +49,9 @@ struct Direction {
     /// Number of upcoming bytes that are delivered one at a time.
     single: usize,
     /// The reader has vanished, so arriving bytes are discarded.
-    deaf: bool,
+    reader_gone: bool,
     /// The sender has vanished or has closed this direction.
-    mute: bool,
+    sender_gone: bool,
     /// The sender is waiting for buffer space.
     waiting: bool,
     /// Arrivals are held back until a script releases them.
@@ -77,7 +77,7 @@ pub(crate) struct Stream {
     pub(crate) host: usize,
     pub(crate) shard: u16,
     /// The broker process that owns the stream, identified by the host's start count.
-    pub(crate) life: u32,
+    pub(crate) generation: u32,
     /// The broker has dropped the stream.
     pub(crate) forgotten: bool,
     /// The client has dropped the stream.
@@ -89,7 +89,7 @@ pub(crate) struct Stream {
     /// The broker has asked to close the stream.
     pub(crate) closing: bool,
     /// The broker's machine lost power. The remote end sees the stream close only when the machine is back up.
-    pub(crate) ghost: bool,
+    pub(crate) awaits_reset: bool,
     /// Indexes into `Net::directions`, by [`Way`]. A twin has the same two in the opposite order.
     ways: [usize; 2],
 }
@@ -132,9 +132,9 @@ impl Net {
         }
     }
 
-    pub(crate) fn open(&mut self, client: usize, host: usize, shard: u16, life: u32) -> usize {
+    pub(crate) fn open(&mut self, client: usize, host: usize, shard: u16, generation: u32) -> usize {
         let ways = self.new_directions();
-        self.add(Remote::Client(client), (host, shard, life), ways)
+        self.add(Remote::Client(client), (host, shard, generation), ways)
     }
 
     /// Opens a connection between two brokers, and returns the stream of each.
@@ -152,9 +152,10 @@ impl Net {
         [first, first + 1]
     }
 
-    fn add(&mut self, remote: Remote, (host, shard, life): End, ways: [usize; 2]) -> usize {
-        let (forgotten, left, accepted, stopped, closing, ghost) = (false, false, false, false, false, false);
-        let stream = Stream { remote, host, shard, life, forgotten, left, accepted, stopped, closing, ghost, ways };
+    fn add(&mut self, remote: Remote, (host, shard, generation): End, ways: [usize; 2]) -> usize {
+        let (forgotten, left, accepted, stopped, closing, awaits_reset) = (false, false, false, false, false, false);
+        let stream =
+            Stream { remote, host, shard, generation, forgotten, left, accepted, stopped, closing, awaits_reset, ways };
         self.streams.push(stream);
         self.streams.len() - 1
     }
@@ -172,9 +173,9 @@ impl Net {
     }
 
     /// Returns how many bytes can be sent now.
-    pub(crate) fn room(&mut self, stream: usize, way: Way) -> usize {
+    pub(crate) fn free_bytes(&mut self, stream: usize, way: Way) -> usize {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
-        if direction.mute { usize::MAX } else { ROOM_BYTES.saturating_sub(direction.held) }
+        if direction.sender_gone { usize::MAX } else { CAPACITY_BYTES.saturating_sub(direction.held) }
     }
 
     /// Records that the sender is waiting for buffer space.
@@ -198,7 +199,7 @@ impl Net {
     /// schedule.
     pub(crate) fn send(&mut self, now_us: u64, stream: usize, way: Way, bytes: Vec<u8>) -> Option<u64> {
         let direction = &mut self.directions[self.streams[stream].direction(way)];
-        if direction.mute || bytes.is_empty() {
+        if direction.sender_gone || bytes.is_empty() {
             self.keep(bytes);
             return None;
         }
@@ -237,11 +238,11 @@ impl Net {
 
     /// Closes a direction after the bytes already sent. Returns an arrival time to schedule, like `send`.
     pub(crate) fn end(&mut self, now_us: u64, stream: usize, way: Way) -> Option<u64> {
-        if self.directions[self.streams[stream].direction(way)].mute {
+        if self.directions[self.streams[stream].direction(way)].sender_gone {
             return None;
         }
         let at = self.put(now_us, stream, way, Piece::End);
-        self.directions[self.streams[stream].direction(way)].mute = true;
+        self.directions[self.streams[stream].direction(way)].sender_gone = true;
         at
     }
 
@@ -255,8 +256,8 @@ impl Net {
         }
         let at = (now_us + delay).max(direction.last_at).max(direction.hole_until);
         direction.last_at = at;
-        let idle = direction.flying.is_empty();
-        direction.flying.push_back((at, piece));
+        let idle = direction.in_transit.is_empty();
+        direction.in_transit.push_back((at, piece));
         idle.then_some(at)
     }
 
@@ -266,15 +267,15 @@ impl Net {
         loop {
             let direction = &mut self.directions[self.streams[stream].direction(way)];
             let hole = direction.hole_until;
-            match direction.flying.front() {
+            match direction.in_transit.front() {
                 _ if direction.paused => return (None, some),
                 Some((at, _)) if (*at).max(hole) <= now_us => {}
                 other => return (other.map(|(at, _)| (*at).max(hole)), some),
             }
             some = true;
-            match direction.flying.pop_front() {
+            match direction.in_transit.pop_front() {
                 Some((_, Piece::Bytes(bytes))) => {
-                    if direction.deaf {
+                    if direction.reader_gone {
                         continue;
                     }
                     if direction.inbox.is_empty() {
@@ -285,7 +286,7 @@ impl Net {
                         self.keep(bytes);
                     }
                 }
-                Some((_, Piece::End)) => direction.ended |= !direction.deaf,
+                Some((_, Piece::End)) => direction.ended |= !direction.reader_gone,
                 None => {}
             }
         }
@@ -294,7 +295,7 @@ impl Net {
     /// Returns whether no arrival is pending in this direction.
     pub(crate) fn is_idle(&self, stream: usize, way: Way) -> bool {
         let direction = &self.directions[self.streams[stream].direction(way)];
-        direction.paused || direction.flying.is_empty()
+        direction.paused || direction.in_transit.is_empty()
     }
 
     /// Returns the bytes that have arrived and are unread.
@@ -322,8 +323,8 @@ impl Net {
     pub(crate) fn cut(&mut self, now_us: u64, stream: usize) -> [Option<u64>; 2] {
         [Way::ToBroker, Way::ToClient].map(|way| {
             let direction = &mut self.directions[self.streams[stream].direction(way)];
-            direction.flying.clear();
-            (direction.mute, direction.paused) = (false, false);
+            direction.in_transit.clear();
+            (direction.sender_gone, direction.paused) = (false, false);
             direction.hole_until = direction.hole_until.min(now_us);
             self.end(now_us, stream, way)
         })
@@ -332,18 +333,18 @@ impl Net {
     /// Makes the end that reads direction `reads` vanish without closing the stream: it no longer reads or sends. The
     /// bytes that it has already sent still arrive, unless `at_once` is set.
     pub(crate) fn vanish(&mut self, stream: usize, reads: Way, at_once: bool) {
-        let deaf = &mut self.directions[self.streams[stream].direction(reads)];
-        deaf.deaf = true;
-        deaf.inbox.clear();
-        let mute = &mut self.directions[self.streams[stream].direction(reads.other())];
-        mute.mute = true;
+        let reader_gone = &mut self.directions[self.streams[stream].direction(reads)];
+        reader_gone.reader_gone = true;
+        reader_gone.inbox.clear();
+        let sender_gone = &mut self.directions[self.streams[stream].direction(reads.other())];
+        sender_gone.sender_gone = true;
         if at_once {
-            mute.flying.clear();
+            sender_gone.in_transit.clear();
         }
     }
 
     /// Makes the reader of this direction see the end of the stream immediately.
-    pub(crate) fn hear_end(&mut self, stream: usize, way: Way) {
+    pub(crate) fn signal_end(&mut self, stream: usize, way: Way) {
         self.directions[self.streams[stream].direction(way)].ended = true;
     }
 

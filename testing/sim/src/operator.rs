@@ -7,19 +7,19 @@ use crate::plan::Topology;
 
 /// One planned operator action.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Act {
+pub(crate) struct Action {
     pub(crate) at_us: u64,
     pub(crate) host: usize,
-    pub(crate) deed: Deed,
+    pub(crate) kind: ActionKind,
     /// Seed for the action's own random choices.
-    pub(crate) dice: u64,
+    pub(crate) seed: u64,
     /// Whether queue limits in this world may use the drop-oldest policy.
     pub(crate) drops: bool,
 }
 
 /// The kind of an operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum ActionKind {
     /// Removes all messages of a queue that no consumer holds.
     Purge,
     /// Deletes a queue and its messages. The next link recreates it.
@@ -45,46 +45,47 @@ pub(crate) enum Deed {
 }
 
 /// Returns the actions of a seed, latest first, so that the next one can be popped.
-pub(crate) fn acts(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Act> {
-    let mut acts = if has_operators(seed) { deeds(seed, hosts, work_us) } else { Vec::new() };
+pub(crate) fn actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
+    let mut actions = if has_operators(seed) { queue_actions(seed, hosts, work_us) } else { Vec::new() };
     let mut draw = Draw::new(seed, 7);
     let most = draw.range(0, 5);
-    acts.extend((0..most).map(|_| {
+    actions.extend((0..most).map(|_| {
         let (host, at_us) = (draw.below(hosts.len()), draw.range(100_000, work_us));
-        Act { at_us, host, deed: Deed::Decide(40), dice: draw.number(), drops: false }
+        Action { at_us, host, kind: ActionKind::Decide(40), seed: draw.number(), drops: false }
     }));
     for _ in 0..Topology::of(seed).map_or(0, |_| draw.range(0, 2)) {
         let (host, at_us) = (draw.below(hosts.len()), draw.range(100_000, work_us));
-        let act = Act { at_us, host, deed: Deed::Withdraw, dice: draw.number(), drops: false };
-        acts.extend([act, Act { at_us: at_us + draw.range(5_000, 500_000), deed: Deed::Rejoin, ..act }]);
+        let action = Action { at_us, host, kind: ActionKind::Withdraw, seed: draw.number(), drops: false };
+        actions
+            .extend([action, Action { at_us: at_us + draw.range(5_000, 500_000), kind: ActionKind::Rejoin, ..action }]);
     }
-    acts.sort_by_key(|act| std::cmp::Reverse(act.at_us));
-    acts
+    actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));
+    actions
 }
 
 /// Draws the actions on queues.
-fn deeds(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Act> {
+fn queue_actions(seed: u64, hosts: &[Setup], work_us: u64) -> Vec<Action> {
     let mut draw = Draw::new(seed, 6);
     // With drop-oldest, a message can become a dead letter without ever being delivered. Such worlds never delete the
     // dead-letter queue, because the checker could not tell which messages were in it.
     let drops = draw.chance(50);
-    let mut acts: Vec<Act> = (0..draw.range(6, 16))
+    let mut actions: Vec<Action> = (0..draw.range(6, 16))
         .map(|_| {
-            let deed = match draw.range(0, 19) {
-                0..=3 => Deed::Purge,
-                4 | 5 => Deed::Delete,
-                6 | 7 if !drops => Deed::DeleteDeadLetters,
-                6..=11 => Deed::Move,
-                12..=15 => Deed::Limit,
-                16..=18 => Deed::LimitDeadLetters,
-                _ => Deed::Create,
+            let kind = match draw.range(0, 19) {
+                0..=3 => ActionKind::Purge,
+                4 | 5 => ActionKind::Delete,
+                6 | 7 if !drops => ActionKind::DeleteDeadLetters,
+                6..=11 => ActionKind::Move,
+                12..=15 => ActionKind::Limit,
+                16..=18 => ActionKind::LimitDeadLetters,
+                _ => ActionKind::Create,
             };
             let (host, at_us) = (draw.below(hosts.len()), draw.range(60_000, work_us));
-            Act { at_us, host, deed, dice: draw.number(), drops }
+            Action { at_us, host, kind, seed: draw.number(), drops }
         })
         .collect();
-    acts.sort_by_key(|act| std::cmp::Reverse(act.at_us));
-    acts
+    actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));
+    actions
 }
 
 /// Returns whether operators act on queues in the world of this seed.

@@ -15,7 +15,7 @@ use crate::fault::Kind;
 use crate::host::Setup;
 use crate::matching::Matching;
 use crate::message::Habits;
-use crate::operator::{self, Act, Deed};
+use crate::operator::{self, Action, ActionKind};
 use crate::times::{Timing, backoff_rule};
 use crate::topics::{self, Topics};
 use packhorse_workload::Protocol;
@@ -50,11 +50,11 @@ pub(crate) struct Fault {
     pub(crate) kind: Kind,
     pub(crate) host: usize,
     /// Seed for the fault's own random choices.
-    pub(crate) dice: u64,
+    pub(crate) seed: u64,
 }
 
 /// A planned client.
-pub(crate) struct Cast {
+pub(crate) struct PlannedClient {
     pub(crate) host: usize,
     pub(crate) role: Role,
     pub(crate) connects_at: u64,
@@ -80,7 +80,7 @@ pub(crate) struct Plan {
     pub(crate) hosts: Vec<Setup>,
     /// `None` if the brokers are not linked, or a script links them.
     pub(crate) topology: Option<Topology>,
-    pub(crate) cast: Vec<Cast>,
+    pub(crate) clients: Vec<PlannedClient>,
     pub(crate) topics: Topics,
     /// Latest first, so that the next fault can be popped.
     pub(crate) faults: Vec<Fault>,
@@ -88,7 +88,7 @@ pub(crate) struct Plan {
     /// activated.
     pub(crate) reserve: Vec<Fault>,
     /// Operator actions, latest first.
-    pub(crate) acts: Vec<Act>,
+    pub(crate) actions: Vec<Action>,
 }
 
 /// Minimum number of faults that must hit work in flight for a run to count as a useful test.
@@ -143,37 +143,53 @@ impl Plan {
         hosts.iter_mut().for_each(|setup| setup.window = window);
         hosts.iter_mut().for_each(|setup| setup.node.addresses.extend(Matching::of_seed(settings.seed).address_rule()));
         let work_us = draw.range(1_500_000, 4_000_000);
-        let acts = if settings.operators { operator::acts(settings.seed, &hosts, work_us) } else { Vec::new() };
+        let actions = if settings.operators { operator::actions(settings.seed, &hosts, work_us) } else { Vec::new() };
         // A queue forgets duplicate ids when it is deleted, or after a day. A message resent after a deletion or a
         // clock jump of years is stored again, so such worlds do not use duplicate ids.
-        let deletes = acts.iter().any(|act| matches!(act.deed, Deed::Delete | Deed::Move | Deed::DeleteSource(_)));
-        let lasting = !has_years(settings.seed) && !deletes;
-        let mut cast = Vec::new();
+        let deletes = actions
+            .iter()
+            .any(|action| matches!(action.kind, ActionKind::Delete | ActionKind::Move | ActionKind::DeleteSource(_)));
+        let keeps_duplicate_ids = !has_decade_jumps(settings.seed) && !deletes;
+        let mut clients = Vec::new();
         for (host, setup) in hosts.iter().enumerate() {
-            people(settings.seed, host, setup, (MESSAGES / count as u64, lasting), work_us, &mut cast);
+            add_clients(
+                settings.seed,
+                host,
+                setup,
+                (MESSAGES / count as u64, keeps_duplicate_ids),
+                work_us,
+                &mut clients,
+            );
         }
         for (host, setup) in hosts.iter().enumerate() {
             // In a linked world, some brokers have no consumer at all.
             let consumes = topology
                 .is_none_or(|topology| host == count - 1 || (topology != Topology::Pipeline && draw.chance(30)));
-            transactors(settings.seed, host, setup, consumes, work_us, &mut cast);
+            add_transactors(settings.seed, host, setup, consumes, work_us, &mut clients);
         }
         if let Some(topology) = topology {
-            topology.place_clients(settings.seed, count, &mut cast);
+            topology.place_clients(settings.seed, count, &mut clients);
         }
-        let topics = topics::draw(settings.seed, topology, &mut hosts, work_us, &mut cast);
-        repliers(settings.seed, count, &mut cast);
+        let topics = topics::draw(settings.seed, topology, &mut hosts, work_us, &mut clients);
+        add_repliers(settings.seed, count, &mut clients);
         let (faults, reserve) = faults(settings, count, work_us);
-        Plan { hosts, topology, cast, topics, faults, reserve, acts }
+        Plan { hosts, topology, clients, topics, faults, reserve, actions }
     }
 }
 
-/// Adds the non-transactional clients of a broker, whose producers send about `messages` in total. `lasting` says that
+/// Adds the non-transactional clients of a broker, whose producers send about `messages` in total. `keeps_duplicate_ids` says that
 /// queues remember duplicate ids for the whole run, so that producers may rely on them.
-fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool), work_us: u64, cast: &mut Vec<Cast>) {
+fn add_clients(
+    seed: u64,
+    host: usize,
+    setup: &Setup,
+    (messages, keeps_duplicate_ids): (u64, bool),
+    work_us: u64,
+    clients: &mut Vec<PlannedClient>,
+) {
     let mut draw = Draw::new(seed, 20 + host as u64);
     let queue = |draw: &mut Draw| Queue::new(host, &setup.queues[draw.below(setup.queues.len())]);
-    let dice = |cast: &[Cast]| Draw::new(seed, 1_000 + cast.len() as u64);
+    let client_draw = |clients: &[PlannedClient]| Draw::new(seed, 1_000 + clients.len() as u64);
     // Some brokers get tens of clients, each with a few messages.
     let crowd = draw.chance(20);
     let producers = if crowd { draw.range(8, 20) } else { draw.range(2, 5).min(messages / 200).max(1) };
@@ -197,12 +213,12 @@ fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool
             crate::client::Out::new(Queue::new(host, &setup.queues[at]), habits, window, each)
         });
         let outs: Vec<_> = outs.collect();
-        let mut known = Draw::new(seed, 5_000 + cast.len() as u64);
+        let mut known = Draw::new(seed, 5_000 + clients.len() as u64);
         let numbered = known.chance(35);
-        let identified = !numbered && lasting && known.chance(45);
+        let identified = !numbered && keeps_duplicate_ids && known.chance(45);
         let name = |at: usize| {
             let mut name = [0; 16];
-            name[..8].copy_from_slice(&(cast.len() as u64).to_be_bytes());
+            name[..8].copy_from_slice(&(clients.len() as u64).to_be_bytes());
             name[8..].copy_from_slice(&(at as u64).to_be_bytes());
             name
         };
@@ -213,8 +229,8 @@ fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool
         });
         let outs = outs.collect();
         let every = draw.range(400_000, 3_000_000);
-        let role = Role::Produce(Producer::new(outs, dice(cast), burst, beat_us, every));
-        cast.push(Cast { host, role, connects_at: draw.range(0, 40_000) });
+        let role = Role::Produce(Producer::new(outs, client_draw(clients), burst, beat_us, every));
+        clients.push(PlannedClient { host, role, connects_at: draw.range(0, 40_000) });
     }
     let consumers = if crowd { draw.range(8, 20) } else { draw.range(2, 5) };
     for number in 0..consumers {
@@ -237,9 +253,9 @@ fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool
         });
         let ins = ins.collect();
         let every = draw.range(60_000, 800_000);
-        let mut consumer = Consumer::new(ins, Use::Consume, dice(cast), every);
+        let mut consumer = Consumer::new(ins, Use::Consume, client_draw(clients), every);
         consumer.polls = draw.chance(10);
-        cast.push(Cast { host, role: Role::Consume(consumer), connects_at: draw.range(0, 60_000) });
+        clients.push(PlannedClient { host, role: Role::Consume(consumer), connects_at: draw.range(0, 60_000) });
     }
     if draw.chance(60) {
         let manner = crate::client::Manner {
@@ -251,54 +267,61 @@ fn people(seed: u64, host: usize, setup: &Setup, (messages, lasting): (u64, bool
             accepts: 100,
         };
         let ins = vec![crate::client::In::new(Queue::new(host, "DLQ"), Use::DeadLetters, manner)];
-        let role = Role::Consume(Consumer::new(ins, Use::DeadLetters, dice(cast), 400_000));
-        cast.push(Cast { host, role, connects_at: draw.range(10_000, 90_000) });
+        let role = Role::Consume(Consumer::new(ins, Use::DeadLetters, client_draw(clients), 400_000));
+        clients.push(PlannedClient { host, role, connects_at: draw.range(10_000, 90_000) });
     }
     if operator::has_browsers(seed) {
         for _ in 0..draw.range(0, 2) {
-            let role = Role::Browse(Browser::new(queue(&mut draw), dice(cast)));
-            cast.push(Cast { host, role, connects_at: draw.range(20_000, 400_000) });
+            let role = Role::Browse(Browser::new(queue(&mut draw), client_draw(clients)));
+            clients.push(PlannedClient { host, role, connects_at: draw.range(20_000, 400_000) });
         }
     }
     for _ in 0..draw.range(0, 2) {
-        let role = Role::Annoy(Hostile::new(queue(&mut draw), dice(cast)));
-        cast.push(Cast { host, role, connects_at: draw.range(20_000, 400_000) });
+        let role = Role::Annoy(Hostile::new(queue(&mut draw), client_draw(clients)));
+        clients.push(PlannedClient { host, role, connects_at: draw.range(20_000, 400_000) });
     }
 }
 
 /// Adds clients with temporary destinations to some worlds.
-fn repliers(seed: u64, hosts: usize, cast: &mut Vec<Cast>) {
+fn add_repliers(seed: u64, hosts: usize, clients: &mut Vec<PlannedClient>) {
     let (mut draw, log) = (Draw::new(seed, 67), std::rc::Rc::default());
     for number in 0..if draw.chance(35) { hosts + 1 } else { 0 } {
         let role = Role::Reply(Replier::new(std::rc::Rc::clone(&log), Draw::new(draw.number(), 68)));
-        cast.push(Cast { host: number % hosts, role, connects_at: draw.range(20_000, 400_000) });
+        clients.push(PlannedClient { host: number % hosts, role, connects_at: draw.range(20_000, 400_000) });
     }
 }
 
 /// Adds the clients of a broker that use local or XA transactions.
-fn transactors(seed: u64, host: usize, setup: &Setup, consumes: bool, work_us: u64, cast: &mut Vec<Cast>) {
+fn add_transactors(
+    seed: u64,
+    host: usize,
+    setup: &Setup,
+    consumes: bool,
+    work_us: u64,
+    clients: &mut Vec<PlannedClient>,
+) {
     let mut draw = Draw::new(seed, 40 + host as u64);
     for number in 0..draw.range(2, 4) {
         let work = work(&mut draw, host, setup, consumes);
         let transactions = draw.range(6, 40);
         // A transaction takes about six steps.
         let beat_us = work_us / transactions / 8;
-        let dice = Draw::new(seed, 3_000 + cast.len() as u64);
+        let client_draw = Draw::new(seed, 3_000 + clients.len() as u64);
         let board = (number == 0 && draw.chance(70)).then(Board::default);
         let role = match number {
             0 => {
-                let mut manager = Manager::new(work, host, dice, transactions, beat_us, board.clone());
+                let mut manager = Manager::new(work, host, client_draw, transactions, beat_us, board.clone());
                 manager.postponed = [0, 0, 3][draw.below(3)];
                 Role::Manage(Box::new(manager))
             }
-            _ => Role::Transact(Box::new(Transactor::new(work, host, dice, transactions, beat_us))),
+            _ => Role::Transact(Box::new(Transactor::new(work, host, client_draw, transactions, beat_us))),
         };
-        cast.push(Cast { host, role, connects_at: draw.range(0, 60_000) });
+        clients.push(PlannedClient { host, role, connects_at: draw.range(0, 60_000) });
         if let Some(board) = board {
             let work = self::work(&mut draw, host, setup, consumes);
-            let dice = Draw::new(seed, 3_000 + cast.len() as u64);
-            let role = Role::Help(Box::new(Helper::new(work, host, dice, board, beat_us)));
-            cast.push(Cast { host, role, connects_at: draw.range(0, 60_000) });
+            let client_draw = Draw::new(seed, 3_000 + clients.len() as u64);
+            let role = Role::Help(Box::new(Helper::new(work, host, client_draw, board, beat_us)));
+            clients.push(PlannedClient { host, role, connects_at: draw.range(0, 60_000) });
         }
     }
 }
@@ -327,7 +350,7 @@ fn work(draw: &mut Draw, host: usize, setup: &Setup, consumes: bool) -> Work {
 
 /// Returns whether the wall clock may jump by years. It does not in half of the worlds, at either shard count, so that
 /// duplicate ids, which expire after a day, stay valid there.
-fn has_years(seed: u64) -> bool {
+fn has_decade_jumps(seed: u64) -> bool {
     (seed / 2).is_multiple_of(2)
 }
 
@@ -338,7 +361,7 @@ fn faults(settings: &Settings, hosts: usize, work_us: u64) -> (Vec<Fault>, Vec<F
     let has_steady_clocks = Draw::new(settings.seed, 71).chance(40);
     let weight = |kind: Kind| match kind {
         _ if has_steady_clocks && kind.changes_the_clock() => 0,
-        Kind::ClockDecade if !has_years(settings.seed) => 0,
+        Kind::ClockDecade if !has_decade_jumps(settings.seed) => 0,
         Kind::Cut | Kind::OldAlive if Topology::of(settings.seed).is_some() => 5 * kind.weight(),
         _ => kind.weight(),
     };
@@ -375,6 +398,6 @@ fn fault(draw: &mut Draw, number: u32, hosts: usize, work_us: u64, weight: impl 
         at_us: draw.range(60_000, work_us),
         kind: kind.expect("the weights add up"),
         host: draw.below(hosts),
-        dice: draw.number(),
+        seed: draw.number(),
     }
 }

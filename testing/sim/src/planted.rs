@@ -97,14 +97,14 @@ struct Row {
     seeds: u64,
     /// The first breach of any code. The next field has the first breach with an expected code.
     first: String,
-    told: String,
+    first_expected: String,
     took: Duration,
     /// The error, if the child process failed.
     failed: Option<String>,
 }
 
 impl Row {
-    fn good(&self) -> bool {
+    fn passed(&self) -> bool {
         let found = self.expected.iter().any(|code| self.named.contains(*code));
         self.failed.is_none() && (if self.fault == NONE { self.named.is_empty() } else { found })
     }
@@ -119,8 +119,8 @@ impl Row {
             if self.first.is_empty() {
                 self.first.clone_from(&known);
             }
-            if self.told.is_empty() && self.expected.contains(&code) {
-                self.told = known;
+            if self.first_expected.is_empty() && self.expected.contains(&code) {
+                self.first_expected = known;
             }
         }
     }
@@ -130,14 +130,14 @@ impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named: Vec<&str> = self.named.iter().map(String::as_str).collect();
         let named = if named.is_empty() { "–".to_owned() } else { named.join(" ") };
-        let evidence = match (&self.failed, self.told.as_str(), self.first.as_str()) {
+        let evidence = match (&self.failed, self.first_expected.as_str(), self.first.as_str()) {
             (Some(why), ..) => why.as_str(),
             (None, "", "") => "0 violations",
             (None, "", first) => first,
-            (None, told, _) => told,
+            (None, first_expected, _) => first_expected,
         };
         let wanted = self.expected.join("/");
-        let bad = match self.good() {
+        let bad = match self.passed() {
             true => String::new(),
             false => format!(
                 "NOT AS IT MUST BE (`packhorse-sim --seed {} --planted {}`): ",
@@ -178,7 +178,7 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     rows.sort_by_key(|row| order.iter().position(|name| *name == row.fault));
     println!("{:<25}{:<10}{:<34}{:>5}{:>9}  first breach", "planted fault", "expected", "named", "seeds", "took");
     rows.iter().for_each(|row| println!("{row}"));
-    let passed = rows.iter().filter(|row| row.good()).count();
+    let passed = rows.iter().filter(|row| row.passed()).count();
     println!("{passed} passed, {} failed, 0 skipped", order.len() - passed);
     Ok(passed == order.len())
 }
@@ -188,14 +188,14 @@ fn in_a_process(name: &str, seeds: Option<u64>) -> Row {
     let expected = Planted::named(name).map_or(&[][..], expected);
     let mut row = Row { fault: name.to_owned(), expected, ..Row::default() };
     let most = seeds.unwrap_or(if name == NONE { CONTROL_SEEDS } else { SEEDS });
-    if let Err(why) = listen(name, most, &mut row) {
+    if let Err(why) = run_child(name, most, &mut row) {
         row.failed = Some(why);
     }
     row.took = begin.elapsed();
     row
 }
 
-fn listen(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
+fn run_child(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
     let program = std::env::current_exe().map_err(|error| format!("which program is this? {error}"))?;
     let mut command = Command::new(program);
     command.args([ONE, name, "--seeds", &seeds.to_string()]).stdout(Stdio::piped());
@@ -266,14 +266,14 @@ mod tests {
     #[test]
     fn a_fault_counts_as_found_only_by_what_it_breaks() {
         let found = row("swap-messages", &["seed 1", "breach audit x", "seed 2", "breach I5 later first"]);
-        assert!(found.good());
-        assert_eq!((found.seeds, found.told.as_str()), (2, "seed 2: later first"));
-        assert!(!row("swap-messages", &["seed 1", "breach panic x", "breach I1 gone"]).good());
-        assert!(!row("swap-messages", &["seed 1"]).good());
-        assert!(row(NONE, &["seed 10"]).good());
-        assert!(!row(NONE, &["seed 1", "breach I1 gone"]).good());
+        assert!(found.passed());
+        assert_eq!((found.seeds, found.first_expected.as_str()), (2, "seed 2: later first"));
+        assert!(!row("swap-messages", &["seed 1", "breach panic x", "breach I1 gone"]).passed());
+        assert!(!row("swap-messages", &["seed 1"]).passed());
+        assert!(row(NONE, &["seed 10"]).passed());
+        assert!(!row(NONE, &["seed 1", "breach I1 gone"]).passed());
         let mut died = row("swap-messages", &["seed 1", "breach I5 later first"]);
         died.failed = Some("it ended".to_owned());
-        assert!(!died.good());
+        assert!(!died.passed());
     }
 }

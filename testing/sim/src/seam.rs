@@ -117,13 +117,13 @@ struct Armed {
 pub(crate) struct Seam {
     armed: Cell<Option<Armed>>,
     /// Set if the process must be terminated at the end of this turn, before any frame is sent.
-    over: Cell<Option<Death>>,
+    terminate_now: Cell<Option<Death>>,
     /// The failpoint has triggered, so further writes and store events are dropped.
     dead: Cell<bool>,
     /// The disk must be armed to crash during its next block write.
     at_write: Cell<bool>,
     /// How to terminate the process when the disk reaches its crash point.
-    then: Cell<Option<Death>>,
+    at_disk_crash: Cell<Option<Death>>,
 }
 
 impl Seam {
@@ -134,32 +134,32 @@ impl Seam {
     /// Cancels a failpoint that has not triggered yet.
     pub(crate) fn disarm(&self) {
         self.armed.set(None);
-        self.then.set(None);
+        self.at_disk_crash.set(None);
         self.at_write.set(false);
     }
 
     /// Returns whether a termination is still pending.
     pub(crate) fn is_armed(&self) -> bool {
-        self.armed.get().is_some() || self.over.get().is_some() || self.then.get().is_some()
+        self.armed.get().is_some() || self.terminate_now.get().is_some() || self.at_disk_crash.get().is_some()
     }
 
     /// Takes the termination that is due at the end of this turn, if any.
-    pub(crate) fn take_over(&self) -> Option<Death> {
-        self.over.take()
+    pub(crate) fn take_termination(&self) -> Option<Death> {
+        self.terminate_now.take()
     }
 
     /// Sets how to terminate the process at a crash point that the caller has armed on the disk.
-    pub(crate) fn at_the_disk(&self, death: Death) {
-        self.then.set(Some(death));
+    pub(crate) fn on_disk_crash(&self, death: Death) {
+        self.at_disk_crash.set(Some(death));
     }
 
     /// Takes the termination to apply now that the disk has reached its crash point.
-    pub(crate) fn take_then(&self) -> Option<Death> {
-        self.then.take()
+    pub(crate) fn take_disk_termination(&self) -> Option<Death> {
+        self.at_disk_crash.take()
     }
 
     /// Returns true, once, if the disk must now be armed to crash during its next block write.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn take_crash_on_write(&self) -> bool {
         self.at_write.take()
     }
 
@@ -177,13 +177,13 @@ impl Seam {
         match point {
             Point::DuringSync => {
                 self.at_write.set(true);
-                self.then.set(Some(armed.death));
+                self.at_disk_crash.set(Some(armed.death));
             }
             Point::BeforeSync | Point::AfterSync => {
                 self.dead.set(true);
-                self.over.set(Some(armed.death));
+                self.terminate_now.set(Some(armed.death));
             }
-            Point::BeforeFrames => self.over.set(Some(armed.death)),
+            Point::BeforeFrames => self.terminate_now.set(Some(armed.death)),
         }
         true
     }
@@ -194,7 +194,7 @@ pub(crate) struct SeamStore {
     inner: SimStore,
     seam: Rc<Seam>,
     /// Submitted batches of the armed kind that are not yet durable.
-    flying: VecDeque<(Ticket, Kind)>,
+    in_flight: VecDeque<(Ticket, Kind)>,
     events: Vec<Event>,
 }
 
@@ -202,7 +202,7 @@ impl SeamStore {
     /// Wraps the handle of a newly started process.
     pub(crate) fn new(inner: SimStore, seam: Rc<Seam>) -> SeamStore {
         seam.dead.set(false);
-        SeamStore { inner, seam, flying: VecDeque::new(), events: Vec::new() }
+        SeamStore { inner, seam, in_flight: VecDeque::new(), events: Vec::new() }
     }
 }
 
@@ -223,7 +223,7 @@ impl Store for SeamStore {
         }
         let ticket = self.inner.submit(batch);
         self.seam.pass(kind, Point::DuringSync);
-        self.flying.push_back((ticket, kind));
+        self.in_flight.push_back((ticket, kind));
         ticket
     }
 
@@ -250,7 +250,7 @@ impl Store for SeamStore {
     }
 
     fn poll(&mut self, out: &mut Vec<Event>) {
-        if self.flying.is_empty() {
+        if self.in_flight.is_empty() {
             return self.inner.poll(out);
         }
         let mut events = std::mem::take(&mut self.events);
@@ -258,10 +258,10 @@ impl Store for SeamStore {
         for event in events.drain(..) {
             let mut hit = None;
             while let Event::Durable { up_to } = event
-                && let Some((ticket, kind)) = self.flying.front().copied()
+                && let Some((ticket, kind)) = self.in_flight.front().copied()
                 && ticket <= up_to
             {
-                self.flying.pop_front();
+                self.in_flight.pop_front();
                 hit = Some(kind);
             }
             if let Some(kind) = hit {

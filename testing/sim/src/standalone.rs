@@ -97,8 +97,8 @@ impl Standalone {
 
     /// Passes a connection's output to `write` until it returns 0 or no output is left. Call it after every turn.
     pub fn write(&mut self, number: u64, mut write: impl FnMut(&[u8]) -> usize) {
-        let (Some(life), Some((shard, _))) = (&mut self.host.life, self.connections.get(&number)) else { return };
-        let shard = life.node.shard_mut(*shard);
+        let (Some(process), Some((shard, _))) = (&mut self.host.process, self.connections.get(&number)) else { return };
+        let shard = process.node.shard_mut(*shard);
         loop {
             let Some(count @ 1..) = shard.output(ConnectionId(number)).next().map(&mut write) else { return };
             shard.written(ConnectionId(number), count);
@@ -124,8 +124,8 @@ impl Standalone {
     fn run(&mut self, input: Option<(ShardId, Input<'_>)>, now_us: u64) {
         self.host.advance(now_us, &mut Vec::new());
         let (now, mut effects) = (self.host.now(now_us), Vec::new());
-        let Some(life) = &mut self.host.life else { return };
-        life.node.turn(input, now, &mut effects);
+        let Some(process) = &mut self.host.process else { return };
+        process.node.turn(input, now, &mut effects);
         for (_, effect) in effects {
             let (connection, interest) = match effect {
                 Effect::Close { connection } => (connection, Interest::Closed),
@@ -140,7 +140,7 @@ impl Standalone {
             };
             self.connections.entry(connection.0).and_modify(|entry| entry.1 = interest);
         }
-        if self.host.seam.take_over().is_some() {
+        if self.host.seam.take_termination().is_some() {
             self.kill();
         }
     }
@@ -152,8 +152,8 @@ impl Standalone {
 
     /// Checks the broker's invariants, and that it holds nothing for connections. Call it at rest.
     pub fn assert_idle(&self) {
-        let Some(life) = &self.host.life else { return };
-        for shard in (0..self.host.setup.shards).map(|id| life.node.shard(ShardId(id))) {
+        let Some(process) = &self.host.process else { return };
+        for shard in (0..self.host.setup.shards).map(|id| process.node.shard(ShardId(id))) {
             assert_eq!(shard.audit(), Ok(()));
             assert!(shard.table_sizes().iter().all(|(_, size)| *size == 0), "{:?}", shard.table_sizes());
         }

@@ -3,7 +3,7 @@
 use crate::client::{Publisher, Role, Subscriber};
 use crate::draw::Draw;
 use crate::host::Setup;
-use crate::plan::{Cast, Topology};
+use crate::plan::{PlannedClient, Topology};
 use packhorse_history::{FanOut, MessageId};
 use packhorse_model::{AddressRule, PolicyPatch};
 pub(crate) use packhorse_workload::topics::{Listener, PUBLISHER, TOPIC, Topics, subscription_name};
@@ -38,7 +38,7 @@ pub(crate) fn draw(
     topology: Option<Topology>,
     hosts: &mut [Setup],
     work_us: u64,
-    cast: &mut Vec<Cast>,
+    clients: &mut Vec<PlannedClient>,
 ) -> Topics {
     let (mut draw, mut topics, last) = (Draw::new(seed, 64), Topics::default(), hosts.len() - 1);
     if hosts[0].kills_are_crashes || !draw.chance(70) {
@@ -61,13 +61,17 @@ pub(crate) fn draw(
         let index =
             topics.add(Listener { host, address, is_durable: true, is_selective, reached_from, ..Listener::default() });
         let role = Role::Subscribe(Subscriber::new(index, [1, 10, 200][draw.below(3)]));
-        cast.push(Cast { host, role, connects_at: draw.range(0, 10_000) });
+        clients.push(PlannedClient { host, role, connects_at: draw.range(0, 10_000) });
     }
-    for dice in [65, 66] {
+    for stream in [65, 66] {
         let host = if topology.is_some() { draw.below(hosts.len()) } else { last };
-        let host = newcomer.filter(|_| dice == 65).unwrap_or(host);
-        let publisher = Publisher::new(host, Draw::new(seed, dice), MESSAGES, 40, 4 * work_us / MESSAGES);
-        cast.push(Cast { host, role: Role::Publish(Box::new(publisher)), connects_at: draw.range(0, 20_000) });
+        let host = newcomer.filter(|_| stream == 65).unwrap_or(host);
+        let publisher = Publisher::new(host, Draw::new(seed, stream), MESSAGES, 40, 4 * work_us / MESSAGES);
+        clients.push(PlannedClient {
+            host,
+            role: Role::Publish(Box::new(publisher)),
+            connects_at: draw.range(0, 20_000),
+        });
     }
     topics
 }

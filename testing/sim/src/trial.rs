@@ -10,7 +10,7 @@ use std::sync::Once;
 
 thread_local! {
     /// The panic message of this thread's world, or `None` if the thread is not running a world.
-    static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Runs a world, and reports a panic as a breach with the code `panic`. The first call installs a panic hook that
@@ -20,9 +20,9 @@ pub fn trial(settings: &Settings) -> Verdict {
     HOOK.call_once(|| {
         let usual = take_hook();
         set_hook(Box::new(move |panic| {
-            let ours = SAID.with_borrow_mut(|said| match said {
-                Some(said) => {
-                    *said = panic.to_string();
+            let ours = PANIC_MESSAGE.with_borrow_mut(|message| match message {
+                Some(message) => {
+                    *message = panic.to_string();
                     true
                 }
                 None => false,
@@ -32,14 +32,14 @@ pub fn trial(settings: &Settings) -> Verdict {
             }
         }));
     });
-    SAID.set(Some(String::new()));
+    PANIC_MESSAGE.set(Some(String::new()));
     // Unwinding is safe, because a panic drops the whole world.
     let verdict = catch_unwind(AssertUnwindSafe(|| crate::world::run(settings)));
-    let said = SAID.take().unwrap_or_default();
+    let message = PANIC_MESSAGE.take().unwrap_or_default();
     verdict.unwrap_or_else(|_| Verdict {
         digest: 0,
         totals: Totals::default(),
-        breaches: vec![Breach::new("panic", said)],
+        breaches: vec![Breach::new("panic", message)],
         hits: [0; Kind::COUNT],
         coverage: Coverage::begin(),
         faults: Vec::new(),

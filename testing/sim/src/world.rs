@@ -4,12 +4,12 @@
 //! This file handles time and traffic. `world/faults.rs` injects faults, and `world/phases.rs` brings a run to its end.
 
 mod bounds;
+mod faults;
 mod operators;
 mod peers;
 mod phases;
 mod power;
 pub(crate) mod script;
-mod trouble;
 
 use crate::books::{Books, SHARED_PREFIX};
 use crate::client::{Around, Person, Role, Stage};
@@ -22,10 +22,11 @@ use crate::judgment::{self, Judgment};
 use crate::matching::Matching;
 use crate::message::Press;
 use crate::net::{Net, Remote, Way};
-use crate::operator::Deed;
+use crate::operator::ActionKind;
 use crate::plan::{Fault, Plan, Protocols, Settings, Topology};
 use crate::times::Timing;
 use crate::verdict::{Breach, Occurred, Totals, Verdict};
+use faults::ActiveFault;
 use operators::Operators;
 use packhorse_broker::{Effect, Endpoint, Input, Lost, Reply, Security};
 use packhorse_history::{Event, Spread};
@@ -35,7 +36,6 @@ use packhorse_workload::Protocol;
 use phases::Phase;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use trouble::Spell;
 
 /// Input bytes that a broker reads in one turn, over all its connections.
 const TURN_BYTES: usize = 256 << 10;
@@ -44,9 +44,9 @@ const TURN_BYTES: usize = 256 << 10;
 const CLIENT_LIMIT: u32 = 6;
 
 /// Interval between two periodic checks of the bounds and the phase.
-const LOOK_US: u64 = 25_000;
+const CHECK_INTERVAL_US: u64 = 25_000;
 /// Interval between two periodic checks in a script, where they only verify bounds.
-const LOOK_OF_SCRIPT_US: u64 = 250_000;
+const SCRIPT_CHECK_INTERVAL_US: u64 = 250_000;
 
 /// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,9 +64,9 @@ enum Due {
     /// A broker is started.
     Start(usize),
     /// The active fault with this index ends, or takes its next step.
-    Heal(usize),
+    EndFault(usize),
     /// The periodic check of the bounds and the phase.
-    Look,
+    Check,
     /// The next operator action is due.
     Operator,
     /// The limits of a broker's queues are removed.
@@ -99,15 +99,15 @@ pub(crate) struct World {
     /// Extra faults, used if too few of `faults` hit.
     reserve: Vec<Fault>,
     /// The faults were selected explicitly, so all of `reserve` is injected regardless of the number of hits.
-    chosen: bool,
+    faults_are_explicit: bool,
     /// The faults injected so far.
-    told: Vec<Occurred>,
+    injected: Vec<Occurred>,
     operators: Operators,
     /// Number of times that the next fault has been postponed.
-    put_off: u32,
-    spells: Vec<Spell>,
+    postponements: u32,
+    active_faults: Vec<ActiveFault>,
     /// By stream, the names of the faults that stay active until both ends have dropped that stream.
-    noticed: BTreeMap<usize, Vec<String>>,
+    stream_faults: BTreeMap<usize, Vec<String>>,
     /// The host and kind of each fault that was armed on a disk, by id.
     planted: BTreeMap<u64, (usize, Kind)>,
     /// Ids of the `DiskBroken` faults whose disk has been replaced.
@@ -154,20 +154,21 @@ impl World {
     }
 
     fn of(settings: &Settings, plan: Plan) -> World {
-        let Plan { hosts, topology, cast, topics, faults, reserve, acts } = plan;
+        let Plan { hosts, topology, clients, topics, faults, reserve, actions } = plan;
         let mut books = Books::default();
         books.topics = topics;
         books.contents.limit = hosts.first().map_or(0, |setup| setup.delivery_limit);
         books.contents.kills_are_crashes = hosts.iter().any(|setup| setup.kills_are_crashes);
         // An operator's move to another queue opens a second route.
-        let is_ordered = topology == Some(Topology::Pipeline) && acts.iter().all(|act| act.deed != Deed::Move);
+        let is_ordered =
+            topology == Some(Topology::Pipeline) && actions.iter().all(|action| action.kind != ActionKind::Move);
         let spread = if is_ordered { Spread::OneRoute } else { Spread::AnyRoute };
         let shared = hosts[0].queues.iter().filter(|name| name.starts_with(SHARED_PREFIX));
         books.shared = shared.map(|name| (name.clone(), spread)).collect();
         // A message can be too large for a broker, or for the byte limit of a queue.
         let sizes_differ = hosts.iter().any(|setup| setup.node.max_message_bytes != hosts[0].node.max_message_bytes);
         books.contents.peers_refuse =
-            sizes_differ || (topology.is_some() && acts.iter().any(|act| act.deed == Deed::Limit));
+            sizes_differ || (topology.is_some() && actions.iter().any(|action| action.kind == ActionKind::Limit));
         let book = books.open("world".into());
         let hosts: Vec<Host> =
             hosts.into_iter().enumerate().map(|(number, setup)| Host::new(number, settings.seed, setup)).collect();
@@ -191,12 +192,12 @@ impl World {
             phase_since: 0,
             faults,
             reserve,
-            chosen: settings.faults.is_some(),
-            told: Vec::new(),
-            operators: Operators::new(acts),
-            put_off: 0,
-            spells: Vec::new(),
-            noticed: BTreeMap::new(),
+            faults_are_explicit: settings.faults.is_some(),
+            injected: Vec::new(),
+            operators: Operators::new(actions),
+            postponements: 0,
+            active_faults: Vec::new(),
+            stream_faults: BTreeMap::new(),
             planted: BTreeMap::new(),
             replaced: BTreeSet::new(),
             replies: Vec::new(),
@@ -213,19 +214,19 @@ impl World {
             steps: 0,
             notes: settings.notes.then(Vec::new),
         };
-        world.tell_whose_queues();
+        world.record_queue_owners();
         for host in 0..world.hosts.len() {
             world.at(0, Due::Start(host));
         }
         let mut protocols = Protocols::of_seed(settings.seed);
-        for one in cast {
+        for one in clients {
             let protocol = protocols.draw(&one.role);
             if let Role::Subscribe(subscriber) = &one.role {
                 world.books.topics.listeners[subscriber.index].protocol = protocol;
             }
             world.join(one.host, one.role, one.connects_at).protocol = protocol;
         }
-        world.at(LOOK_US, Due::Look);
+        world.at(CHECK_INTERVAL_US, Due::Check);
         world.arm_fault();
         world.arm_operators();
         world
@@ -234,7 +235,7 @@ impl World {
     /// Tells the checker what may cause a dead letter in this world.
     fn record_policy(&mut self) {
         let contents = &self.books.contents;
-        let has_limits = self.operators.acts.iter().any(|act| act.deed == Deed::Limit);
+        let has_limits = self.operators.actions.iter().any(|action| action.kind == ActionKind::Limit);
         let reasons = [
             ("overflow", has_limits),
             ("refused", contents.peers_refuse),
@@ -256,7 +257,7 @@ impl World {
             person.protocol = self.books.topics.listeners[subscriber.index].protocol;
         }
         self.people.push(person);
-        self.alarm(number);
+        self.schedule_client(number);
         &mut self.people[number]
     }
 
@@ -266,12 +267,12 @@ impl World {
     }
 
     fn run(mut self) -> Verdict {
-        while self.step_on() {}
+        while self.next_event() {}
         self.verdict()
     }
 
     /// Processes the next event. Returns false if the run is over.
-    fn step_on(&mut self) -> bool {
+    fn next_event(&mut self) -> bool {
         if self.phase != Phase::Done
             && let Some(Reverse((at, _, due))) = self.heap.pop()
         {
@@ -283,12 +284,16 @@ impl World {
                     self.arrive(stream, if to_client { Way::ToClient } else { Way::ToBroker })
                 }
                 Due::Turn(host) => {
-                    if self.hosts[host].life.as_ref().is_some_and(|life| life.turn_at == Some(at) && !life.paused) {
+                    if self.hosts[host]
+                        .process
+                        .as_ref()
+                        .is_some_and(|process| process.turn_at == Some(at) && !process.paused)
+                    {
                         self.turn(host);
                     }
                 }
                 Due::Disk(host) => {
-                    if self.hosts[host].life.as_ref().is_some_and(|life| life.disk_at == Some(at)) {
+                    if self.hosts[host].process.as_ref().is_some_and(|process| process.disk_at == Some(at)) {
                         self.advance(host);
                     }
                 }
@@ -300,14 +305,14 @@ impl World {
                 }
                 Due::Fault => self.next_fault(),
                 Due::Start(host) => self.start(host),
-                Due::Heal(spell) => self.heal(spell),
-                Due::Operator => self.next_act(),
+                Due::EndFault(active) => self.end_fault(active),
+                Due::Operator => self.next_action(),
                 Due::Lift(host) => self.lift(host),
                 Due::Nothing => {}
-                Due::Look => {
-                    self.look();
-                    let us = if self.phase == Phase::Script { LOOK_OF_SCRIPT_US } else { LOOK_US };
-                    self.at(self.now_us + us, Due::Look);
+                Due::Check => {
+                    self.periodic_check();
+                    let us = if self.phase == Phase::Script { SCRIPT_CHECK_INTERVAL_US } else { CHECK_INTERVAL_US };
+                    self.at(self.now_us + us, Due::Check);
                 }
             }
             return true;
@@ -317,9 +322,9 @@ impl World {
 
     fn verdict(mut self) -> Verdict {
         for host in &self.hosts {
-            let Some(life) = &host.life else { continue };
+            let Some(process) = &host.process else { continue };
             for shard in 0..host.setup.shards {
-                if let Err(why) = life.node.shard(ShardId(shard)).audit() {
+                if let Err(why) = process.node.shard(ShardId(shard)).audit() {
                     self.breaches.push(Breach::new("audit", format!("{} shard {shard}: {why}", host.name)));
                 }
             }
@@ -350,14 +355,14 @@ impl World {
         let Judgment { report, files } = judgment::judge(self.books, self.hosts.len(), &mut self.digest);
         match report {
             Ok(report) => {
-                let told = report.violations().iter();
-                self.breaches.extend(told.map(|one| Breach::new(one.invariant.code(), one.to_string())));
+                let violations = report.violations().iter();
+                self.breaches.extend(violations.map(|one| Breach::new(one.invariant.code(), one.to_string())));
             }
             Err(error) => self.breaches.push(Breach::new("history", error)),
         }
         let (digest, breaches, hits, coverage) = (self.digest.value(), self.breaches, self.hits, self.coverage);
         let notes = self.notes.unwrap_or_default();
-        Verdict { digest, totals, breaches, hits, coverage, faults: self.told, files, notes }
+        Verdict { digest, totals, breaches, hits, coverage, faults: self.injected, files, notes }
     }
 
     fn note(&mut self, what: impl FnOnce(&World) -> String) {
@@ -384,16 +389,16 @@ impl World {
         if !some {
             return;
         }
-        let (remote, host, life, left) = {
+        let (remote, host, generation, left) = {
             let one = self.net.get(stream);
-            (one.remote, one.host, one.life, one.left)
+            (one.remote, one.host, one.generation, one.left)
         };
         match (way, remote) {
             (Way::ToBroker, _) => {
-                if self.net.get(stream).forgotten || self.hosts[host].starts != life {
+                if self.net.get(stream).forgotten || self.hosts[host].starts != generation {
                     self.net.read(stream, way);
-                } else if let Some(life) = &mut self.hosts[host].life {
-                    life.ready.push(stream);
+                } else if let Some(process) = &mut self.hosts[host].process {
+                    process.ready.push(stream);
                     self.want_turn(host, 4);
                 }
             }
@@ -410,10 +415,10 @@ impl World {
 
     fn want_turn(&mut self, host: usize, in_us: u64) {
         let at = self.now_us + in_us;
-        if let Some(life) = &mut self.hosts[host].life
-            && life.turn_at.is_none_or(|known| known > at)
+        if let Some(process) = &mut self.hosts[host].process
+            && process.turn_at.is_none_or(|known| known > at)
         {
-            life.turn_at = Some(at);
+            process.turn_at = Some(at);
             self.at(at, Due::Turn(host));
         }
     }
@@ -425,12 +430,12 @@ impl World {
             self.want_turn(host, 2);
         }
         self.wakes = wakes;
-        self.look_for_struck(host);
+        self.collect_disk_faults(host);
         let next = self.hosts[host].disk_next();
-        if let Some(life) = &mut self.hosts[host].life
-            && life.disk_at != next
+        if let Some(process) = &mut self.hosts[host].process
+            && process.disk_at != next
         {
-            life.disk_at = next;
+            process.disk_at = next;
             if let Some(at) = next {
                 self.at(at, Due::Disk(host));
             }
@@ -449,15 +454,15 @@ impl World {
         let mut read = Vec::new();
         let mut later = Vec::new();
         {
-            let Host { life, starts, .. } = &mut self.hosts[host];
-            let Some(life) = life else { return };
-            life.turn_at = None;
-            let ready = std::mem::take(&mut life.ready);
-            let mut inputs: Vec<(ShardId, Input<'_>)> = std::mem::take(&mut life.shell_inputs);
+            let Host { process, starts, .. } = &mut self.hosts[host];
+            let Some(process) = process else { return };
+            process.turn_at = None;
+            let ready = std::mem::take(&mut process.ready);
+            let mut inputs: Vec<(ShardId, Input<'_>)> = std::mem::take(&mut process.shell_inputs);
             let mut bytes = 0;
             for stream in ready {
                 let one = self.net.get(stream);
-                if one.forgotten || one.life != *starts || read.contains(&stream) {
+                if one.forgotten || one.generation != *starts || read.contains(&stream) {
                     continue;
                 }
                 if bytes >= TURN_BYTES {
@@ -499,12 +504,12 @@ impl World {
                     inputs.push((shard, Input::Lost { connection, how: Lost::Eof }));
                 }
             }
-            for (shard, id, command) in std::mem::take(&mut life.commands) {
+            for (shard, id, command) in std::mem::take(&mut process.commands) {
                 inputs.push((shard, Input::Admin { id, command }));
                 self.operators.asking.push(id);
             }
-            life.node.turn(inputs, now, &mut effects);
-            life.ready.extend(&later);
+            process.node.turn(inputs, now, &mut effects);
+            process.ready.extend(&later);
         }
         for stream in read {
             let one = self.net.get_mut(stream);
@@ -522,7 +527,7 @@ impl World {
                 self.wake_sender(stream);
             }
         }
-        self.obey(host, &mut effects);
+        self.apply_effects(host, &mut effects);
         self.operators.asking.clear();
         effects.clear();
         self.effects = effects;
@@ -532,8 +537,8 @@ impl World {
         self.advance(host);
     }
 
-    fn obey(&mut self, host: usize, effects: &mut Vec<(ShardId, Effect)>) {
-        if let Some(death) = self.hosts[host].seam.take_over() {
+    fn apply_effects(&mut self, host: usize, effects: &mut Vec<(ShardId, Effect)>) {
+        if let Some(death) = self.hosts[host].seam.take_termination() {
             self.die(host, death);
             return;
         }
@@ -556,8 +561,8 @@ impl World {
                 Effect::Reading { connection, paused } => {
                     let stream = connection.0 as usize;
                     self.net.get_mut(stream).stopped = paused;
-                    if !paused && let Some(life) = &mut self.hosts[host].life {
-                        life.ready.push(stream);
+                    if !paused && let Some(process) = &mut self.hosts[host].process {
+                        process.ready.push(stream);
                         self.want_turn(host, 1);
                     }
                 }
@@ -568,8 +573,8 @@ impl World {
                 }
                 // Only nodes log in. Their shard has checked the proof, and waits for the throttle.
                 Effect::CheckLogin(check) => {
-                    if let Some(life) = &mut self.hosts[host].life {
-                        life.shell_inputs.push((shard, Input::Mail(check.answer(packhorse_broker::Verdict::Right))));
+                    if let Some(process) = &mut self.hosts[host].process {
+                        process.shell_inputs.push((shard, Input::Mail(check.answer(packhorse_broker::Verdict::Right))));
                     }
                     self.want_turn(host, 100);
                 }
@@ -588,20 +593,20 @@ impl World {
 
     /// Writes as much of a broker's output for a connection as the stream has space for.
     fn write(&mut self, host: usize, shard: ShardId, stream: usize) {
-        if self.net.get(stream).forgotten || self.net.get(stream).life != self.hosts[host].starts {
+        if self.net.get(stream).forgotten || self.net.get(stream).generation != self.hosts[host].starts {
             return;
         }
         let closing = self.net.get(stream).closing;
         // On a close, write all remaining output even if the peer is not reading. A real socket would eventually time
         // out.
-        let room = if closing { usize::MAX } else { self.net.room(stream, Way::ToClient) };
+        let capacity = if closing { usize::MAX } else { self.net.free_bytes(stream, Way::ToClient) };
         let mut bytes = self.net.buffer();
-        let Some(life) = &mut self.hosts[host].life else { return };
-        let node = life.node.shard_mut(shard);
+        let Some(process) = &mut self.hosts[host].process else { return };
+        let node = process.node.shard_mut(shard);
         let connection = ConnectionId(stream as u64);
         let mut more = false;
         for chunk in node.output(connection) {
-            let n = chunk.len().min(room.saturating_sub(bytes.len()));
+            let n = chunk.len().min(capacity.saturating_sub(bytes.len()));
             bytes.extend_from_slice(&chunk[..n]);
             if n < chunk.len() {
                 more = true;
@@ -631,25 +636,25 @@ impl World {
     /// Records that the broker has dropped a stream.
     fn forget(&mut self, stream: usize) {
         self.net.get_mut(stream).forgotten = true;
-        self.notice(stream);
+        self.end_stream_faults(stream);
     }
 
     /// Ends the faults of a stream if both ends have dropped it.
-    fn notice(&mut self, stream: usize) {
+    fn end_stream_faults(&mut self, stream: usize) {
         let one = self.net.get(stream);
         if !(one.forgotten && one.left) {
             return;
         }
         let host = one.host;
-        for name in self.noticed.remove(&stream).unwrap_or_default() {
-            self.tell_fault(&name, host, false);
+        for name in self.stream_faults.remove(&stream).unwrap_or_default() {
+            self.record_fault(&name, host, false);
         }
     }
 
     // ---- clients ----
 
     /// Schedules a client's next step for the time that the client asks for.
-    fn alarm(&mut self, client: usize) {
+    fn schedule_client(&mut self, client: usize) {
         let person = &mut self.people[client];
         let Some(at) = person.next_at(self.now_us) else { return };
         let at = at.max(self.now_us + 1);
@@ -659,7 +664,7 @@ impl World {
         }
     }
 
-    fn alarm_now(&mut self, client: usize) {
+    fn wake_client(&mut self, client: usize) {
         let at = self.now_us + 1;
         if self.people[client].alarm_at.is_none_or(|known| known > at) {
             self.people[client].alarm_at = Some(at);
@@ -701,7 +706,7 @@ impl World {
         let stream = person.stream;
         if let Some(stream) = stream {
             let mut bytes = net.buffer();
-            person.take_output(&mut bytes, net.room(stream, Way::ToBroker));
+            person.take_output(&mut bytes, net.free_bytes(stream, Way::ToBroker));
             if person.has_output() {
                 net.wait(stream, Way::ToBroker);
             }
@@ -718,7 +723,7 @@ impl World {
                 self.hang_up(client, stream);
             }
         }
-        self.alarm(client);
+        self.schedule_client(client);
     }
 
     /// Closes the client's end of a stream, on its own initiative or after the broker closed it.
@@ -736,7 +741,7 @@ impl World {
         let person = &mut people[client];
         let mut around = Around { now_us: *now_us, books, book: person.book, press, wrong };
         person.lost(&mut around);
-        self.notice(stream);
+        self.end_stream_faults(stream);
     }
 
     fn connect(&mut self, client: usize) {
@@ -751,7 +756,7 @@ impl World {
         let host = person.host;
         let is_held_back = matches!(person.role, Role::Consume(_))
             && self.hosts[host].sole_consumer.is_some_and(|sole| sole != client);
-        if is_held_back || self.hosts[host].life.as_ref().is_none_or(|life| life.stopping.is_some()) {
+        if is_held_back || self.hosts[host].process.as_ref().is_none_or(|process| process.stopping.is_some()) {
             // The connection is refused, so the client retries later.
             person.connects_at = Some(self.now_us + self.draw.range(5_000, 60_000));
             return;
@@ -759,8 +764,8 @@ impl World {
         let shard = (self.net.count() % usize::from(self.hosts[host].setup.shards)) as u16;
         let stream = self.net.open(client, host, shard, self.hosts[host].starts);
         person.connect(self.now_us, stream);
-        if let Some(life) = &mut self.hosts[host].life {
-            life.ready.push(stream);
+        if let Some(process) = &mut self.hosts[host].process {
+            process.ready.push(stream);
         }
         self.want_turn(host, 30);
     }

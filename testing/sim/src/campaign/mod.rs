@@ -24,13 +24,13 @@ use worker::Worker;
 pub use worker::{numbers, work};
 
 /// Interval at which the state is saved and a progress line is printed.
-const EVERY: Duration = Duration::from_secs(10);
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of seeds shrunk per breach code. Further failures with that code are unlikely to show anything new.
-const SHRUNK: usize = 5;
+const MAX_SHRUNK_PER_CODE: usize = 5;
 
 /// Maximum number of runs spent on shrinking one seed.
-const TRIES: u32 = 300;
+const MAX_SHRINK_RUNS: u32 = 300;
 
 /// The parameters of a campaign.
 #[derive(Clone, Debug)]
@@ -109,13 +109,13 @@ impl Campaign {
         if let Some(path) = &self.report {
             fs::write(path, report(state, &gaps))?;
         }
-        tell(&run, &gaps);
+        print_summary(&run, &gaps);
         Ok(state.failures.is_empty() && gaps.is_empty())
     }
 }
 
 /// Prints the failures, the coverage table and the totals.
-fn tell(run: &Run, gaps: &[String]) {
+fn print_summary(run: &Run, gaps: &[String]) {
     let Run { state, done, begun, .. } = run;
     for failure in &state.failures {
         println!("\n{}", describe(failure, &state.commit));
@@ -213,14 +213,15 @@ impl Shared<'_> {
 
     fn seed(&self, worker: &mut Worker, seed: u64) -> io::Result<()> {
         let mut outcome = worker.run(seed, None)?;
-        outcome.demand();
+        outcome.require_activity();
         let failure = match outcome.breaches.first().cloned() {
             None => None,
             Some(breach) => {
                 let like = |failure: &&Failure| failure.faults.is_some() && failure.breach.code == breach.code;
-                let enough = self.lock().state.failures.iter().filter(like).count() >= SHRUNK;
+                let enough = self.lock().state.failures.iter().filter(like).count() >= MAX_SHRUNK_PER_CODE;
                 // A `dull` run had too few hits or messages, so removing faults from it would show nothing.
-                let faults = if enough || breach.code == "dull" { None } else { few(worker, &outcome, &breach.code)? };
+                let faults =
+                    if enough || breach.code == "dull" { None } else { shrink_faults(worker, &outcome, &breach.code)? };
                 Some(Failure { seed, breach, faults })
             }
         };
@@ -230,10 +231,10 @@ impl Shared<'_> {
         if let Some(failure) = failure {
             let text = describe(&failure, &run.state.commit);
             println!("FAILED {text}");
-            note(&self.campaign.dir, &text)?;
+            log_failure(&self.campaign.dir, &text)?;
             run.state.failures.push(failure);
         }
-        if run.saved.elapsed() >= EVERY {
+        if run.saved.elapsed() >= SAVE_INTERVAL {
             run.saved = Instant::now();
             run.state.save(&self.path)?;
             let (seeds, failed) = (run.state.seeds(), run.state.failed());
@@ -249,14 +250,14 @@ impl Shared<'_> {
 }
 
 /// Appends a failure to the `failures` file. Unlike the state, that file is kept when the executable changes.
-fn note(dir: &Path, text: &str) -> io::Result<()> {
+fn log_failure(dir: &Path, text: &str) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().create(true).append(true).open(dir.join("failures"))?;
     writeln!(file, "{text}")
 }
 
 /// Shrinks the faults of a failing seed to a small set that still causes a breach with `code`. Returns `None` if the
 /// breach does not recur when only the faults that were injected are enabled.
-fn few(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<Vec<Occurred>>> {
+fn shrink_faults(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<Vec<Occurred>>> {
     let seed = outcome.seed;
     let numbers: Vec<u32> = match &outcome.faults[..] {
         // The run reported no injected faults (it may have panicked), so start from all planned ones.
@@ -271,7 +272,7 @@ fn few(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<
             false
         }
     };
-    let found = if fails(&numbers) { Some(shrink::shrink(numbers, TRIES, fails)) } else { None };
+    let found = if fails(&numbers) { Some(shrink::shrink(numbers, MAX_SHRINK_RUNS, fails)) } else { None };
     if let Some(error) = error {
         return Err(error);
     }
@@ -280,9 +281,9 @@ fn few(worker: &mut Worker, outcome: &Outcome, code: &str) -> io::Result<Option<
     let times = worker.run(seed, Some(&found))?.faults;
     // A run that panics reports no times, so fall back to the planned ones.
     let planned = faults_of(seed).into_iter().filter(|fault| found.contains(&fault.number)).map(|fault| {
-        let told = times.iter().find(|told| told.number == fault.number).cloned();
+        let reported = times.iter().find(|reported| reported.number == fault.number).cloned();
         let Fault { number, at_us, kind, host, .. } = fault;
-        told.unwrap_or_else(|| Occurred { number, at_us, kind, host: host_name(host) })
+        reported.unwrap_or_else(|| Occurred { number, at_us, kind, host: host_name(host) })
     });
     Ok(Some(planned.collect()))
 }

@@ -34,7 +34,7 @@ impl Outcome {
     }
 
     /// Returns the outcome for a seed whose worker exited without reporting a valid result.
-    pub(crate) fn silent(seed: u64, why: String) -> Outcome {
+    pub(crate) fn aborted(seed: u64, why: String) -> Outcome {
         Outcome {
             seed,
             digest: 0,
@@ -49,7 +49,7 @@ impl Outcome {
 
     /// Adds a `dull` breach if an otherwise clean run had too few hits or messages. Only for runs with all faults
     /// enabled.
-    pub(crate) fn demand(&mut self) {
+    pub(crate) fn require_activity(&mut self) {
         let hits: u64 = self.hits.iter().sum();
         if self.breaches.is_empty() && (hits < HITS || self.totals.sent < MESSAGES) {
             let what = format!("{hits} faults hit work in flight, {} messages were sent", self.totals.sent);
@@ -73,11 +73,11 @@ impl Outcome {
 
     /// Parses the output of `write`, without the final `end` line.
     pub(crate) fn read(text: &str) -> Option<Outcome> {
-        let mut outcome = Outcome::silent(0, String::new());
+        let mut outcome = Outcome::aborted(0, String::new());
         outcome.breaches.clear();
         for line in text.lines() {
-            let (word, rest) = line.split_once(' ')?;
-            match word {
+            let (key, rest) = line.split_once(' ')?;
+            match key {
                 "seed" => outcome.seed = rest.parse().ok()?,
                 "digest" => outcome.digest = rest.parse().ok()?,
                 "cpu" => outcome.cpu_us = rest.parse().ok()?,
@@ -97,7 +97,7 @@ impl Outcome {
 }
 
 fn numbers(text: &str) -> Option<Vec<u64>> {
-    text.split(' ').map(|word| word.parse().ok()).collect()
+    text.split(' ').map(|key| key.parse().ok()).collect()
 }
 
 pub(crate) fn write_totals(text: &mut String, totals: &Totals) {
@@ -146,8 +146,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
-        let mut outcome = Outcome::silent(77, "a sentence\n  of two lines".into());
+    fn an_outcome_round_trips_through_text() {
+        let mut outcome = Outcome::aborted(77, "a sentence\n  of two lines".into());
         outcome.digest = u64::MAX;
         outcome.cpu_us = 5;
         outcome.totals.sent = 9;
@@ -163,13 +163,13 @@ mod tests {
 
     #[test]
     fn a_world_without_faults_is_dull() {
-        let mut outcome = Outcome::silent(1, String::new());
+        let mut outcome = Outcome::aborted(1, String::new());
         outcome.breaches.clear();
         (outcome.totals.sent, outcome.hits[0]) = (MESSAGES, HITS);
-        outcome.demand();
+        outcome.require_activity();
         assert_eq!(outcome.breaches, []);
         outcome.hits[0] -= 1;
-        outcome.demand();
+        outcome.require_activity();
         assert_eq!(outcome.breaches[0].code, "dull");
     }
 }

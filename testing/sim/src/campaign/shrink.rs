@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_failure_needs_is_left() {
+    fn shrinking_keeps_only_the_faults_that_cause_the_failure() {
         let all: Vec<u32> = (0..47).collect();
         let mut asked = 0;
         let few = shrink(all.clone(), 1_000, |faults| {
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_asked_no_more_often_than_allowed() {
+    fn shrinking_stops_at_the_limit_of_tries() {
         let mut asked = 0;
         let left = shrink((0..100).collect(), 10, |faults| {
             asked += 1;

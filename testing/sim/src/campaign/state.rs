@@ -130,8 +130,8 @@ impl State {
         }
         let mut state = State::new(0, "");
         for line in lines {
-            let (word, rest) = line.split_once(' ')?;
-            match word {
+            let (key, rest) = line.split_once(' ')?;
+            match key {
                 "program" => state.program = u64::from_str_radix(rest, 16).ok()?,
                 "commit" => state.commit = rest.to_owned(),
                 "cpu" => state.cpu_us = rest.parse().ok()?,
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     fn outcome(seed: u64) -> Outcome {
-        let mut outcome = Outcome::silent(seed, "gone".into());
+        let mut outcome = Outcome::aborted(seed, "gone".into());
         outcome.totals.events = 10;
         outcome.hits[1] = 2;
         outcome.cells[0][5] = 3;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_that_are_done_become_runs_without_a_gap() {
+    fn finished_seeds_merge_into_ranges() {
         let mut state = State::new(1, "c");
         for seed in [5, 7, 6, 1, 2, 9] {
             assert!(!state.is_done(seed));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_campaign_goes_on_where_it_was() {
+    fn the_state_round_trips_through_its_file() {
         let path = std::env::temp_dir().join(format!("packhorse-sim-state-{}", std::process::id()));
         let mut state = State::new(77, "abc, changed");
         state.add(&outcome(4));

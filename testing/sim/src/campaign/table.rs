@@ -99,7 +99,7 @@ mod tests {
     use crate::coverage::CELLS;
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn coverage_gaps_are_reported() {
         let (mut hits, mut cells) = ([HITS; Kind::COUNT], vec![[1; CELLS]; Kind::COUNT + 1]);
         assert_eq!(gaps(SEEDS, &hits, &cells, false), [""; 0]);
         hits[Kind::Kill as usize] = HITS - 1;

@@ -13,10 +13,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 /// Seconds after which a run counts as hung. No run takes this long in any build profile.
-const HANGS: u32 = 120;
+const HANG_TIMEOUT_S: u32 = 120;
 
 /// Exit code of a worker whose run hangs.
-const HUNG: i32 = 3;
+const EXIT_HUNG: i32 = 3;
 
 /// The main loop of a worker process: serves requests from standard input until it ends.
 ///
@@ -27,14 +27,14 @@ pub fn work() -> std::io::Result<()> {
     std::thread::spawn(move || {
         while let Ok(busy) = begun.recv() {
             if busy && hangs(&begun, Duration::from_secs(1)) {
-                std::process::exit(HUNG);
+                std::process::exit(EXIT_HUNG);
             }
         }
     });
     let mut out = std::io::stdout().lock();
     for line in std::io::stdin().lock().lines() {
         let line = line?;
-        let Some(settings) = asked(&line) else {
+        let Some(settings) = parse_request(&line) else {
             return Err(std::io::Error::other(format!("a worker does not understand `{line}`")));
         };
         let _watched = begin.send(true);
@@ -51,10 +51,10 @@ pub fn work() -> std::io::Result<()> {
 /// Waits for the current run to end, and returns true if it times out. The wait is made of one-second steps, so that a
 /// period in which the process is suspended counts as one second at most.
 fn hangs(begun: &Receiver<bool>, second: Duration) -> bool {
-    (0..HANGS).all(|_| begun.recv_timeout(second) == Err(RecvTimeoutError::Timeout))
+    (0..HANG_TIMEOUT_S).all(|_| begun.recv_timeout(second) == Err(RecvTimeoutError::Timeout))
 }
 
-fn asked(line: &str) -> Option<Settings> {
+fn parse_request(line: &str) -> Option<Settings> {
     let (seed, faults) = line.split_once(' ').map_or((line, None), |(seed, faults)| (seed, Some(faults)));
     let faults = match faults {
         None => None,
@@ -81,8 +81,8 @@ pub(crate) fn list(numbers: &[u32]) -> String {
 
 /// Returns the CPU time of the main thread in microseconds, or the wall time if the system does not report CPU time.
 fn cpu_us() -> u64 {
-    let told = std::fs::read_to_string("/proc/self/schedstat").ok();
-    let nanos = told.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
+    let reported = std::fs::read_to_string("/proc/self/schedstat").ok();
+    let nanos = reported.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
     nanos.map_or_else(
         || std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64),
         |nanos| nanos / 1000,
@@ -134,15 +134,15 @@ impl Worker {
                 let status = child.wait()?;
                 self.process = None;
                 let why = match status.code() {
-                    Some(HUNG) => format!("the world hangs: not through within {HANGS} s"),
+                    Some(EXIT_HUNG) => format!("the world hangs: not through within {HANG_TIMEOUT_S} s"),
                     _ => format!("the process ended with {status}"),
                 };
-                return Ok(Outcome::silent(seed, why));
+                return Ok(Outcome::aborted(seed, why));
             }
             if &text[before..] == "end\n" {
                 text.truncate(before);
-                let told = Outcome::read(&text).filter(|outcome| outcome.seed == seed);
-                return Ok(told.unwrap_or_else(|| Outcome::silent(seed, format!("the worker said: {text}"))));
+                let reported = Outcome::read(&text).filter(|outcome| outcome.seed == seed);
+                return Ok(reported.unwrap_or_else(|| Outcome::aborted(seed, format!("the worker said: {text}"))));
             }
         }
     }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_world_hangs_that_does_not_come_to_its_end() {
+    fn a_run_that_never_ends_is_reported_as_hung() {
         let (begin, begun) = channel();
         assert!(hangs(&begun, Duration::from_millis(1)));
         begin.send(false).expect("somebody listens");
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_worker_is_asked_is_what_it_does() {
-        assert_eq!(asked("12"), Some(Settings::new(12)));
+    fn requests_parse_into_settings() {
+        assert_eq!(parse_request("12"), Some(Settings::new(12)));
         let few = Settings { faults: Some(vec![3, 17]), ..Settings::new(12) };
-        assert_eq!(asked(&format!("12 {}", list(&[3, 17]))), Some(few));
+        assert_eq!(parse_request(&format!("12 {}", list(&[3, 17]))), Some(few));
         let none = Settings { faults: Some(vec![]), ..Settings::new(12) };
-        assert_eq!(asked(&format!("12 {}", list(&[]))), Some(none));
-        assert_eq!(asked("12 x"), None);
-        assert_eq!(asked(""), None);
+        assert_eq!(parse_request(&format!("12 {}", list(&[]))), Some(none));
+        assert_eq!(parse_request("12 x"), None);
+        assert_eq!(parse_request(""), None);
     }
 }

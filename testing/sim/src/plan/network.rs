@@ -1,6 +1,6 @@
 //! Plans worlds whose brokers exchange messages: which seeds have them, how the brokers are linked and where the consumers are.
 
-use super::Cast;
+use super::PlannedClient;
 use crate::books::{SHARED_PREFIX, host_name};
 use crate::client::Role;
 use crate::draw::Draw;
@@ -86,12 +86,12 @@ impl Topology {
     }
 
     /// Moves consumers away from producers, and lets some of them poll or change brokers.
-    pub(super) fn place_clients(self, seed: u64, hosts: usize, cast: &mut Vec<Cast>) {
+    pub(super) fn place_clients(self, seed: u64, hosts: usize, clients: &mut Vec<PlannedClient>) {
         let mut draw = Draw::new(seed, 62);
         // A browser sees only its own broker's part of a queue.
-        cast.retain(|client| !matches!(client.role, Role::Browse(_)));
+        clients.retain(|client| !matches!(client.role, Role::Browse(_)));
         let stay_percent = if self == Topology::Pipeline { 0 } else { [0, 20, 60][draw.below(3)] };
-        for client in cast {
+        for client in clients {
             match &mut client.role {
                 Role::Consume(consumer) if consumer.takes_ordinary_messages() => {
                     consumer.polls = draw.chance(25);

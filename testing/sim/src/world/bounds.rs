@@ -23,7 +23,7 @@ impl World {
         let overflows = self.people.iter().any(|person| person.protocol != Protocol::Amqp);
         for (host, name) in self.operators.limited.clone() {
             // A graceful shutdown stores waiting pre-settled messages regardless of the limit.
-            if self.hosts[host].life.as_ref().is_none_or(|life| life.stopping.is_some()) {
+            if self.hosts[host].process.as_ref().is_none_or(|process| process.stopping.is_some()) {
                 continue;
             }
             let key = (host, self.hosts[host].starts, name.clone());
@@ -42,8 +42,10 @@ impl World {
     /// Returns whether the check of idle tables must wait for a timer of a lane.
     pub(super) fn awaits_lane_timers(&self) -> bool {
         let has_timer = |host: &Host| {
-            let shards =
-                host.life.iter().flat_map(|life| (0..host.setup.shards).map(|shard| life.node.shard(ShardId(shard))));
+            let shards = host
+                .process
+                .iter()
+                .flat_map(|process| (0..host.setup.shards).map(|shard| process.node.shard(ShardId(shard))));
             shards.flat_map(|shard| shard.table_sizes()).any(|(name, size)| name == "lane agenda" && size > 0)
         };
         self.now_us < self.phase_since + LANE_TIMERS_US && self.hosts.iter().any(has_timer)
@@ -52,9 +54,9 @@ impl World {
     /// Checks that a broker without clients and messages has emptied its tables.
     pub(super) fn check_idle_tables(&mut self, host: usize) {
         let host = &self.hosts[host];
-        let Some(life) = &host.life else { return };
+        let Some(process) = &host.process else { return };
         for shard in 0..host.setup.shards {
-            let mut tables = life.node.shard(ShardId(shard)).table_sizes();
+            let mut tables = process.node.shard(ShardId(shard)).table_sizes();
             tables.retain(|(_, size)| *size > 0);
             if !tables.is_empty() {
                 self.breaches

@@ -4,33 +4,33 @@
 use super::{Due, World};
 use crate::books::queue_name;
 use crate::draw::Draw;
-use crate::operator::{Act, Deed};
+use crate::operator::{Action, ActionKind};
 use packhorse_broker::{By, Command, NetworkCommand, QueuePatch, RefusalKind, Reply, TxAct, TxState};
 use packhorse_history::Event;
 use packhorse_model::{OnFull, QueueLimits, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Interval between two searches for an in-doubt branch.
-const LOOK_AGAIN_US: u64 = 15_000;
+const RETRY_INTERVAL_US: u64 = 15_000;
 
 /// Delay before an action is retried when its broker is not running.
-const PUT_OFF_US: u64 = 20_000;
+const POSTPONE_US: u64 = 20_000;
 
 /// A command that awaits its reply.
 #[derive(Clone, Debug)]
-struct Asked {
+struct PendingCommand {
     host: usize,
     /// The operation as it is recorded in the history, without its result.
-    told: Option<Told>,
+    recorded: Option<Recorded>,
     /// The change of limits that the command makes.
-    limits: Option<Limiting>,
+    limits: Option<LimitChange>,
     /// The XID of the branch that the command decides, and whether it commits.
     decides: Option<(String, bool)>,
 }
 
 /// A pending change of a queue's limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Limiting {
+struct LimitChange {
     queue: Limited,
     /// The change removes the limits, and no new limits have been requested since.
     lifts: bool,
@@ -41,14 +41,14 @@ type Limited = (usize, String);
 
 /// A purge, deletion or move, as it is recorded in the history.
 #[derive(Clone, Debug)]
-struct Told {
+struct Recorded {
     operation: u64,
     queue: String,
-    what: What,
+    what: Operation,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum Operation {
     Purge,
     Delete,
     Move(String),
@@ -58,8 +58,8 @@ enum What {
 #[derive(Default)]
 pub(super) struct Operators {
     /// The remaining actions, latest first.
-    pub(super) acts: Vec<Act>,
-    asked: BTreeMap<u64, Asked>,
+    pub(super) actions: Vec<Action>,
+    asked: BTreeMap<u64, PendingCommand>,
     /// Queues that have limits.
     pub(super) limited: BTreeSet<Limited>,
     pub(super) readings: super::bounds::Readings,
@@ -72,13 +72,13 @@ pub(super) struct Operators {
 }
 
 impl Operators {
-    pub(super) fn new(acts: Vec<Act>) -> Operators {
-        Operators { acts, ..Operators::default() }
+    pub(super) fn new(actions: Vec<Action>) -> Operators {
+        Operators { actions, ..Operators::default() }
     }
 
     /// Returns whether no action is left, no command is pending and no queue has limits.
     pub(super) fn are_done(&self) -> bool {
-        self.acts.is_empty() && self.asked.is_empty() && self.limited.is_empty()
+        self.actions.is_empty() && self.asked.is_empty() && self.limited.is_empty()
     }
 
     /// Records that a broker's process has ended, so its pending commands will get no reply.
@@ -90,92 +90,92 @@ impl Operators {
     }
 
     /// Records new limits for a queue. A pending removal of earlier limits does not remove these.
-    fn limits(&mut self, queue: Limited) -> Limiting {
-        for limiting in self.asked.values_mut().filter_map(|asked| asked.limits.as_mut()) {
-            if limiting.queue == queue {
-                limiting.lifts = false;
+    fn limits(&mut self, queue: Limited) -> LimitChange {
+        for change in self.asked.values_mut().filter_map(|asked| asked.limits.as_mut()) {
+            if change.queue == queue {
+                change.lifts = false;
             }
         }
         self.gone.remove(&queue);
         self.limited.insert(queue.clone());
-        Limiting { queue, lifts: false }
+        LimitChange { queue, lifts: false }
     }
 
     /// Returns a removal for each limited queue of a host that has no pending change. Two changes must not overlap,
     /// because commands sent through different shards can overtake each other.
-    fn to_lift(&self, host: usize) -> Vec<Limiting> {
+    fn to_lift(&self, host: usize) -> Vec<LimitChange> {
         let under_way = |queue: &Limited| {
-            self.asked.values().any(|asked| asked.limits.as_ref().is_some_and(|limiting| limiting.queue == *queue))
+            self.asked.values().any(|asked| asked.limits.as_ref().is_some_and(|change| change.queue == *queue))
         };
         let liftable = self.limited.iter().filter(|queue| queue.0 == host && !under_way(queue));
-        liftable.map(|queue| Limiting { queue: queue.clone(), lifts: true }).collect()
+        liftable.map(|queue| LimitChange { queue: queue.clone(), lifts: true }).collect()
     }
 
     /// Records that a change of limits has succeeded.
-    fn changed(&mut self, limiting: &Limiting) {
-        if limiting.lifts {
-            self.limited.remove(&limiting.queue);
+    fn changed(&mut self, change: &LimitChange) {
+        if change.lifts {
+            self.limited.remove(&change.queue);
         }
     }
 
     /// Records that a change of limits found no queue. That queue has no limits until its broker restarts.
-    fn not_there(&mut self, limiting: &Limiting) {
-        if limiting.lifts && self.limited.remove(&limiting.queue) {
-            self.gone.insert(limiting.queue.clone());
+    fn queue_not_found(&mut self, change: &LimitChange) {
+        if change.lifts && self.limited.remove(&change.queue) {
+            self.gone.insert(change.queue.clone());
         }
     }
 }
 
 /// Returns the operator name and reason that a command on in-doubt branches requires.
-fn insists() -> By {
+fn by_operator() -> By {
     By { who: "operator".into(), reason: "by the dice".into() }
 }
 
 impl World {
     pub(super) fn arm_operators(&mut self) {
-        if let Some(act) = self.operators.acts.last() {
-            self.at(act.at_us, Due::Operator);
+        if let Some(action) = self.operators.actions.last() {
+            self.at(action.at_us, Due::Operator);
         }
     }
 
-    pub(super) fn next_act(&mut self) {
-        let Some(act) = self.operators.acts.last().copied() else { return };
-        let life = self.hosts[act.host].life.as_ref();
-        if life.is_none_or(|life| life.paused || life.stopping.is_some()) {
-            self.at(self.now_us + PUT_OFF_US, Due::Operator);
+    pub(super) fn next_action(&mut self) {
+        let Some(action) = self.operators.actions.last().copied() else { return };
+        let process = self.hosts[action.host].process.as_ref();
+        if process.is_none_or(|process| process.paused || process.stopping.is_some()) {
+            self.at(self.now_us + POSTPONE_US, Due::Operator);
             return;
         }
-        self.operators.acts.pop();
-        self.carry(act);
+        self.operators.actions.pop();
+        self.perform(action);
         self.arm_operators();
     }
 
-    fn carry(&mut self, act: Act) {
-        let Act { host, deed, dice, .. } = act;
-        let mut draw = Draw::new(dice, 1);
+    fn perform(&mut self, action: Action) {
+        let Action { host, kind, seed, .. } = action;
+        let mut draw = Draw::new(seed, 1);
         let queues = self.hosts[host].setup.queues.clone();
         let queue = queues[draw.below(queues.len())].clone();
-        match deed {
-            Deed::Purge => self.operate(host, &mut draw, &queue, What::Purge),
-            Deed::Delete => self.operate(host, &mut draw, &queue, What::Delete),
-            Deed::DeleteDeadLetters => self.operate(host, &mut draw, "DLQ", What::Delete),
-            Deed::Move if queues.len() > 1 => {
+        match kind {
+            ActionKind::Purge => self.operate(host, &mut draw, &queue, Operation::Purge),
+            ActionKind::Delete => self.operate(host, &mut draw, &queue, Operation::Delete),
+            ActionKind::DeleteDeadLetters => self.operate(host, &mut draw, "DLQ", Operation::Delete),
+            ActionKind::Move if queues.len() > 1 => {
                 let to = draw.range(1, queues.len() as u64 - 1) as usize;
                 let from = draw.below(to);
-                self.operate(host, &mut draw, &queues[from].clone(), What::Move(queues[to].clone()));
+                self.operate(host, &mut draw, &queues[from].clone(), Operation::Move(queues[to].clone()));
                 if draw.chance(25) {
                     // Delete the source while some of its messages are being offered to the target queue.
-                    let (at_us, deed) = (self.now_us + draw.range(1, 120), Deed::DeleteSource(from));
-                    self.operators.acts.push(Act { at_us, deed, dice: draw.number(), ..act });
+                    let (at_us, kind) = (self.now_us + draw.range(1, 120), ActionKind::DeleteSource(from));
+                    self.operators.actions.push(Action { at_us, kind, seed: draw.number(), ..action });
                 }
             }
-            Deed::DeleteSource(queue) => self.operate(host, &mut draw, &queues[queue].clone(), What::Delete),
-            Deed::Move => self.operate(host, &mut draw, &queue, What::Purge),
-            Deed::Limit => {
+            ActionKind::DeleteSource(queue) => self.operate(host, &mut draw, &queues[queue].clone(), Operation::Delete),
+            ActionKind::Move => self.operate(host, &mut draw, &queue, Operation::Purge),
+            ActionKind::Limit => {
                 let on_full = match draw.range(0, 3) {
                     0 => OnFull::Block,
                     1 => OnFull::Reject,
-                    _ if act.drops => OnFull::DropOldest,
+                    _ if action.drops => OnFull::DropOldest,
                     2 => OnFull::Block,
                     _ => OnFull::Reject,
                 };
@@ -183,27 +183,27 @@ impl World {
                 let bytes = (messages.is_none() || draw.chance(30)).then(|| draw.range(1_000, 40_000));
                 self.limit(host, &mut draw, &queue, QueueLimits { max_messages: messages, max_bytes: bytes, on_full });
             }
-            Deed::LimitDeadLetters => {
+            ActionKind::LimitDeadLetters => {
                 let on_full = if draw.chance(50) { OnFull::Block } else { OnFull::Reject };
                 // The dead-letter queue enforces only byte limits. Choose one that admits no message, or a few.
                 let bytes = if draw.chance(50) { 1 } else { draw.range(100, 1_500) };
                 let limits = QueueLimits { max_messages: None, max_bytes: Some(bytes), on_full };
                 self.limit(host, &mut draw, "DLQ", limits);
             }
-            Deed::Create => {
+            ActionKind::Create => {
                 let name = queue.clone();
-                let asked = Asked { host, told: None, decides: None, limits: None };
+                let asked = PendingCommand { host, recorded: None, decides: None, limits: None };
                 self.command(&mut draw, asked, Command::QueuePut { name, patch: QueuePatch::default() });
             }
-            Deed::Decide(tries) => self.decide(act, tries, &mut draw),
-            Deed::Withdraw | Deed::Rejoin => {
+            ActionKind::Decide(tries) => self.decide(action, tries, &mut draw),
+            ActionKind::Withdraw | ActionKind::Rejoin => {
                 let mut network = Box::new(self.hosts[host].setup.node.network.clone());
-                network.bridges.retain(|_| deed == Deed::Rejoin);
+                network.bridges.retain(|_| kind == ActionKind::Rejoin);
                 let command = match network.cluster {
                     Some(_) => {
                         // A drain spreads a subscription over several nodes, so its messages take different routes.
                         self.books.topics.oracle.allow_any_order();
-                        NetworkCommand::ClusterDrain(deed == Deed::Withdraw)
+                        NetworkCommand::ClusterDrain(kind == ActionKind::Withdraw)
                     }
                     // Removing a bridge stops forwarding topics, which their oracle would count as loss.
                     None if !self.books.topics.listeners.is_empty() => return,
@@ -214,27 +214,28 @@ impl World {
         }
     }
 
-    fn operate(&mut self, host: usize, draw: &mut Draw, name: &str, what: What) {
+    fn operate(&mut self, host: usize, draw: &mut Draw, name: &str, what: Operation) {
         self.operators.operations += 1;
-        let told = Told { operation: self.operators.operations, queue: queue_name(host, name), what: what.clone() };
-        self.tell_operation(host, &told, None);
+        let recorded =
+            Recorded { operation: self.operators.operations, queue: queue_name(host, name), what: what.clone() };
+        self.record_operation(host, &recorded, None);
         let name = name.to_owned();
         // Half of the commands override the protection of in-doubt branches.
-        let by = draw.chance(50).then(insists);
+        let by = draw.chance(50).then(by_operator);
         let command = match what {
-            What::Purge => Command::QueuePurge { name, by },
-            What::Delete => Command::QueueDelete { name, force: draw.chance(85), by },
-            What::Move(to) => {
+            Operation::Purge => Command::QueuePurge { name, by },
+            Operation::Delete => Command::QueueDelete { name, force: draw.chance(85), by },
+            Operation::Move(to) => {
                 let limit = [1, 5, 30, 300, u64::MAX][draw.below(5)];
                 Command::QueueMove { from: name, to, limit }
             }
         };
-        self.command(draw, Asked { host, told: Some(told), decides: None, limits: None }, command);
+        self.command(draw, PendingCommand { host, recorded: Some(recorded), decides: None, limits: None }, command);
     }
 
     /// Commits or rolls back a random in-doubt branch. If there is none, schedules a retry.
-    fn decide(&mut self, act: Act, tries: u32, draw: &mut Draw) {
-        let host = act.host;
+    fn decide(&mut self, action: Action, tries: u32, draw: &mut Draw) {
+        let host = action.host;
         let all = Command::TxList { after: None, states: vec![TxState::Prepared], limit: 100 };
         let there = match self.ask(host, 0, all) {
             Some(Reply::Transactions(page)) => page.transactions,
@@ -243,9 +244,9 @@ impl World {
         let xids: Vec<_> = there.into_iter().filter_map(|branch| branch.view.xid).collect();
         if xids.is_empty() {
             if tries > 0 {
-                let (at_us, deed) = (self.now_us + LOOK_AGAIN_US, Deed::Decide(tries - 1));
-                self.operators.acts.push(Act { at_us, deed, ..act });
-                self.operators.acts.sort_by_key(|act| std::cmp::Reverse(act.at_us));
+                let (at_us, kind) = (self.now_us + RETRY_INTERVAL_US, ActionKind::Decide(tries - 1));
+                self.operators.actions.push(Action { at_us, kind, ..action });
+                self.operators.actions.sort_by_key(|action| std::cmp::Reverse(action.at_us));
             }
             return;
         }
@@ -253,28 +254,32 @@ impl World {
         let name = xid.to_string();
         self.books.put(self.book, &Event::Decide { xid: &name, commit, code: None });
         let verb = if commit { TxAct::Commit } else { TxAct::Rollback };
-        let asked = Asked { host, told: None, decides: Some((name, commit)), limits: None };
-        self.command(draw, asked, Command::TxDecide { xid, act: verb, by: insists() });
+        let asked = PendingCommand { host, recorded: None, decides: Some((name, commit)), limits: None };
+        self.command(draw, asked, Command::TxDecide { xid, act: verb, by: by_operator() });
     }
 
     fn limit(&mut self, host: usize, draw: &mut Draw, name: &str, limits: QueueLimits) {
-        let limiting = self.operators.limits((host, name.to_owned()));
+        let change = self.operators.limits((host, name.to_owned()));
         let command = Command::QueueChange { name: name.to_owned(), limits };
-        self.command(draw, Asked { host, told: None, decides: None, limits: Some(limiting) }, command);
+        self.command(draw, PendingCommand { host, recorded: None, decides: None, limits: Some(change) }, command);
         let lift_at = self.now_us + draw.range(50_000, 700_000);
         self.at(lift_at, Due::Lift(host));
     }
 
     /// Removes the limits of all queues of a broker, except those with a pending change.
     pub(super) fn lift(&mut self, host: usize) {
-        let life = self.hosts[host].life.as_ref();
-        if life.is_none_or(|life| life.paused || life.stopping.is_some()) {
+        let process = self.hosts[host].process.as_ref();
+        if process.is_none_or(|process| process.paused || process.stopping.is_some()) {
             return;
         }
         let mut draw = Draw::new(self.seed, 9_000 + self.asked);
-        for limiting in self.operators.to_lift(host) {
-            let command = Command::QueueChange { name: limiting.queue.1.clone(), limits: QueueLimits::default() };
-            self.command(&mut draw, Asked { host, told: None, decides: None, limits: Some(limiting) }, command);
+        for change in self.operators.to_lift(host) {
+            let command = Command::QueueChange { name: change.queue.1.clone(), limits: QueueLimits::default() };
+            self.command(
+                &mut draw,
+                PendingCommand { host, recorded: None, decides: None, limits: Some(change) },
+                command,
+            );
         }
     }
 
@@ -284,7 +289,7 @@ impl World {
     }
 
     /// Queues a command for one of a broker's shards. The reply may arrive in a later turn.
-    fn command(&mut self, draw: &mut Draw, asked: Asked, command: Command) {
+    fn command(&mut self, draw: &mut Draw, asked: PendingCommand, command: Command) {
         let host = asked.host;
         let shard = draw.below(usize::from(self.hosts[host].setup.shards)) as u16;
         // Shard 0 is the home of all branches.
@@ -293,9 +298,9 @@ impl World {
         let id = self.asked;
         self.note(|_| format!("operator asks {id}: {command:?}"));
         self.operators.asked.insert(id, asked);
-        if let Some(life) = &mut self.hosts[host].life {
+        if let Some(process) = &mut self.hosts[host].process {
             // The next turn passes the command after the clients' input, so it meets the work that this input starts.
-            life.commands.push((shard, id, command));
+            process.commands.push((shard, id, command));
         }
         self.want_turn(host, [1, 2, 3, 300][draw.below(4)]);
     }
@@ -304,15 +309,15 @@ impl World {
     pub(super) fn operator_answered(&mut self, id: u64, reply: &Reply) -> bool {
         let Some(asked) = self.operators.asked.remove(&id) else { return false };
         self.note(|_| format!("operator hears of {id}: {reply:?}"));
-        if let Some(told) = &asked.told {
+        if let Some(recorded) = &asked.recorded {
             match reply {
                 Reply::Purged { messages } | Reply::Moved { messages } | Reply::Deleted { messages } => {
-                    self.tell_operation(asked.host, told, Some(*messages));
+                    self.record_operation(asked.host, recorded, Some(*messages));
                 }
                 // Only an immediate refusal means that nothing was done. After a later one (the broker stopped, or the
                 // queue was deleted), the count is unknown.
                 Reply::Refused(_) if self.operators.asking.contains(&id) => {
-                    self.tell_operation(asked.host, told, Some(0));
+                    self.record_operation(asked.host, recorded, Some(0));
                 }
                 _ => {}
             }
@@ -328,22 +333,22 @@ impl World {
                 self.books.put(self.book, &Event::Decide { xid, commit: *commit, code });
             }
         }
-        if let Some(limiting) = &asked.limits {
+        if let Some(change) = &asked.limits {
             match reply {
-                Reply::Changed { .. } => self.operators.changed(limiting),
-                Reply::Refused(refusal) if refusal.code == "queue-not-found" => self.operators.not_there(limiting),
+                Reply::Changed { .. } => self.operators.changed(change),
+                Reply::Refused(refusal) if refusal.code == "queue-not-found" => self.operators.queue_not_found(change),
                 _ => {}
             }
         }
         true
     }
 
-    fn tell_operation(&mut self, host: usize, told: &Told, messages: Option<u64>) {
-        let (operation, queue) = (told.operation, told.queue.as_str());
-        match &told.what {
-            What::Purge => self.books.put(self.book, &Event::Purge { operation, queue, deletes: false, messages }),
-            What::Delete => self.books.put(self.book, &Event::Purge { operation, queue, deletes: true, messages }),
-            What::Move(target) => {
+    fn record_operation(&mut self, host: usize, recorded: &Recorded, messages: Option<u64>) {
+        let (operation, queue) = (recorded.operation, recorded.queue.as_str());
+        match &recorded.what {
+            Operation::Purge => self.books.put(self.book, &Event::Purge { operation, queue, deletes: false, messages }),
+            Operation::Delete => self.books.put(self.book, &Event::Purge { operation, queue, deletes: true, messages }),
+            Operation::Move(target) => {
                 let target = &queue_name(host, target);
                 self.books.put(self.book, &Event::Move { operation, queue, target, messages });
             }
@@ -357,8 +362,8 @@ mod tests {
 
     const DEAD_LETTERS: &str = "DLQ";
 
-    fn ask(operators: &mut Operators, id: u64, limiting: Limiting) {
-        operators.asked.insert(id, Asked { host: 0, told: None, decides: None, limits: Some(limiting) });
+    fn ask(operators: &mut Operators, id: u64, change: LimitChange) {
+        operators.asked.insert(id, PendingCommand { host: 0, recorded: None, decides: None, limits: Some(change) });
     }
 
     fn answer(operators: &mut Operators, id: u64) {
@@ -369,7 +374,7 @@ mod tests {
     /// On a stalled disk, the reply to a removal can arrive after new limits were requested. If it cleared those too,
     /// the dead-letter queue would stay limited forever.
     #[test]
-    fn limits_that_were_given_while_others_were_being_lifted_are_lifted_as_well() {
+    fn limits_set_during_a_pending_removal_are_removed_later() {
         let mut operators = Operators::default();
         let limits = operators.limits((0, DEAD_LETTERS.into()));
         ask(&mut operators, 1, limits);
@@ -392,14 +397,14 @@ mod tests {
     /// On a full disk, a queue's deletion may not be durable. Removing its limits then fails, and the next start
     /// recovers both the queue and its limits. Unless they are removed again, its producers wait forever.
     #[test]
-    fn limits_of_a_queue_that_is_not_there_are_lifted_if_the_next_start_may_find_it() {
+    fn limits_of_a_deleted_queue_are_removed_again_after_a_restart() {
         let mut operators = Operators::default();
         for host in [0, 1] {
             let queue = (host, DEAD_LETTERS.to_owned());
             let limits = operators.limits(queue);
             operators.changed(&limits);
             let lift = operators.to_lift(host);
-            operators.not_there(&lift[0]);
+            operators.queue_not_found(&lift[0]);
         }
         assert!(operators.are_done());
         operators.ended(0);
@@ -413,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_not_lifted_before_they_are_there() {
+    fn limits_are_not_removed_before_they_are_confirmed() {
         let mut operators = Operators::default();
         let limits = operators.limits((0, DEAD_LETTERS.into()));
         ask(&mut operators, 1, limits);

@@ -34,30 +34,30 @@ impl World {
     /// Delays most faults until messages leave some broker, because a transfer is too short to be hit by chance.
     /// Returns the fault when it is due, often redirected to that broker.
     pub(super) fn aim(&mut self, fault: Fault) -> Option<Fault> {
-        if self.topology.is_none() || fault.dice.is_multiple_of(5) || self.aim.attempts >= AIM_ATTEMPTS {
+        if self.topology.is_none() || fault.seed.is_multiple_of(5) || self.aim.attempts >= AIM_ATTEMPTS {
             return Some(fault);
         }
         self.aim.attempts += 1;
         let moving = self.hosts.iter().map(|host| {
-            let node = &host.life.as_ref()?.node;
+            let node = &host.process.as_ref()?.node;
             Some((0..host.setup.shards).map(|shard| node.shard(ShardId(shard)).totals().moving).sum())
         });
         let before = std::mem::replace(&mut self.aim.moving, moving.collect());
         let source = before.iter().zip(&self.aim.moving).position(|(before, now)| before.is_some() && now > before)?;
         self.aim.attempts = AIM_ATTEMPTS;
-        Some(if fault.dice.is_multiple_of(3) { fault } else { Fault { host: source, ..fault } })
+        Some(if fault.seed.is_multiple_of(3) { fault } else { Fault { host: source, ..fault } })
     }
 
     /// Connects a broker to another, or reports the failure in its next turn.
     pub(super) fn dial(&mut self, host: usize, shard: ShardId, token: u64, address: &HostPort) {
         let is_reachable = |peer: &usize| {
-            let listens = self.hosts[*peer].life.as_ref().is_some_and(|life| life.stopping.is_none());
+            let listens = self.hosts[*peer].process.as_ref().is_some_and(|process| process.stopping.is_none());
             let have_joined = [host, *peer].iter().all(|end| self.hosts[*end].setup.joins_at_us <= self.now_us);
             listens && have_joined && !self.partitions.isolated && !self.partitions.pairs.contains(&(host, *peer))
         };
         let Some(peer) = (0..self.hosts.len()).find(|peer| address_of(*peer) == *address).filter(is_reachable) else {
-            if let Some(life) = &mut self.hosts[host].life {
-                life.shell_inputs.push((shard, Input::ConnectFailed { token, error: "connection refused".into() }));
+            if let Some(process) = &mut self.hosts[host].process {
+                process.shell_inputs.push((shard, Input::ConnectFailed { token, error: "connection refused".into() }));
             }
             return self.want_turn(host, 200);
         };
@@ -66,7 +66,7 @@ impl World {
             ((host, shard.0, self.hosts[host].starts), (peer, peer_shard, self.hosts[peer].starts));
         for stream in self.net.open_between(token, dialer, listener) {
             let host = self.net.get(stream).host;
-            self.hosts[host].life.iter_mut().for_each(|life| life.ready.push(stream));
+            self.hosts[host].process.iter_mut().for_each(|process| process.ready.push(stream));
             self.want_turn(host, 100);
         }
     }
@@ -120,7 +120,7 @@ impl World {
     /// Wakes the sender of a stream after the broker has read from it.
     pub(super) fn wake_sender(&mut self, stream: usize) {
         match self.net.get(stream).remote {
-            Remote::Client(client) => self.alarm_now(client),
+            Remote::Client(client) => self.wake_client(client),
             Remote::Broker { twin, .. } => self.resume_writing(twin),
         }
     }
@@ -130,8 +130,8 @@ impl World {
         let (host, shard) = (self.net.get(stream).host, self.net.get(stream).shard);
         if self.hosts[host].is_running() {
             self.write(host, ShardId(shard), stream);
-        } else if let Some(life) = &mut self.hosts[host].life {
-            life.unwritten.push(stream);
+        } else if let Some(process) = &mut self.hosts[host].process {
+            process.unwritten.push(stream);
         }
     }
 }

@@ -13,7 +13,7 @@ use packhorse_history::{Counters, Event};
 use packhorse_model::ShardId;
 
 /// Virtual time within which each phase must finish.
-const PATIENCE_US: u64 = 60_000_000;
+const TIMEOUT_US: u64 = 60_000_000;
 
 /// The stage that a run has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,15 +41,15 @@ impl World {
     }
 
     /// The periodic check: verifies the bounds, and enters the next phase if the current one is finished.
-    pub(super) fn look(&mut self) {
+    pub(super) fn periodic_check(&mut self) {
         self.measure();
         self.check_ceilings();
         if self.phase == Phase::Script {
             return;
         }
-        let timeout_us = PATIENCE_US + crate::judgment::bounce_hold_us(&self.books);
+        let timeout_us = TIMEOUT_US + crate::judgment::bounce_hold_us(&self.books);
         if self.now_us > self.phase_since + timeout_us {
-            let left = self.left();
+            let left = self.describe_state();
             let what =
                 format!("phase {:?} did not come to its end within {} s: {left}", self.phase, timeout_us / 1_000_000);
             self.breaches.push(Breach::new("liveness", what));
@@ -63,14 +63,14 @@ impl World {
         let phase = self.phase;
         match phase {
             Phase::Work => {
-                let healed = self.faults.is_empty() && self.spells.iter().all(|spell| spell.over);
+                let healed = self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
                 let up = self.hosts.iter().all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
-                if healed && up && self.operators.acts.is_empty() && !self.operators.are_done() {
+                if healed && up && self.operators.actions.is_empty() && !self.operators.are_done() {
                     self.lift_all();
                 }
                 let done = self.operators.are_done() && self.people.iter().all(|person| person.is_done());
                 if healed && up && done {
-                    if self.encore() {
+                    if self.start_extra_round() {
                         self.enter(Phase::Work);
                     } else {
                         self.dismiss();
@@ -81,14 +81,14 @@ impl World {
             Phase::Leaving if !self.may_expire() && self.comes_to_rest() => {
                 self.count(true);
                 self.books.put(self.book, &Event::Survey { start: true });
-                self.send_in(Use::Survey);
+                self.add_final_consumers(Use::Survey);
                 self.enter(Phase::Survey);
             }
             Phase::Survey if self.is_quiet() => {
                 self.books.put(self.book, &Event::Survey { start: false });
                 self.count(true);
                 self.partitions.isolated = false;
-                self.send_in(Use::Consume);
+                self.add_final_consumers(Use::Consume);
                 self.resume_subscriptions();
                 self.enter(Phase::Draining);
             }
@@ -99,7 +99,7 @@ impl World {
             Phase::Closing if self.comes_to_rest() && !self.awaits_lane_timers() => {
                 self.count(true);
                 self.drained();
-                self.idle();
+                self.record_idle_gauges();
                 self.enter(Phase::Done);
             }
             _ => {}
@@ -112,13 +112,13 @@ impl World {
             let person = &mut self.people[client];
             if person.stage == Stage::Working {
                 person.dismiss();
-                self.alarm_now(client);
+                self.wake_client(client);
             }
         }
     }
 
     /// Adds one well-behaved client per queue, which only surveys or drains it.
-    fn send_in(&mut self, purpose: Use) {
+    fn add_final_consumers(&mut self, purpose: Use) {
         for host in 0..self.hosts.len() {
             let mut queues = self.hosts[host].setup.queues.clone();
             // Linked brokers must bring everything that is left to the last one.
@@ -132,8 +132,8 @@ impl World {
                 let of_dead_letters = name == "DLQ" && purpose == Use::Consume;
                 let purpose = if of_dead_letters { Use::DeadLetters } else { purpose };
                 let ins = vec![In::new(Queue::new(host, &name), purpose, manner)];
-                let dice = Draw::new(self.seed, 5_000 + self.people.len() as u64);
-                let mut consumer = Consumer::new(ins, purpose, dice, u64::MAX >> 2);
+                let random = Draw::new(self.seed, 5_000 + self.people.len() as u64);
+                let mut consumer = Consumer::new(ins, purpose, random, u64::MAX >> 2);
                 consumer.calm = true;
                 let at = self.now_us + 1_000;
                 self.join(host, Role::Consume(consumer), at);
@@ -155,9 +155,9 @@ impl World {
         self.hosts[host].catch_up(self.now_us);
         let now = self.hosts[host].now(self.now_us);
         let mut effects = Vec::new();
-        let life = self.hosts[host].life.as_mut().filter(|life| !life.paused)?;
-        life.node.turn([(ShardId(shard), Input::Admin { id, command })], now, &mut effects);
-        self.obey(host, &mut effects);
+        let process = self.hosts[host].process.as_mut().filter(|process| !process.paused)?;
+        process.node.turn([(ShardId(shard), Input::Admin { id, command })], now, &mut effects);
+        self.apply_effects(host, &mut effects);
         self.advance(host);
         let at = self.replies.iter().position(|(of, _)| *of == id)?;
         Some(self.replies.swap_remove(at).1)
@@ -213,14 +213,14 @@ impl World {
         }
         (0..self.hosts.len()).all(|host| {
             let reports = self.reports(host);
-            let quiet = self.hosts[host].life.as_ref().is_some_and(|life| life.sim.quiet());
-            let nobody = |report: &ShardReport| {
+            let quiet = self.hosts[host].process.as_ref().is_some_and(|process| process.sim.quiet());
+            let is_idle = |report: &ShardReport| {
                 let totals = &report.totals;
                 // A message that waits for space in the dead-letter queue would be invisible to the survey.
-                let on_its_way = totals.staged + totals.scheduled + totals.acquired + totals.moving + totals.removing;
-                report.connections == 0 && on_its_way == 0
+                let in_progress = totals.staged + totals.scheduled + totals.acquired + totals.moving + totals.removing;
+                report.connections == 0 && in_progress == 0
             };
-            quiet && reports.iter().all(nobody)
+            quiet && reports.iter().all(is_idle)
         })
     }
 
@@ -247,16 +247,16 @@ impl World {
             for name in self.queue_names(host).into_iter().filter(|name| !name.starts_with(SHARED_PREFIX)) {
                 let at = self.books.stamp();
                 let Some(report) = self.queue(host, &name) else { continue };
-                let told = |number: u64| i64::try_from(number).ok();
+                let signed = |number: u64| i64::try_from(number).ok();
                 let counters = Counters {
                     quiet,
-                    depth: told(report.counters.depth),
-                    ready: told(report.counters.ready),
-                    acquired: told(report.counters.acquired),
-                    enqueued: told(report.counters.enqueued_total),
-                    acknowledged: told(report.counters.acknowledged_total),
+                    depth: signed(report.counters.depth),
+                    ready: signed(report.counters.ready),
+                    acquired: signed(report.counters.acquired),
+                    enqueued: signed(report.counters.enqueued_total),
+                    acknowledged: signed(report.counters.acknowledged_total),
                     // Expired messages go to the same queue here, so the checker would take them for dead letters.
-                    dead_lettered: told(report.counters.dead_lettered_total)
+                    dead_lettered: signed(report.counters.dead_lettered_total)
                         .filter(|_| report.counters.expired_total == 0),
                 };
                 // No client sends to the dead-letter queue, so the checker cannot predict its counters.
@@ -305,15 +305,15 @@ impl World {
                 continue;
             }
             let memory: u64 = self.reports(host).iter().map(|report| report.memory_bytes).sum();
-            let most = self.hosts[host].memory_most();
+            let most = self.hosts[host].max_memory_bytes();
             self.gauge("memory", host, memory, most);
             let connections = self.people.iter().filter(|person| person.host == host || person.roams()).count() as u64
                 + if self.is_linked() { self.hosts.len() as u64 } else { 0 };
-            let life = self.hosts[host].starts;
+            let generation = self.hosts[host].starts;
             let (mut open, mut longest) = (0, 0);
             for stream in 0..self.net.count() {
                 let one = self.net.get(stream);
-                if one.host == host && one.life == life && one.accepted && !one.forgotten {
+                if one.host == host && one.generation == generation && one.accepted && !one.forgotten {
                     open += 1;
                     longest = longest.max(self.hosts[host].output_bytes(ShardId(one.shard), stream as u64));
                 }
@@ -321,13 +321,13 @@ impl World {
             // A client may have three connections: its new one, an old one, and one whose loss the broker has not
             // noticed.
             self.gauge("handles", host, open, connections * 3 + 8);
-            let most = self.hosts[host].output_most();
+            let most = self.hosts[host].max_output_bytes();
             self.gauge("output", host, longest, most);
         }
     }
 
     /// Records the resources that the brokers still hold after all clients have left and all messages are consumed.
-    fn idle(&mut self) {
+    fn record_idle_gauges(&mut self) {
         for host in 0..self.hosts.len() {
             let (mut links, mut memory, mut damaged) = (0, 0, 0);
             for report in self.reports(host) {
@@ -348,7 +348,7 @@ impl World {
     }
 
     /// Describes the brokers, clients and faults of a stuck run in one line.
-    pub(super) fn left(&mut self) -> String {
+    pub(super) fn describe_state(&mut self) -> String {
         let mut parts = Vec::new();
         for host in 0..self.hosts.len() {
             let up = self.hosts[host].is_running();
@@ -379,9 +379,9 @@ impl World {
             parts.push(format!("client {number} {}", person.state()));
         }
         let busy = self.people.iter().filter(|person| !person.is_done()).count();
-        let spells = self.spells.iter().filter(|spell| !spell.over).count();
+        let active_faults = self.active_faults.iter().filter(|active| !active.over).count();
         parts.push(format!(
-            "{there} clients are there, {busy} of them are not done, {} faults are to come, {spells} last",
+            "{there} clients are there, {busy} of them are not done, {} faults are to come, {active_faults} last",
             self.faults.len()
         ));
         parts.join(" | ")

@@ -26,7 +26,7 @@ pub(super) enum End {
 impl World {
     /// Records which broker owns each unshared queue, so that the checker can tell brokers apart from the first event
     /// on.
-    pub(super) fn tell_whose_queues(&mut self) {
+    pub(super) fn record_queue_owners(&mut self) {
         for (number, host) in self.hosts.iter().enumerate() {
             for queue in host
                 .setup
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    fn tell_change(&mut self, host: usize, change: BrokerChange) {
+    fn record_change(&mut self, host: usize, change: BrokerChange) {
         self.books.put(self.book, &Event::Node { broker: &self.hosts[host].name, change });
     }
 
@@ -51,8 +51,8 @@ impl World {
         if !self.hosts[host].is_up() {
             return false;
         }
-        self.tell_change(host, BrokerChange::Kill);
-        self.gone(host, end);
+        self.record_change(host, BrokerChange::Kill);
+        self.terminate(host, end);
         self.hosts[host].with_disk(damage);
         let wait = self.draw.range(2_000, 80_000);
         self.start_in(host, wait);
@@ -70,19 +70,19 @@ impl World {
 
     /// Handles a broker's exit after a store failure. That is a breach unless a disk fault explains it.
     pub(super) fn exit_failed(&mut self, host: usize, what: &str) {
-        self.tell_change(host, BrokerChange::Exit(Some(70)));
+        self.record_change(host, BrokerChange::Exit(Some(70)));
         self.exits.push(70);
-        self.look_for_struck(host);
-        if !self.disk_is_ill(host) {
+        self.collect_disk_faults(host);
+        if !self.has_disk_fault(host) {
             let name = &self.hosts[host].name;
             self.breaches.push(Breach::new("exit", format!("{name} ended with 70 and no disk failed: {what}")));
         }
-        self.gone(host, End::Process(CrashMode::Kill));
+        self.terminate(host, End::Process(CrashMode::Kill));
         let wait = self.draw.range(2_000, 80_000);
         self.start_in(host, wait);
     }
 
-    fn gone(&mut self, host: usize, end: End) {
+    fn terminate(&mut self, host: usize, end: End) {
         let seed = self.draw.number();
         let (mode, power) = match end {
             End::Process(mode) => (mode, false),
@@ -95,13 +95,13 @@ impl World {
 
     /// Drops all streams of a process that has ended. After a power loss, the peers are not notified yet.
     fn close_streams(&mut self, host: usize, power: bool) {
-        let life = self.hosts[host].starts;
+        let generation = self.hosts[host].starts;
         for stream in 0..self.net.count() {
             let one = self.net.get_mut(stream);
-            if one.host != host || one.life != life || one.forgotten {
+            if one.host != host || one.generation != generation || one.forgotten {
                 continue;
             }
-            one.ghost = power;
+            one.awaits_reset = power;
             if !power {
                 let at = self.net.end(self.now_us, stream, Way::ToClient);
                 self.arm_net(at, stream, Way::ToClient);
@@ -133,7 +133,7 @@ impl World {
         // The machine has power again, and resets the connections that it had before.
         for stream in 0..self.net.count() {
             let one = self.net.get_mut(stream);
-            if one.host == host && std::mem::take(&mut one.ghost) {
+            if one.host == host && std::mem::take(&mut one.awaits_reset) {
                 let at = self.net.end(self.now_us, stream, Way::ToClient);
                 self.arm_net(at, stream, Way::ToClient);
             }
@@ -141,21 +141,21 @@ impl World {
         match self.hosts[host].start(self.now_us) {
             Ok(()) => {
                 self.hosts[host].with_disk(SimDisk::crash_never);
-                self.look_for_struck(host);
-                self.tell_change(host, BrokerChange::Start);
-                self.healthy(host);
+                self.collect_disk_faults(host);
+                self.record_change(host, BrokerChange::Start);
+                self.clear_disk_faults(host);
                 self.advance(host);
                 self.want_turn(host, 1);
             }
             Err(error) => {
-                self.look_for_struck(host);
+                self.collect_disk_faults(host);
                 self.refused(host, &error);
             }
         }
     }
 
     /// Restores the bits that were flipped in confirmed blocks. Returns false if none of them still exists.
-    fn brought_back(&mut self, host: usize) -> bool {
+    fn restore_flipped_bits(&mut self, host: usize) -> bool {
         let flipped = std::mem::take(&mut self.hosts[host].flipped);
         self.hosts[host].with_disk(|disk| flipped.into_iter().filter(|one| one.undo(disk)).count() > 0)
     }
@@ -167,17 +167,17 @@ impl World {
             // The disk reached a crash point during recovery.
             let drawn = [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096), CrashMode::Torn(usize::MAX)]
                 [(seed % 4) as usize];
-            let mode = match self.hosts[host].seam.take_then() {
+            let mode = match self.hosts[host].seam.take_disk_termination() {
                 Some(Death::Kill) => CrashMode::Kill,
                 Some(Death::Power(mode)) => mode,
                 None => drawn,
             };
             let disk = self.hosts[host].disk.take().expect("it was refused");
             self.hosts[host].disk = Some(disk.crash(mode, seed));
-        } else if error.exit_code() == 65 && self.brought_back(host) {
+        } else if error.exit_code() == 65 && self.restore_flipped_bits(host) {
             // A confirmed block is corrupt, and the operator has restored the file.
             self.hit(Kind::FlipHeader);
-        } else if !(self.disk_is_ill(host) && error.exit_code() == 70) {
+        } else if !(self.has_disk_fault(host) && error.exit_code() == 70) {
             let name = &self.hosts[host].name;
             let what = format!("{name} does not start ({}), and its disk is no reason: {error}", error.exit_code());
             self.breaches.push(Breach::new("start", what));
@@ -196,9 +196,9 @@ impl World {
     }
 
     /// Arms a power loss at a random disk operation of the next start.
-    pub(super) fn power_in_recovery(&mut self, host: usize, dice: u64) {
-        let when = [When::Before, When::During, When::After][(dice % 3) as usize];
-        self.hosts[host].with_disk(|disk| disk.crash_at(1 + dice / 3 % 60, when));
+    pub(super) fn power_in_recovery(&mut self, host: usize, random: u64) {
+        let when = [When::Before, When::During, When::After][(random % 3) as usize];
+        self.hosts[host].with_disk(|disk| disk.crash_at(1 + random / 3 % 60, when));
     }
 
     /// Requests a graceful shutdown of a broker.
@@ -210,36 +210,36 @@ impl World {
         self.hosts[host].catch_up(self.now_us);
         let now = self.hosts[host].now(self.now_us);
         let mut effects = Vec::new();
-        let Some(life) = self.hosts[host].life.as_mut() else { return };
+        let Some(process) = self.hosts[host].process.as_mut() else { return };
         let inputs = shards.into_iter().map(|shard| {
-            life.stopping.get_or_insert(0);
+            process.stopping.get_or_insert(0);
             (ShardId(shard), Input::Stop)
         });
-        life.node.turn(inputs, now, &mut effects);
-        self.obey(host, &mut effects);
+        process.node.turn(inputs, now, &mut effects);
+        self.apply_effects(host, &mut effects);
         self.advance(host);
     }
 
     /// Records that one shard has stopped.
     pub(super) fn stopped(&mut self, host: usize) {
         let shards = self.hosts[host].setup.shards;
-        let Some(life) = &mut self.hosts[host].life else { return };
-        let said = life.stopping.unwrap_or(0) + 1;
-        life.stopping = Some(said);
-        if said == shards {
-            self.at(self.now_us, Due::Heal(super::trouble::STOPPED + host));
+        let Some(process) = &mut self.hosts[host].process else { return };
+        let stopped = process.stopping.unwrap_or(0) + 1;
+        process.stopping = Some(stopped);
+        if stopped == shards {
+            self.at(self.now_us, Due::EndFault(super::faults::STOPPED + host));
         }
     }
 
     /// Completes a graceful shutdown if all shards have stopped, and schedules the restart.
     pub(super) fn all_stopped(&mut self, host: usize) {
         let shards = self.hosts[host].setup.shards;
-        if self.hosts[host].life.as_ref().is_none_or(|life| life.stopping != Some(shards)) {
+        if self.hosts[host].process.as_ref().is_none_or(|process| process.stopping != Some(shards)) {
             return;
         }
         let closed_us = self.hosts[host].stop();
         self.operators.ended(host);
-        self.tell_change(host, BrokerChange::Exit(Some(0)));
+        self.record_change(host, BrokerChange::Exit(Some(0)));
         self.exits.push(0);
         self.close_streams(host, false);
         let wait = self.draw.range(1_000, 60_000);

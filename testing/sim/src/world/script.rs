@@ -19,7 +19,7 @@ use crate::host::{Host, Setup};
 use crate::matching::{Matching, Terms};
 use crate::message::Shape;
 use crate::net::Way;
-use crate::plan::{Cast, Plan, Settings};
+use crate::plan::{Plan, PlannedClient, Settings};
 use crate::seam::{Death, Kind, Point};
 use crate::times::{Times, Timing};
 use crate::verdict::Verdict;
@@ -37,7 +37,7 @@ use packhorse_store::Store;
 const KILLED: End = End::Process(CrashMode::Kill);
 
 /// Virtual time after which a script's wait fails.
-const PATIENCE_US: u64 = 60_000_000;
+const TIMEOUT_US: u64 = 60_000_000;
 
 /// How long the world must stay idle before it counts as being at rest.
 const REST_US: u64 = 3_000;
@@ -66,7 +66,7 @@ pub struct Script {
     /// The selected broker, to which operations apply.
     host: usize,
     shards: u16,
-    dice: Draw,
+    random: Draw,
     dead_letters: Queue,
     /// The replies that the script's transaction managers have received.
     log: branches::Log,
@@ -94,16 +94,16 @@ impl Script {
             hosts,
             topology: None,
             topics: Default::default(),
-            cast: Vec::<Cast>::new(),
+            clients: Vec::<PlannedClient>::new(),
             faults: Vec::new(),
             reserve: Vec::new(),
-            acts: Vec::new(),
+            actions: Vec::new(),
         };
         let mut world = World::of(&settings, plan);
         world.phase = Phase::Script;
-        let dice = Draw::new(seed, 6);
+        let random = Draw::new(seed, 6);
         let (dead_letters, log) = (Queue::new(0, "DLQ"), branches::Log::default());
-        let mut script = Script { world, host: 0, shards, dice, dead_letters, log, operations: 0 };
+        let mut script = Script { world, host: 0, shards, random, dead_letters, log, operations: 0 };
         script.until("all brokers run", |script| script.world.hosts.iter().all(Host::is_running));
         script
     }
@@ -118,27 +118,27 @@ impl Script {
 
     /// Processes the next event.
     pub fn step(&mut self) {
-        if !self.world.step_on() {
-            self.give_up("nothing happens any more");
+        if !self.world.next_event() {
+            self.fail("nothing happens any more");
         }
         for index in 0..self.world.hosts.len() {
             let host = &mut self.world.hosts[index];
             if host.is_up() && host.with_disk(|disk| disk.crashed()) {
-                let death = host.seam.take_then().expect("the power goes because somebody said how");
+                let death = host.seam.take_disk_termination().expect("the power goes because somebody said how");
                 self.world.die(index, death);
             }
         }
     }
 
-    /// Runs the world until `so` returns true. `what` describes the condition in the panic message.
+    /// Runs the world until `condition` returns true. `what` describes the condition in the panic message.
     ///
     /// # Panics
     /// If the condition does not hold within a minute of virtual time.
-    pub fn until(&mut self, what: &str, mut so: impl FnMut(&mut Script) -> bool) {
+    pub fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Script) -> bool) {
         let since = self.world.now_us;
-        while !so(self) {
-            if self.world.now_us > since + PATIENCE_US {
-                self.give_up(what);
+        while !condition(self) {
+            if self.world.now_us > since + TIMEOUT_US {
+                self.fail(what);
             }
             self.step();
         }
@@ -157,7 +157,7 @@ impl Script {
     pub fn rest(&mut self) {
         let mut since: Option<(u64, u64)> = None;
         self.until("nothing is under way", |script| {
-            let Some(staged) = script.still() else {
+            let Some(staged) = script.staged_if_idle() else {
                 since = None;
                 return false;
             };
@@ -172,9 +172,9 @@ impl Script {
     }
 
     /// Returns the number of staged messages if the world appears idle, and `None` otherwise.
-    fn still(&mut self) -> Option<u64> {
+    fn staged_if_idle(&mut self) -> Option<u64> {
         let World { hosts, people, net, .. } = &self.world;
-        let lives = hosts.iter().map(|host| host.life.as_ref()).collect::<Option<Vec<_>>>()?;
+        let processes = hosts.iter().map(|host| host.process.as_ref()).collect::<Option<Vec<_>>>()?;
         let idle = |stream: usize| {
             let one = net.get(stream);
             let ways = [(Way::ToBroker, one.forgotten), (Way::ToClient, one.left)];
@@ -183,18 +183,19 @@ impl Script {
         let answered = people.iter().all(|person| match (&person.role, person.stage) {
             (_, Stage::Gone) => true,
             (Role::Script(scripted), _) => {
-                let said = person.is_connected() && !person.has_output();
-                said && scripted.is_answered()
+                let flushed = person.is_connected() && !person.has_output();
+                flushed && scripted.is_answered()
             }
             _ => false,
         });
-        let quiet = lives.iter().all(|life| !life.paused && life.ready.is_empty() && life.sim.quiet());
-        let shards = lives.iter().flat_map(|life| (0..self.shards).map(|shard| life.node.shard(ShardId(shard))));
+        let quiet = processes.iter().all(|process| !process.paused && process.ready.is_empty() && process.sim.quiet());
+        let shards =
+            processes.iter().flat_map(|process| (0..self.shards).map(|shard| process.node.shard(ShardId(shard))));
         (quiet && answered && (0..net.count()).all(idle)).then(|| shards.map(|shard| shard.totals().staged).sum())
     }
 
-    fn give_up(&mut self, what: &str) -> ! {
-        let left = self.world.left();
+    fn fail(&mut self, what: &str) -> ! {
+        let left = self.world.describe_state();
         let notes = self.world.notes.iter().flatten().rev().take(12);
         let notes: Vec<String> = notes.map(|(at, note)| format!("{at} {note}")).collect();
         let (seed, shards) = (self.world.seed, self.shards);
@@ -343,7 +344,7 @@ impl Script {
         if let Role::Script(scripted) = &mut self.world.people[who.0].role {
             scripted.orders.push_back(order);
         }
-        self.world.alarm_now(who.0);
+        self.world.wake_client(who.0);
     }
 
     // ---- client observations ----
@@ -416,8 +417,8 @@ impl Script {
     /// # Panics
     /// If the broker is down or has no such table.
     pub fn table_size(&self, name: &str) -> usize {
-        let life = self.world.hosts[self.host].life.as_ref().expect("the broker runs");
-        let tables = (0..self.shards).flat_map(|shard| life.node.shard(ShardId(shard)).table_sizes());
+        let process = self.world.hosts[self.host].process.as_ref().expect("the broker runs");
+        let tables = (0..self.shards).flat_map(|shard| process.node.shard(ShardId(shard)).table_sizes());
         let sizes = tables.filter(|(table, _)| *table == name).map(|(_, size)| size);
         sizes.reduce(|sum, size| sum + size).expect("the table exists")
     }
@@ -437,8 +438,8 @@ impl Script {
 
     /// Returns the number of the last block that the store has reported as durable.
     pub fn durable_block(&self) -> u64 {
-        let life = self.world.hosts[self.host].life.as_ref().expect("the broker runs");
-        life.node.shard(ShardId(0)).store().status().durable_block
+        let process = self.world.hosts[self.host].process.as_ref().expect("the broker runs");
+        process.node.shard(ShardId(0)).store().status().durable_block
     }
 
     /// Returns the number of segments that compaction has emptied, across restarts.
@@ -462,7 +463,7 @@ impl Script {
     /// Terminates the process at the `n`-th disk operation from now on that matches `fits`.
     pub fn arm_disk(&mut self, fits: fn(&DiskOp) -> bool, n: u64, when: When, death: Death) {
         let host = &mut self.world.hosts[self.host];
-        host.seam.at_the_disk(death);
+        host.seam.on_disk_crash(death);
         host.with_disk(|disk| disk.crash_on(fits, n, when));
     }
 
@@ -499,31 +500,31 @@ impl Script {
     /// Terminates the next start at its `n`-th disk operation. The process must be down.
     pub fn kill_start(&mut self, n: u64, when: When, death: Death) {
         let host = &mut self.world.hosts[self.host];
-        host.seam.at_the_disk(death);
+        host.seam.on_disk_crash(death);
         host.with_disk(|disk| disk.crash_at(n, when));
     }
 
     /// Corrupts a sector of a block above `durable`, the last block reported as durable. Returns false if there is no
     /// such block. The process must be down.
     pub fn flip_tail(&mut self, durable: u64) -> bool {
-        let Script { world, dice, .. } = self;
+        let Script { world, random, .. } = self;
         world.hosts[self.host].with_disk(damage::forget_flushes);
-        world.hosts[self.host].with_disk(|disk| damage::flip_tail(disk, durable, false, dice)).is_some()
+        world.hosts[self.host].with_disk(|disk| damage::flip_tail(disk, durable, false, random)).is_some()
     }
 
     /// Zeroes the end of the last block, like a torn write. Returns false if that block is not above `durable`. The
     /// process must be down.
     pub fn tear_tail(&mut self, durable: u64) -> bool {
-        let Script { world, dice, .. } = self;
+        let Script { world, random, .. } = self;
         world.hosts[self.host].with_disk(damage::forget_flushes);
-        world.hosts[self.host].with_disk(|disk| damage::tear_tail(disk, durable, dice))
+        world.hosts[self.host].with_disk(|disk| damage::tear_tail(disk, durable, random))
     }
 
     /// Kills the process and flips a bit in a stored message body. Returns the message's producer and sequence number.
     pub fn flip_body(&mut self) -> Option<(u32, u64)> {
-        let dice = &mut self.dice;
+        let random = &mut self.random;
         let mut flipped = None;
-        self.world.end(self.host, KILLED, |disk| flipped = damage::flip_body(disk, dice));
+        self.world.end(self.host, KILLED, |disk| flipped = damage::flip_body(disk, random));
         let message = flipped?;
         self.world.books.put(self.world.book, &Event::Damaged { message });
         Some((message.producer, message.sequence))
@@ -533,11 +534,11 @@ impl Script {
     /// start has been refused for it, the simulated operator restores the file. Returns false if there is no such
     /// block.
     pub fn flip_header(&mut self) -> bool {
-        let dice = &mut self.dice;
+        let random = &mut self.random;
         let mut flipped = None;
         self.world.end(self.host, KILLED, |disk| {
             let proven = damage::proven(&damage::blocks(disk));
-            flipped = damage::flip_header(disk, proven, dice);
+            flipped = damage::flip_header(disk, proven, random);
         });
         self.world.hosts[self.host].flipped.extend(flipped);
         flipped.is_some()
@@ -545,8 +546,8 @@ impl Script {
 
     /// Suspends the process. Its input accumulates.
     pub fn freeze(&mut self) {
-        if let Some(life) = &mut self.world.hosts[self.host].life {
-            life.paused = true;
+        if let Some(process) = &mut self.world.hosts[self.host].process {
+            process.paused = true;
         }
     }
 
@@ -556,12 +557,12 @@ impl Script {
         self.world.at(soon, Due::Nothing);
         self.until("what was said arrives", |script| {
             let World { people, net, now_us, .. } = &script.world;
-            let said = people.iter().all(|person| !person.has_output());
-            *now_us >= soon && said && (0..net.count()).all(|stream| net.is_idle(stream, Way::ToBroker))
+            let flushed = people.iter().all(|person| !person.has_output());
+            *now_us >= soon && flushed && (0..net.count()).all(|stream| net.is_idle(stream, Way::ToBroker))
         });
-        if let Some(life) = &mut self.world.hosts[self.host].life {
-            for at in (1..life.ready.len()).rev() {
-                life.ready.swap(at, self.dice.below(at + 1));
+        if let Some(process) = &mut self.world.hosts[self.host].process {
+            for at in (1..process.ready.len()).rev() {
+                process.ready.swap(at, self.random.below(at + 1));
             }
         }
         self.world.wake(self.host);
@@ -569,13 +570,13 @@ impl Script {
 
     /// Returns a number from `low` to `high` inclusive, derived from the seed.
     pub fn draw(&mut self, low: u64, high: u64) -> u64 {
-        self.dice.range(low, high)
+        self.random.range(low, high)
     }
 
     /// Shuffles a list in an order derived from the seed.
     pub fn shuffle<T>(&mut self, list: &mut [T]) {
         for at in (1..list.len()).rev() {
-            list.swap(at, self.dice.below(at + 1));
+            list.swap(at, self.random.below(at + 1));
         }
     }
 

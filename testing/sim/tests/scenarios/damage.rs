@@ -4,22 +4,22 @@ use crate::{Q, filled, numbers, restarted, worlds};
 use packhorse_sim::{BatchKind, Death, Point, Shape};
 
 #[test]
-fn fs_63_a_torn_or_flipped_last_block_that_nobody_was_told_of_is_cut_off() {
+fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
     let hits = std::cell::Cell::new(0);
     worlds(6_300, 10, |script| {
         let who = script.client();
         let sender = script.producer(who, Q);
         script.send(sender, 20);
         script.rest();
-        let told = script.durable_block();
+        let durable = script.durable_block();
         let point = [Point::AfterSync, Point::DuringSync][script.draw(0, 1) as usize];
         script.arm(BatchKind::Enqueue, point, 1, Death::Kill);
         let size = [100, 5_000, 60_000][script.draw(0, 2) as usize];
         script.send_shaped(sender, Shape { size, ..Shape::default() });
         script.until("the broker ends", |s| !s.is_armed());
         // Simulate a bad sector or a torn write.
-        let hit = if script.draw(0, 1) == 0 { script.flip_tail(told) } else { script.tear_tail(told) };
-        assert!(hit, "there is a block above {told}");
+        let hit = if script.draw(0, 1) == 0 { script.flip_tail(durable) } else { script.tear_tail(durable) };
+        assert!(hit, "there is a block above {durable}");
         script.until("the broker runs", |s| s.is_running());
         assert_eq!(script.confirmed(sender).len(), 20);
         let all = script.drain(Q);

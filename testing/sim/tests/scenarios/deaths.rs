@@ -1,17 +1,17 @@
 //! Terminates the broker at exact points: around the flush of an enqueue, an acknowledgement or a move, and at each
 //! disk operation of a checkpoint. Also covers poison messages and a single disk error.
 
-use crate::{FAILED, Q, decide, filled, is_kept, numbers, places, restarted, worlds};
+use crate::{FAILED, Q, crash_points, decide, filled, is_kept, numbers, restarted, worlds};
 use packhorse_client_core::Verdict;
 use packhorse_journal::sim::{Effect, Verb, When};
 use packhorse_journal::{DiskOp, FileName};
 use packhorse_sim::{BatchKind, Death, Script, Shape};
 
 #[test]
-fn fs_47_what_was_not_confirmed_may_be_absent_and_is_never_half_there() {
+fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
     let sizes = [60, 900, 6_000, 100_000, 1_200_000];
     let mut torn = [0; 2];
-    for (number, (point, death)) in places().enumerate() {
+    for (number, (point, death)) in crash_points().enumerate() {
         let kept = std::cell::Cell::new(0);
         let runs = if is_kept(point, death).is_none() { 6 } else { 2 };
         worlds(4_700 + 10 * number as u64, runs, |script| {
@@ -23,7 +23,7 @@ fn fs_47_what_was_not_confirmed_may_be_absent_and_is_never_half_there() {
             let size = sizes[script.draw(0, sizes.len() as u64 - 1) as usize];
             script.send_shaped(sender, Shape { size, ..Shape::default() });
             restarted(script);
-            assert_eq!(script.confirmed(sender), [0, 1], "{point:?} {death:?}: nobody was told");
+            assert_eq!(script.confirmed(sender), [0, 1], "{point:?} {death:?}: the third message was not confirmed");
             let got = script.drain(Q);
             assert!(got.iter().all(|got| got.whole && got.deliveries == 0), "{point:?} {death:?}: {got:?}");
             let there = got.len() == 3;
@@ -60,8 +60,8 @@ fn fs_48_a_hundred_in_flight_come_back_in_order_and_flagged_only_in_marked_range
 }
 
 #[test]
-fn fs_49_an_acknowledgement_without_an_answer_is_done_or_not() {
-    for (number, (point, death)) in places().enumerate() {
+fn fs_49_an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered() {
+    for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_900 + 10 * number as u64, 1, |script| {
             filled(script, Q, 2);
             let who = script.client();
@@ -83,7 +83,7 @@ fn fs_49_an_acknowledgement_without_an_answer_is_done_or_not() {
 
 #[test]
 fn fs_56_the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
-    let ends = places().map(Some).chain([None]);
+    let ends = crash_points().map(Some).chain([None]);
     for (number, end) in ends.enumerate() {
         worlds(5_600 + 10 * number as u64, 1, |script| {
             script.create(Q, 3);
@@ -187,7 +187,7 @@ fn kills_and_power_cuts_dead_letter_no_healthy_message() {
 }
 
 /// Matches the operations on checkpoint files, and those that recycle or delete a segment after a checkpoint.
-fn of_a_checkpoint(op: &DiskOp) -> bool {
+fn is_checkpoint_op(op: &DiskOp) -> bool {
     match op {
         DiskOp::Create { name, .. } | DiskOp::Write { name, .. } | DiskOp::Sync { name } => {
             matches!(name, FileName::Checkpoint(_))
@@ -212,7 +212,7 @@ struct Load {
 
 /// Produces and consumes ten messages per millisecond, terminates the broker at the `n`-th counted disk operation, and
 /// checks the recovery. Returns false if the load ended before that operation.
-fn loaded(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
+fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
     let mut script = Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "waiting"], Some(15_000));
     let who = script.client();
     let (sender, waiting) = (script.producer(who, Q), script.producer(who, "waiting"));
@@ -263,15 +263,15 @@ fn loaded(seed: u64, load: Load, n: u64, when: When, death: Death) -> bool {
 }
 
 #[test]
-fn fs_62_the_end_at_each_operation_of_a_checkpoint_under_load() {
+fn fs_62_a_crash_at_each_operation_of_a_checkpoint_under_load() {
     let mut most = 0;
     for (number, when) in [When::Before, When::During, When::After].into_iter().enumerate() {
         // Crash at each operation in turn, until the load ends before the crash point is reached.
         for n in 1.. {
             let seed = 6_200 + 100 * number as u64 + n;
             let load =
-                Load { rounds: 40, most_bytes: 1_500, kept_each: 5, fits: of_a_checkpoint, after_compaction: false };
-            if !loaded(seed, load, n, when, Death::ALL[(n as usize + number) % Death::ALL.len()]) {
+                Load { rounds: 40, most_bytes: 1_500, kept_each: 5, fits: is_checkpoint_op, after_compaction: false };
+            if !crash_under_load(seed, load, n, when, Death::ALL[(n as usize + number) % Death::ALL.len()]) {
                 break;
             }
             most = most.max(n);
@@ -281,7 +281,7 @@ fn fs_62_the_end_at_each_operation_of_a_checkpoint_under_load() {
 }
 
 #[test]
-fn fs_62_the_end_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
+fn fs_62_a_crash_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
     for (number, when) in [When::Before, When::During, When::After].into_iter().enumerate() {
         let copying = Load {
             rounds: 100,
@@ -290,19 +290,19 @@ fn fs_62_the_end_at_each_write_of_compaction_and_in_the_checkpoints_after_it() {
             fits: DiskOp::is_cold_write,
             after_compaction: false,
         };
-        let checkpointing = Load { fits: of_a_checkpoint, after_compaction: true, ..copying };
+        let checkpointing = Load { fits: is_checkpoint_op, after_compaction: true, ..copying };
         for (load, n) in (1..=3).map(|n| (copying, n)).chain((1..=6).map(|n| (checkpointing, n))) {
             let (seed, death) = (6_600 + 100 * number as u64 + n, Death::ALL[(n as usize + number) % Death::ALL.len()]);
-            assert!(loaded(seed, load, n, when, death), "seed {seed}: operation {n} was not reached");
+            assert!(crash_under_load(seed, load, n, when, death), "seed {seed}: operation {n} was not reached");
         }
     }
 }
 
 #[test]
-fn fs_64_a_sync_that_fails_once_ends_it_all_and_nothing_confirmed_is_missing() {
+fn fs_64_one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
     // After a failed sync, some systems mark the pages clean and lose them, while others keep them dirty.
-    let troubles = [(Verb::Sync, Effect::Error), (Verb::Sync, Effect::Unsynced), (Verb::Write, Effect::Error)];
-    for (number, (verb, effect)) in troubles.into_iter().enumerate() {
+    let faults = [(Verb::Sync, Effect::Error), (Verb::Sync, Effect::Unsynced), (Verb::Write, Effect::Error)];
+    for (number, (verb, effect)) in faults.into_iter().enumerate() {
         worlds(6_400 + 10 * number as u64, 6, |script| {
             let who = script.client();
             let sender = script.producer(who, Q);

@@ -1,8 +1,8 @@
 //! FS-41 to FS-46: heuristic decisions, joined branches, retried commits, branches over many queues, and an external
 //! decision log.
 
-use crate::in_doubt::{finds, prepared, worked};
-use crate::{Q, back, deaths, decide, filled, is_kept, numbers, places, restarted, worlds};
+use crate::in_doubt::{assert_recovers, prepared, worked};
+use crate::{Q, await_running, crash_points, deaths, decide, filled, is_kept, numbers, restarted, worlds};
 use packhorse_client_core::Verdict;
 use packhorse_client_core::transaction::{TxOutcome, flags};
 use packhorse_journal::sim::{CrashMode, When};
@@ -13,38 +13,42 @@ use std::collections::BTreeMap;
 
 #[test]
 fn fs_41_an_operator_decides_a_prepared_branch() {
-    for (number, end) in places().map(Some).chain([None]).enumerate() {
+    for (number, end) in crash_points().map(Some).chain([None]).enumerate() {
         for commit in [true, false] {
             worlds(4_100 + 2 * number as u64 + u64::from(commit), 1, |script| {
-                let doubt = prepared(script);
+                let fixture = prepared(script);
                 let death = end.map_or(Death::Kill, |(_, death)| death);
                 if let Some((point, death)) = end {
                     script.arm(BatchKind::Heuristic, point, 1, death);
-                    assert_eq!(script.decide_by_operator(&doubt.x, commit), None, "{end:?}: no answer came");
-                    back(script);
+                    assert_eq!(script.decide_by_operator(&fixture.x, commit), None, "{end:?}: no answer came");
+                    await_running(script);
                     let there = script.counts(Q) == [4, 0, 0, 4];
                     assert_eq!(there, is_kept(point, death).unwrap_or(there), "{end:?}");
                     // The operator retries. A decision that was already durable is not applied again.
-                    assert_eq!(script.decide_by_operator(&doubt.x, commit), Some(!there), "{end:?}");
+                    assert_eq!(script.decide_by_operator(&fixture.x, commit), Some(!there), "{end:?}");
                 } else {
-                    assert_eq!(script.decide_by_operator(&doubt.x, commit), Some(true));
+                    assert_eq!(script.decide_by_operator(&fixture.x, commit), Some(true));
                 }
                 script.kill(death);
                 restarted(script);
-                let manager = finds(script, &[&doubt.x]);
-                let told = Some(if commit { 7 } else { 6 });
-                assert_eq!(script.decide_branch(manager, &doubt.x, !commit), told, "XA_HEUR*, whatever it asks for");
-                assert_eq!(script.decide_branch(manager, &doubt.x, commit), told);
+                let manager = assert_recovers(script, &[&fixture.x]);
+                let outcome = Some(if commit { 7 } else { 6 });
+                assert_eq!(
+                    script.decide_branch(manager, &fixture.x, !commit),
+                    outcome,
+                    "XA_HEUR*, whatever it asks for"
+                );
+                assert_eq!(script.decide_branch(manager, &fixture.x, commit), outcome);
                 script.kill(death);
                 restarted(script);
-                let manager = finds(script, &[&doubt.x]);
-                assert_eq!(script.forget(manager, &doubt.x), Some(0));
+                let manager = assert_recovers(script, &[&fixture.x]);
+                assert_eq!(script.forget(manager, &fixture.x), Some(0));
                 assert_eq!(script.recover(manager), []);
                 script.kill(death);
                 restarted(script);
-                finds(script, &[]);
+                assert_recovers(script, &[]);
                 let after = if commit { ["m2", "m3", "n0", "n1"] } else { ["m0", "m1", "m2", "m3"] };
-                assert_eq!(doubt.drain(script), after);
+                assert_eq!(fixture.drain(script), after);
             });
         }
     }
@@ -52,18 +56,18 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
 
 #[test]
 fn fs_41_killed_around_a_forget() {
-    for (number, (point, death)) in places().enumerate() {
+    for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_160 + number as u64, 1, |script| {
-            let doubt = prepared(script);
-            assert_eq!(script.decide_by_operator(&doubt.x, true), Some(true));
+            let fixture = prepared(script);
+            assert_eq!(script.decide_by_operator(&fixture.x, true), Some(true));
             script.arm(BatchKind::Forget, point, 1, death);
-            assert_eq!(script.forget(doubt.app, &doubt.x), None, "{point:?} {death:?}");
-            back(script);
+            assert_eq!(script.forget(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            await_running(script);
             let manager = script.manager();
             let forgotten = script.recover(manager).is_empty();
             assert_eq!(forgotten, is_kept(point, death).unwrap_or(forgotten), "{point:?} {death:?}");
-            assert_eq!(script.forget(manager, &doubt.x), Some(if forgotten { -4 } else { 0 }));
-            assert_eq!(doubt.drain(script), ["m2", "m3", "n0", "n1"]);
+            assert_eq!(script.forget(manager, &fixture.x), Some(if forgotten { -4 } else { 0 }));
+            assert_eq!(fixture.drain(script), ["m2", "m3", "n0", "n1"]);
         });
     }
 }
@@ -89,7 +93,7 @@ fn fs_42_two_connections_join_one_branch() {
         assert_eq!(script.prepare(controls[1], &x), Some(0));
         script.kill(death);
         restarted(script);
-        let manager = finds(script, &[&x]);
+        let manager = assert_recovers(script, &[&x]);
         assert_eq!((script.counts(Q), script.counts("other")), ([0, 0, 1, 1], [0, 1, 0, 0]));
         assert_eq!(script.commit(manager, &x), Some(0));
         assert_eq!(script.counts(Q), [0; 4]);
@@ -98,7 +102,7 @@ fn fs_42_two_connections_join_one_branch() {
 }
 
 #[test]
-fn fs_42_whoever_is_lost_of_two_undoes_the_work_of_both() {
+fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
     for (number, at) in [0, 1].into_iter().enumerate() {
         worlds(4_210 + number as u64, 2, |script| {
             filled(script, Q, 1);
@@ -152,13 +156,13 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
             script.delete(Q, true).expect("it is insisted on");
             script.kill(death);
             restarted(script);
-            let manager = finds(script, &[&x]);
+            let manager = assert_recovers(script, &[&x]);
             // XA_HEURMIX if the other queue committed its part, and XA_HEURRB otherwise.
             assert_eq!(script.commit(manager, &x), Some(if others { 5 } else { 6 }));
             assert_eq!(script.forget(manager, &x), Some(0));
             script.kill(death);
             restarted(script);
-            finds(script, &[]);
+            assert_recovers(script, &[]);
             assert!(script.queue(Q).is_none());
             assert_eq!(numbers(&script.drain("other")), [0][..usize::from(others)]);
         });
@@ -166,8 +170,8 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
 }
 
 #[test]
-fn fs_44_killed_around_a_commit_it_is_known_and_a_retry_doubles_nothing() {
-    for (number, (point, death)) in places().enumerate() {
+fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
+    for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_400 + number as u64, 1, |script| {
             filled(script, Q, 2);
             let session = [7; 16];
@@ -189,12 +193,12 @@ fn fs_44_killed_around_a_commit_it_is_known_and_a_retry_doubles_nothing() {
                 assert_eq!(answer, (counter == 1).then_some(true), "{point:?} {death:?}");
                 txs.push(tx);
             }
-            back(script);
+            await_running(script);
             let who = script.client_of(session, 2);
             let control = script.control(who);
-            let told = script.status(control, &txs[1], 2);
-            let kept = told == TxOutcome::Committed;
-            assert!(kept || told == TxOutcome::RolledBack, "{told:?}");
+            let outcome = script.status(control, &txs[1], 2);
+            let kept = outcome == TxOutcome::Committed;
+            assert!(kept || outcome == TxOutcome::RolledBack, "{outcome:?}");
             assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
             assert_eq!(script.counts(Q), [u64::from(!kept), 0, 0, u64::from(!kept)]);
             if !kept {
@@ -220,19 +224,19 @@ fn fs_44_killed_around_a_commit_it_is_known_and_a_retry_doubles_nothing() {
 }
 
 #[test]
-fn fs_44_a_branch_that_is_committed_in_one_phase_is_known_when_it_is_asked_for_again() {
-    for (number, (point, death)) in places().enumerate() {
+fn fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome() {
+    for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_430 + number as u64, 1, |script| {
-            let doubt = worked(script);
+            let fixture = worked(script);
             script.arm(BatchKind::Commit, point, 1, death);
-            assert_eq!(script.commit_one_phase(doubt.app, &doubt.x), None, "{point:?} {death:?}");
-            back(script);
-            let manager = finds(script, &[]);
-            let kept = script.counts(Q) == [4, 0, 0, 4] && doubt.browse(script)[0] == "m2";
+            assert_eq!(script.commit_one_phase(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            await_running(script);
+            let manager = assert_recovers(script, &[]);
+            let kept = script.counts(Q) == [4, 0, 0, 4] && fixture.browse(script)[0] == "m2";
             assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
-            assert_eq!(script.commit_one_phase(manager, &doubt.x), Some(if kept { 0 } else { -4 }));
+            assert_eq!(script.commit_one_phase(manager, &fixture.x), Some(if kept { 0 } else { -4 }));
             let after = if kept { ["m2", "m3", "n0", "n1"] } else { ["m0", "m1", "m2", "m3"] };
-            assert_eq!(doubt.drain(script), after);
+            assert_eq!(fixture.drain(script), after);
         });
     }
 }
@@ -252,20 +256,27 @@ fn sums(script: &mut Script, queues: &[String]) -> [u64; 4] {
 }
 
 /// Matches the writes of journal blocks.
-fn of_a_block(op: &DiskOp) -> bool {
+fn is_block_write(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Write { name: FileName::Segment(_), .. })
 }
 
 /// Runs a branch over all fifty queues through its commit, with a crash armed at the `n`-th block write. Some bodies
 /// are so large that they are written ahead of the branch's record. Returns false if the broker died.
-fn over_fifty(script: &mut Script, x: &Branch, ins: &[String], outs: &[String], n: u64, end: (When, Death)) -> bool {
+fn commit_over_fifty_queues(
+    script: &mut Script,
+    x: &Branch,
+    ins: &[String],
+    outs: &[String],
+    n: u64,
+    end: (When, Death),
+) -> bool {
     let who = script.client();
     let control = script.control(who);
     let senders: Vec<Sender> = ins.iter().map(|queue| script.producer(who, queue)).collect();
     let receivers: Vec<_> = outs.iter().map(|queue| script.consumer(who, queue, 1)).collect();
     let deliveries: Vec<u32> = receivers.iter().map(|r| script.receive(*r, 0, 1)[0].delivery).collect();
     script.rest();
-    script.arm_disk(of_a_block, n, end.0, end.1);
+    script.arm_disk(is_block_write, n, end.0, end.1);
     if script.start(control, x, flags::NONE) != Some(0) {
         return false;
     }
@@ -308,12 +319,12 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
             script.rest();
             script.close(writer);
             let x = script.branch();
-            let over = over_fifty(&mut script, &x, &ins, &outs, n, end) && script.is_armed();
+            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end) && script.is_armed();
             if over {
                 script.disarm();
                 script.kill(end.1);
             }
-            back(&mut script);
+            await_running(&mut script);
             let manager = script.manager();
             let listed = script.recover(manager);
             let (adds, removes) = (sums(&mut script, &ins), sums(&mut script, &outs));
@@ -346,7 +357,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
 
 /// Consumes one message and sends another in branch `x`, and prepares the branch. Returns the consumed message's
 /// number.
-fn one_of_the_pipeline(script: &mut Script, control: Control, x: &Branch) -> u64 {
+fn prepare_transfer(script: &mut Script, control: Control, x: &Branch) -> u64 {
     let who = script.client_of_control(control);
     let receiver = script.consumer(who, Q, 1);
     let sender = script.producer(who, "other");
@@ -360,7 +371,7 @@ fn one_of_the_pipeline(script: &mut Script, control: Control, x: &Branch) -> u64
 }
 
 #[test]
-fn fs_46_a_pipeline_with_an_external_decision_log_a_thousand_deaths() {
+fn fs_46_a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() {
     const DEATHS: u64 = 100;
     let (committed, with_broker) = (Cell::new(0), Cell::new(0));
     worlds(4_600, 5, |script| {
@@ -382,7 +393,7 @@ fn fs_46_a_pipeline_with_an_external_decision_log_a_thousand_deaths() {
                 break;
             }
             let x = script.branch();
-            let number = one_of_the_pipeline(script, manager, &x);
+            let number = prepare_transfer(script, manager, &x);
             // Sometimes the manager dies before it has logged a decision.
             if script.draw(0, 4) > 0 {
                 let commit = script.draw(0, 4) < 3;

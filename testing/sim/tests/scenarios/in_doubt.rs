@@ -1,6 +1,6 @@
 //! FS-23 to FS-33: branches that are in doubt when the broker dies or a connection is lost.
 
-use crate::{Q, back, deaths, decide, is_kept, places, restarted, worlds};
+use crate::{Q, await_running, crash_points, deaths, decide, is_kept, restarted, worlds};
 use packhorse_client_core::Verdict;
 use packhorse_client_core::transaction::flags;
 use packhorse_journal::sim::When;
@@ -8,7 +8,7 @@ use packhorse_sim::{BatchKind, Branch, Control, Death, Got, Script};
 
 /// The common fixture. Queue Q holds m0 to m3. Branch X has received and acknowledged m0 and m1, and has sent n0 and
 /// n1.
-pub(crate) struct Doubt {
+pub(crate) struct Fixture {
     pub(crate) x: Branch,
     /// The application's coordinator link.
     pub(crate) app: Control,
@@ -18,7 +18,7 @@ pub(crate) struct Doubt {
     n: u32,
 }
 
-impl Doubt {
+impl Fixture {
     pub(crate) fn name(&self, producer: u32, number: u64) -> String {
         let letter = match producer {
             of if of == self.m => 'm',
@@ -45,7 +45,7 @@ impl Doubt {
 }
 
 /// Builds the fixture up to `xa_end` of X.
-pub(crate) fn worked(script: &mut Script) -> Doubt {
+pub(crate) fn worked(script: &mut Script) -> Fixture {
     let writer = script.client();
     let sender = script.producer(writer, Q);
     script.send(sender, 4);
@@ -65,21 +65,21 @@ pub(crate) fn worked(script: &mut Script) -> Doubt {
     }
     script.send_in(&tx, sender, 2);
     assert_eq!(script.end(app, &x, flags::SUCCESS), Some(0));
-    let doubt = Doubt { x, app, got, m, n };
-    assert_eq!(doubt.names(&doubt.got), ["m0", "m1"]);
-    doubt
+    let fixture = Fixture { x, app, got, m, n };
+    assert_eq!(fixture.names(&fixture.got), ["m0", "m1"]);
+    fixture
 }
 
 /// Builds the fixture and prepares X.
-pub(crate) fn prepared(script: &mut Script) -> Doubt {
-    let doubt = worked(script);
-    assert_eq!(script.prepare(doubt.app, &doubt.x), Some(0));
-    doubt
+pub(crate) fn prepared(script: &mut Script) -> Fixture {
+    let fixture = worked(script);
+    assert_eq!(script.prepare(fixture.app, &fixture.x), Some(0));
+    fixture
 }
 
 /// Connects a new transaction manager, and asserts that it recovers exactly `branches`, consistent with earlier
 /// replies.
-pub(crate) fn finds(script: &mut Script, branches: &[&Branch]) -> Control {
+pub(crate) fn assert_recovers(script: &mut Script, branches: &[&Branch]) -> Control {
     let manager = script.manager();
     let listed = script.recover(manager);
     assert_eq!(listed.iter().collect::<Vec<_>>(), branches);
@@ -96,27 +96,27 @@ fn after(commit: bool) -> [&'static str; 4] {
 #[test]
 fn fs_23_killed_when_prepared_then_committed() {
     deaths(2_300, |script, death| {
-        let doubt = prepared(script);
+        let fixture = prepared(script);
         script.kill(death);
         restarted(script);
         assert_eq!(script.counts(Q), [2, 2, 2, 4]);
-        let manager = finds(script, &[&doubt.x]);
-        assert_eq!(doubt.browse(script), ["m2", "m3"]);
+        let manager = assert_recovers(script, &[&fixture.x]);
+        assert_eq!(fixture.browse(script), ["m2", "m3"]);
         let k = script.client();
         let r = script.consumer(k, Q, 10);
         script.receive(r, 0, 2);
         script.rest();
-        assert_eq!(doubt.names(script.got(r)), ["m2", "m3"], "and nothing else");
-        assert_eq!(script.commit(manager, &doubt.x), Some(0));
+        assert_eq!(fixture.names(script.got(r)), ["m2", "m3"], "and nothing else");
+        assert_eq!(script.commit(manager, &fixture.x), Some(0));
         script.receive(r, 2, 2);
         script.rest();
-        assert_eq!(doubt.names(script.got(r)), COMMITTED);
+        assert_eq!(fixture.names(script.got(r)), COMMITTED);
         assert!(script.got(r)[2..].iter().all(|got| got.deliveries == 0));
         assert_eq!(script.recover(manager), []);
         script.kill(death);
         restarted(script);
-        finds(script, &[]);
-        assert_eq!(doubt.drain(script), COMMITTED, "m0 and m1 are gone for good");
+        assert_recovers(script, &[]);
+        assert_eq!(fixture.drain(script), COMMITTED, "m0 and m1 are gone for good");
     });
 }
 
@@ -124,23 +124,23 @@ fn fs_23_killed_when_prepared_then_committed() {
 fn fs_24_killed_when_prepared_then_rolled_back() {
     for (number, gives_back) in [false, true].into_iter().enumerate() {
         deaths(2_400 + 10 * number as u64, |script, death| {
-            let doubt = prepared(script);
+            let fixture = prepared(script);
             script.kill(death);
             restarted(script);
-            let manager = finds(script, &[&doubt.x]);
+            let manager = assert_recovers(script, &[&fixture.x]);
             let k = script.client();
             let r = script.consumer(k, Q, 1);
             let held = script.receive(r, 0, 1);
-            assert_eq!(doubt.names(&held), ["m2"]);
-            assert_eq!(script.rollback(manager, &doubt.x), Some(0));
+            assert_eq!(fixture.names(&held), ["m2"]);
+            assert_eq!(script.rollback(manager, &fixture.x), Some(0));
             script.rest();
             assert_eq!(script.counts(Q), [3, 0, 0, 4]);
             // Browsers also see the message that consumer `k` holds.
-            assert_eq!(doubt.browse(script), ROLLED_BACK);
+            assert_eq!(fixture.browse(script), ROLLED_BACK);
             let rest = if gives_back {
                 decide(script, r, &held, Verdict::Release);
                 script.rest();
-                assert_eq!(doubt.browse(script), ROLLED_BACK);
+                assert_eq!(fixture.browse(script), ROLLED_BACK);
                 &ROLLED_BACK[..]
             } else {
                 decide(script, r, &held, Verdict::Accept);
@@ -151,13 +151,13 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
                 assert_eq!(script.counts(Q)[3], (rest.len() - at) as u64);
                 script.grant(r, 1);
                 let came = script.receive(r, 1 + at, 1);
-                assert_eq!(doubt.names(&came), [*name]);
+                assert_eq!(fixture.names(&came), [*name]);
                 assert!(came[0].deliveries == 1 || at > 1, "it was seen: {came:?}");
                 decide(script, r, &came, Verdict::Accept);
             }
             script.rest();
             assert_eq!(script.counts(Q), [0; 4]);
-            assert_eq!(script.rollback(manager, &doubt.x), Some(0), "remembered");
+            assert_eq!(script.rollback(manager, &fixture.x), Some(0), "remembered");
             script.close(k);
         });
     }
@@ -167,31 +167,31 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
 fn fs_25_prepared_for_longer_than_any_timeout() {
     const TIMEOUT_US: u64 = 300_000_000;
     worlds(2_500, 1, |script| {
-        let doubt = prepared(script);
+        let fixture = prepared(script);
         script.wait(3 * TIMEOUT_US);
         script.kill(Death::Kill);
         restarted(script);
         script.wait(3 * TIMEOUT_US);
-        let manager = finds(script, &[&doubt.x]);
-        assert_eq!(script.commit(manager, &doubt.x), Some(0));
-        assert_eq!(doubt.drain(script), COMMITTED);
+        let manager = assert_recovers(script, &[&fixture.x]);
+        assert_eq!(script.commit(manager, &fixture.x), Some(0));
+        assert_eq!(fixture.drain(script), COMMITTED);
     });
 }
 
 #[test]
 fn fs_26_killed_before_the_prepare_is_durable() {
-    for (number, (point, death)) in places().filter(|(p, d)| is_kept(*p, *d) == Some(false)).enumerate() {
+    for (number, (point, death)) in crash_points().filter(|(p, d)| is_kept(*p, *d) == Some(false)).enumerate() {
         worlds(2_600 + number as u64, 1, |script| {
-            let doubt = worked(script);
+            let fixture = worked(script);
             script.arm(BatchKind::Prepare, point, 1, death);
-            assert_eq!(script.prepare(doubt.app, &doubt.x), None, "{point:?} {death:?}");
-            back(script);
-            let manager = finds(script, &[]);
-            assert_eq!(script.prepare(manager, &doubt.x), Some(-4), "XAER_NOTA");
+            assert_eq!(script.prepare(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            await_running(script);
+            let manager = assert_recovers(script, &[]);
+            assert_eq!(script.prepare(manager, &fixture.x), Some(-4), "XAER_NOTA");
             let k = script.client();
             let r = script.consumer(k, Q, 10);
             let came = script.receive(r, 0, 4);
-            assert_eq!(doubt.names(&came), ROLLED_BACK);
+            assert_eq!(fixture.names(&came), ROLLED_BACK);
             assert!(came[..2].iter().all(|got| got.deliveries == 1), "they were seen: {came:?}");
             decide(script, r, &came, Verdict::Accept);
             script.rest();
@@ -200,23 +200,23 @@ fn fs_26_killed_before_the_prepare_is_durable() {
 }
 
 #[test]
-fn fs_27_killed_when_the_prepare_is_durable_and_nobody_knows() {
+fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
     let mut either = [0; 2];
-    for (number, (point, death)) in places().filter(|(p, d)| is_kept(*p, *d) != Some(false)).enumerate() {
+    for (number, (point, death)) in crash_points().filter(|(p, d)| is_kept(*p, *d) != Some(false)).enumerate() {
         let listed = std::cell::Cell::new(0);
         let runs = if is_kept(point, death).is_none() { 3 } else { 1 };
         worlds(2_700 + 10 * number as u64, runs, |script| {
-            let doubt = worked(script);
+            let fixture = worked(script);
             script.arm(BatchKind::Prepare, point, 1, death);
-            assert_eq!(script.prepare(doubt.app, &doubt.x), None, "{point:?} {death:?}");
-            back(script);
+            assert_eq!(script.prepare(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            await_running(script);
             let manager = script.manager();
             let there = !script.recover(manager).is_empty();
             assert!(there || is_kept(point, death).is_none(), "{point:?} {death:?}");
             listed.set(listed.get() + usize::from(there));
             assert_eq!(script.counts(Q), if there { [2, 2, 2, 4] } else { [4, 0, 0, 4] });
-            assert_eq!(script.rollback(manager, &doubt.x), Some(if there { 0 } else { -4 }));
-            assert_eq!(doubt.drain(script), ROLLED_BACK);
+            assert_eq!(script.rollback(manager, &fixture.x), Some(if there { 0 } else { -4 }));
+            assert_eq!(fixture.drain(script), ROLLED_BACK);
         });
         if runs > 1 {
             either[0] += listed.get();
@@ -228,33 +228,33 @@ fn fs_27_killed_when_the_prepare_is_durable_and_nobody_knows() {
 
 /// Prepares X, attaches a consumer, and terminates the broker when the decision's batch reaches `point`. Returns the
 /// fixture, a new transaction manager, and whether the decision survived.
-fn decided(script: &mut Script, commit: bool, point: packhorse_sim::Point, death: Death) -> (Doubt, Control, bool) {
-    let doubt = prepared(script);
+fn decided(script: &mut Script, commit: bool, point: packhorse_sim::Point, death: Death) -> (Fixture, Control, bool) {
+    let fixture = prepared(script);
     let k = script.client();
     let r = script.consumer(k, Q, 10);
     script.receive(r, 0, 2);
     script.rest();
     script.arm(BatchKind::Decide, point, 1, death);
-    assert_eq!(script.decide_branch(doubt.app, &doubt.x, commit), None, "{point:?} {death:?}");
-    back(script);
-    assert_eq!(doubt.names(script.got(r)), ["m2", "m3"], "{point:?} {death:?}: nothing was seen of it");
+    assert_eq!(script.decide_branch(fixture.app, &fixture.x, commit), None, "{point:?} {death:?}");
+    await_running(script);
+    assert_eq!(fixture.names(script.got(r)), ["m2", "m3"], "{point:?} {death:?}: nothing was seen of it");
     let manager = script.manager();
     let kept = script.recover(manager).is_empty();
     assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
     assert_eq!(script.counts(Q), if kept { [4, 0, 0, 4] } else { [2, 2, 2, 4] }, "{point:?} {death:?}");
-    (doubt, manager, kept)
+    (fixture, manager, kept)
 }
 
 #[test]
 fn fs_28_killed_before_the_decision_is_durable() {
-    let places = places().filter(|(p, d)| is_kept(*p, *d) == Some(false));
-    for (number, (point, death)) in places.enumerate() {
+    let crash_points = crash_points().filter(|(p, d)| is_kept(*p, *d) == Some(false));
+    for (number, (point, death)) in crash_points.enumerate() {
         for commit in [true, false] {
             worlds(2_800 + 2 * number as u64 + u64::from(commit), 1, |script| {
-                let (doubt, manager, kept) = decided(script, commit, point, death);
+                let (fixture, manager, kept) = decided(script, commit, point, death);
                 assert!(!kept, "it is in doubt as before");
-                assert_eq!(script.decide_branch(manager, &doubt.x, commit), Some(0));
-                assert_eq!(doubt.drain(script), after(commit));
+                assert_eq!(script.decide_branch(manager, &fixture.x, commit), Some(0));
+                assert_eq!(fixture.drain(script), after(commit));
             });
         }
     }
@@ -263,17 +263,17 @@ fn fs_28_killed_before_the_decision_is_durable() {
 #[test]
 fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
     let mut either = [0; 2];
-    let places = places().filter(|(p, d)| is_kept(*p, *d) != Some(false));
-    for (number, (point, death)) in places.enumerate() {
+    let crash_points = crash_points().filter(|(p, d)| is_kept(*p, *d) != Some(false));
+    for (number, (point, death)) in crash_points.enumerate() {
         for commit in [true, false] {
             let there = std::cell::Cell::new(0);
             let runs = if is_kept(point, death).is_none() { 2 } else { 1 };
             worlds(2_900 + 10 * number as u64 + 5 * u64::from(commit), runs, |script| {
-                let (doubt, manager, kept) = decided(script, commit, point, death);
+                let (fixture, manager, kept) = decided(script, commit, point, death);
                 there.set(there.get() + usize::from(kept));
-                assert_eq!(script.decide_branch(manager, &doubt.x, commit), Some(0), "asked again");
-                assert_eq!(script.decide_branch(manager, &doubt.x, !commit), Some(-4), "and not the opposite");
-                assert_eq!(doubt.drain(script), after(commit));
+                assert_eq!(script.decide_branch(manager, &fixture.x, commit), Some(0), "asked again");
+                assert_eq!(script.decide_branch(manager, &fixture.x, !commit), Some(-4), "and not the opposite");
+                assert_eq!(fixture.drain(script), after(commit));
             });
             if runs > 1 {
                 either[0] += there.get();
@@ -285,15 +285,15 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
 }
 
 #[test]
-fn fs_29_what_is_completed_is_forgotten_in_time() {
+fn fs_29_a_completed_branch_is_forgotten_after_the_retention_time() {
     // Twice the retention time, because the branch's home remembers an outcome for longer than the store does.
     const REMEMBERED_US: u64 = 2 * 600_000_000;
     worlds(2_999, 1, |script| {
-        let (doubt, manager, _) = decided(script, true, packhorse_sim::Point::AfterSync, Death::Kill);
+        let (fixture, manager, _) = decided(script, true, packhorse_sim::Point::AfterSync, Death::Kill);
         script.wait(REMEMBERED_US / 3);
-        assert_eq!(script.commit(manager, &doubt.x), Some(0));
+        assert_eq!(script.commit(manager, &fixture.x), Some(0));
         script.wait(REMEMBERED_US);
-        assert_eq!(script.commit(manager, &doubt.x), Some(-4), "XAER_NOTA");
+        assert_eq!(script.commit(manager, &fixture.x), Some(-4), "XAER_NOTA");
     });
 }
 
@@ -306,18 +306,18 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
     ];
     for (number, end) in ends.into_iter().enumerate() {
         worlds(3_000 + 10 * number as u64, 2, |script| {
-            let doubt = prepared(script);
-            end(script, doubt.app);
-            let manager = finds(script, &[&doubt.x]);
-            assert_eq!(script.commit(manager, &doubt.x), Some(0));
-            assert_eq!(doubt.drain(script), COMMITTED);
-            let doubt = worked(script);
-            end(script, doubt.app);
+            let fixture = prepared(script);
+            end(script, fixture.app);
+            let manager = assert_recovers(script, &[&fixture.x]);
+            assert_eq!(script.commit(manager, &fixture.x), Some(0));
+            assert_eq!(fixture.drain(script), COMMITTED);
+            let fixture = worked(script);
+            end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
-            let manager = finds(script, &[]);
-            assert_eq!(script.prepare(manager, &doubt.x), Some(101), "XA_RBCOMMFAIL");
+            let manager = assert_recovers(script, &[]);
+            assert_eq!(script.prepare(manager, &fixture.x), Some(101), "XA_RBCOMMFAIL");
             let left = script.drain(Q);
-            assert_eq!(doubt.names(&left), ROLLED_BACK);
+            assert_eq!(fixture.names(&left), ROLLED_BACK);
             // The two messages that the branch had acknowledged count as delivered, even after a graceful close.
             assert_eq!(left.iter().map(|got| got.deliveries).collect::<Vec<_>>(), [1, 1, 0, 0]);
         });
@@ -348,7 +348,7 @@ fn fs_31_killed_again_and_again_while_recovering() {
             let mut world =
                 Script::with_checkpoints(seed, 1 + (seed % 2) as u16, &[Q, "other", "waiting"], Some(15_000));
             let script = &mut world;
-            let doubt = prepared(script);
+            let fixture = prepared(script);
             force_compaction(script);
             script.kill(death);
             for round in 0..5 {
@@ -369,15 +369,15 @@ fn fs_31_killed_again_and_again_while_recovering() {
             }
             script.until("the broker runs", |s| s.is_running());
             assert_eq!(script.counts(Q), [2, 2, 2, 4]);
-            let manager = finds(script, &[&doubt.x]);
-            assert_eq!(doubt.browse(script), ["m2", "m3"]);
-            assert_eq!(script.commit(manager, &doubt.x), Some(0));
+            let manager = assert_recovers(script, &[&fixture.x]);
+            assert_eq!(fixture.browse(script), ["m2", "m3"]);
+            assert_eq!(script.commit(manager, &fixture.x), Some(0));
             script.kill(death);
             restarted(script);
             // Each body carries its own checksum, which `drain` verifies.
-            assert_eq!(doubt.drain(script), COMMITTED);
-            let manager = finds(script, &[]);
-            assert_eq!(script.commit(manager, &doubt.x), Some(0), "remembered over all of them");
+            assert_eq!(fixture.drain(script), COMMITTED);
+            let manager = assert_recovers(script, &[]);
+            assert_eq!(script.commit(manager, &fixture.x), Some(0), "remembered over all of them");
             world.finish();
         }
         assert!(hits >= 8, "{hits} of 15 starts were killed");
@@ -388,7 +388,7 @@ fn fs_31_killed_again_and_again_while_recovering() {
 fn fs_32_rolled_back_among_messages_that_came_later() {
     for (number, death) in Death::ALL.map(Some).into_iter().chain([None]).enumerate() {
         worlds(3_200 + number as u64, 1, |script| {
-            let doubt = prepared(script);
+            let fixture = prepared(script);
             let later = script.client();
             let sender = script.producer(later, Q);
             script.send(sender, 20);
@@ -397,10 +397,10 @@ fn fs_32_rolled_back_among_messages_that_came_later() {
                 script.kill(death);
                 restarted(script);
             }
-            let manager = finds(script, &[&doubt.x]);
-            assert_eq!(script.rollback(manager, &doubt.x), Some(0));
+            let manager = assert_recovers(script, &[&fixture.x]);
+            assert_eq!(script.rollback(manager, &fixture.x), Some(0));
             let all = script.drain(Q);
-            assert_eq!(doubt.names(&all[..4]), ROLLED_BACK);
+            assert_eq!(fixture.names(&all[..4]), ROLLED_BACK);
             assert_eq!(crate::numbers(&all[4..]), (0..20).collect::<Vec<_>>());
         });
     }
@@ -426,7 +426,7 @@ fn fs_33_two_branches_interleaved_on_a_queue() {
         script.kill(death);
         restarted(script);
         let [x, y] = &branches;
-        let manager = finds(script, &[x, y]);
+        let manager = assert_recovers(script, &[x, y]);
         assert_eq!(script.commit(manager, y), Some(0));
         assert_eq!(script.recover(manager), std::slice::from_ref(x));
         assert_eq!(script.rollback(manager, x), Some(0));

@@ -48,7 +48,7 @@ fn deaths(first: u64, scenario: impl Fn(&mut Script, Death)) {
 }
 
 /// Returns every combination of a failpoint and a way of terminating the process.
-fn places() -> impl Iterator<Item = (Point, Death)> {
+fn crash_points() -> impl Iterator<Item = (Point, Death)> {
     Point::ALL.into_iter().flat_map(|point| Death::ALL.map(|death| (point, death)))
 }
 
@@ -92,6 +92,6 @@ fn restarted(script: &mut Script) {
 
 /// Waits until no termination is pending and the broker runs. Unlike `restarted`, it accepts a restart that is
 /// complete.
-fn back(script: &mut Script) {
+fn await_running(script: &mut Script) {
     script.until("the broker starts again", |s| !s.is_armed() && s.is_running());
 }

@@ -7,7 +7,7 @@ use packhorse_client_core::transaction::flags;
 use packhorse_sim::{Branch, Control, Got, Receiver, Script, Sender, Shape};
 
 #[test]
-fn fs_53_returns_in_random_order_stand_in_the_order_of_numbers() {
+fn fs_53_messages_returned_in_random_order_regain_their_positions() {
     // Returns 500 of 2,000 messages in a broker that evicts bodies from memory. The module `long` runs the full size.
     worlds(5_300, 2, |script| {
         filled(script, Q, 2_000);
@@ -38,7 +38,7 @@ fn fs_53_returns_in_random_order_stand_in_the_order_of_numbers() {
 }
 
 #[test]
-fn fs_54_three_consumers_give_back_three_times_at_once_and_a_fourth_reads_in_order() {
+fn fs_54_three_consumers_return_messages_concurrently_and_a_fourth_reads_in_order() {
     worlds(5_400, 6, |script| {
         filled(script, Q, 100);
         let clients = [(); 3].map(|()| script.client());
@@ -114,7 +114,7 @@ fn fs_57_only_what_the_application_saw_counts_towards_the_limit() {
 }
 
 #[test]
-fn fs_60_what_comes_back_stands_by_priority_and_then_by_number() {
+fn fs_60_returned_messages_are_ordered_by_priority_and_then_by_sequence() {
     worlds(6_000, 4, |script| {
         let writer = script.client();
         let sender = script.producer(writer, Q);

@@ -125,12 +125,12 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
                 script.freeze();
             }
             script.shuffle(&mut held);
-            let said = script.draw(0, count as u64) as usize;
+            let accepted_count = script.draw(0, count as u64) as usize;
             let how = script.draw(0, 3);
             if how == 3 {
                 script.single(who, 10_000);
             }
-            decide(script, receiver, &held[..said], Verdict::Accept);
+            decide(script, receiver, &held[..accepted_count], Verdict::Accept);
             let us = if how < 2 { 2 } else { script.draw(2, 600) };
             script.wait(us);
             match how {
@@ -150,14 +150,20 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
             let answered: Vec<u64> =
                 script.got(receiver).iter().filter(|got| got.answered).map(|got| got.number).collect();
             assert!(answered.iter().all(|n| !back_numbers.contains(n)), "round {round}: what was answered is gone");
-            let unsaid = &held[said..];
-            assert!(unsaid.iter().all(|got| back_numbers.contains(&got.number)), "round {round}: the others are there");
+            let unsettled = &held[accepted_count..];
+            assert!(
+                unsettled.iter().all(|got| back_numbers.contains(&got.number)),
+                "round {round}: the others are there"
+            );
             // A graceful close returns deliveries unflagged. A lost client flags all of them, but only the oldest
             // counts as an attempt.
             assert!(back.iter().all(|got| got.deliveries == u32::from(how != 1)), "round {round}, {how}: {back:?}");
             if how < 2 {
-                let told = &held[..said];
-                assert!(told.iter().all(|got| !back_numbers.contains(&got.number)), "round {round}: it was in time");
+                let accepted = &held[..accepted_count];
+                assert!(
+                    accepted.iter().all(|got| !back_numbers.contains(&got.number)),
+                    "round {round}: it was in time"
+                );
             }
             script.rest();
             let counters = script.queue(Q).expect("it is there").counters;
@@ -169,7 +175,7 @@ fn fs_52_an_acknowledgement_and_a_disconnect_race_to_one_result() {
 }
 
 #[test]
-fn fs_61_late_double_and_unknown_words_are_ignored_and_the_session_lives() {
+fn fs_61_late_duplicate_and_unknown_dispositions_are_ignored_and_the_session_survives() {
     worlds(6_100, 6, |script| {
         filled(script, Q, 6);
         let who = script.client();

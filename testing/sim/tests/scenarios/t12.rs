@@ -242,7 +242,7 @@ fn heuristic(commits: bool) -> i32 {
 }
 
 #[test]
-fn t12_whoever_dies_at_each_step_a_branch_happens_as_a_whole_or_not_at_all() {
+fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
     const TIMES: u64 = 20;
     let (mut cells, mut found) = (0, Found::default());
     for time in 0..TIMES {

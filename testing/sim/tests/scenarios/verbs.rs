@@ -1,6 +1,6 @@
 //! FS-34 to FS-40: the coordinator's replies to XA verbs, and failures inside branches.
 
-use crate::in_doubt::{finds, prepared, worked};
+use crate::in_doubt::{assert_recovers, prepared, worked};
 use crate::{Q, deaths, decide, filled, numbers, restarted, worlds};
 use packhorse_client_core::Verdict;
 use packhorse_client_core::transaction::flags;
@@ -9,27 +9,27 @@ use packhorse_sim::{Branch, Control, Death, Script, Shape, Tx};
 const PROTO: Option<i32> = Some(-6);
 
 #[test]
-fn fs_34_one_branch_acknowledges_what_another_one_has() {
+fn fs_34_a_branch_acknowledges_a_delivery_that_another_branch_holds() {
     deaths(3_400, |script, death| {
-        let doubt = prepared(script);
-        let (who, m0) = (script.client_of_control(doubt.app), doubt.got[0].delivery);
+        let fixture = prepared(script);
+        let (who, m0) = (script.client_of_control(fixture.app), fixture.got[0].delivery);
         // Settle the same delivery again, both in another branch and outside any branch.
         let y = script.branch();
-        let tx = script.begin(doubt.app, &y);
+        let tx = script.begin(fixture.app, &y);
         script.claim_in(&tx, who, m0);
         script.claim(who, m0, true);
         script.claim(who, m0, false);
         script.rest();
         assert!(script.is_there(who), "outside of a branch it is ignored");
-        assert_eq!(script.end(doubt.app, &y, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(doubt.app, &y), Some(103), "XA_RBINTEGRITY");
+        assert_eq!(script.end(fixture.app, &y, flags::SUCCESS), Some(0));
+        assert_eq!(script.prepare(fixture.app, &y), Some(103), "XA_RBINTEGRITY");
         assert_eq!(script.counts(Q), [2, 2, 2, 4], "X is as it was");
         script.kill(death);
         restarted(script);
-        let manager = finds(script, &[&doubt.x]);
+        let manager = assert_recovers(script, &[&fixture.x]);
         assert_eq!(script.counts(Q), [2, 2, 2, 4]);
-        assert_eq!(script.commit(manager, &doubt.x), Some(0));
-        assert_eq!(doubt.drain(script), ["m2", "m3", "n0", "n1"]);
+        assert_eq!(script.commit(manager, &fixture.x), Some(0));
+        assert_eq!(fixture.drain(script), ["m2", "m3", "n0", "n1"]);
     });
 }
 
@@ -40,13 +40,13 @@ fn assert_prepare_rolls_back(script: &mut Script, control: Control, x: &Branch, 
     assert_eq!(script.counts(Q), [0; 4]);
     script.kill(death);
     restarted(script);
-    let manager = finds(script, &[]);
+    let manager = assert_recovers(script, &[]);
     assert_eq!(script.counts(Q), [0; 4]);
     assert_eq!(script.commit(manager, x), Some(-4));
 }
 
 #[test]
-fn fs_35_an_error_inside_of_a_branch_spoils_it_as_a_whole() {
+fn fs_35_an_error_inside_a_branch_rolls_back_the_whole_branch() {
     deaths(3_500, |script, death| {
         let who = script.client();
         let control = script.control(who);
@@ -169,7 +169,7 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
         assert_eq!(script.prepare(control, &y), Some(0));
         script.kill(death);
         restarted(script);
-        let manager = finds(script, &[&y]);
+        let manager = assert_recovers(script, &[&y]);
         assert_eq!(script.commit(manager, &y), Some(0));
         assert_eq!(script.counts(Q), [0; 4], "what was not persistent is gone");
         assert!(script.notes().any(|note| note.contains("without 2 of its operations")), "and counted in the log");
@@ -253,7 +253,7 @@ fn work(script: &mut Script, control: Control, tx: &Tx, queues: &[&str]) {
 }
 
 /// Creates a branch in the state named `case`, using a new client.
-fn bring(script: &mut Script, case: &str) -> (Control, Branch) {
+fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
     let (control, x) = (script.manager(), script.branch());
     let who = script.client_of_control(control);
     let verbs: &[&str] = match case {
@@ -330,7 +330,7 @@ fn fs_39_each_verb_in_each_state() {
             assert_eq!(row.len(), 12, "{row:?}");
             for (verb, expected) in verbs.iter().zip(&row[1..]) {
                 for death in [None, Some(Death::Kill)].into_iter().take(1 + usize::from(SURVIVES.contains(&row[0]))) {
-                    let (mut control, x) = bring(script, row[0]);
+                    let (mut control, x) = branch_in_state(script, row[0]);
                     if let Some(death) = death {
                         script.kill(death);
                         restarted(script);
@@ -356,7 +356,7 @@ fn fs_39_each_verb_in_each_state() {
 }
 
 #[test]
-fn fs_39_names_differ_by_their_format_and_have_bounds() {
+fn fs_39_xids_differ_by_format_and_have_length_limits() {
     worlds(3_910, 2, |script| {
         let (one, two) = (script.manager(), script.manager());
         let names = [script.unrecorded(1, b"X", b"b"), script.unrecorded(2, b"X", b"b")];
@@ -425,7 +425,7 @@ fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
 }
 
 #[test]
-fn fs_40_what_is_suspended_goes_with_its_session_and_with_its_connection() {
+fn fs_40_a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
     let ends: [fn(&mut Script, Control); 4] = [
         |script, control| script.end_session(script.client_of_control(control)),
         |script, control| script.close(script.client_of_control(control)),
@@ -434,18 +434,18 @@ fn fs_40_what_is_suspended_goes_with_its_session_and_with_its_connection() {
     ];
     for (number, end) in ends.into_iter().enumerate() {
         worlds(4_020 + number as u64, 1, |script| {
-            let doubt = worked(script);
-            assert_eq!(script.start(doubt.app, &doubt.x, flags::JOIN), Some(0));
-            assert_eq!(script.end(doubt.app, &doubt.x, flags::SUSPEND), Some(0));
-            end(script, doubt.app);
+            let fixture = worked(script);
+            assert_eq!(script.start(fixture.app, &fixture.x, flags::JOIN), Some(0));
+            assert_eq!(script.end(fixture.app, &fixture.x, flags::SUSPEND), Some(0));
+            end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
             let other = script.manager();
-            assert_eq!(script.prepare(other, &doubt.x), Some(101), "XA_RBCOMMFAIL");
-            let again = script.again(&doubt.x);
+            assert_eq!(script.prepare(other, &fixture.x), Some(101), "XA_RBCOMMFAIL");
+            let again = script.again(&fixture.x);
             assert_eq!(script.start(other, &again, flags::NONE), Some(0), "the name is not stuck");
             assert_eq!(script.end(other, &again, flags::SUCCESS), Some(0));
             assert_eq!(script.rollback(other, &again), Some(0));
-            assert_eq!(doubt.drain(script), ["m0", "m1", "m2", "m3"]);
+            assert_eq!(fixture.drain(script), ["m0", "m1", "m2", "m3"]);
         });
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 /// Runs a seed in a separate process, and returns its output.
-fn elsewhere(seed: u64, shards: u16) -> String {
+fn run_in_subprocess(seed: u64, shards: u16) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_packhorse-sim"))
         .args(["--seed", &seed.to_string(), "--shards", &shards.to_string()])
         .output()
@@ -23,7 +23,7 @@ fn settings(seed: u64, shards: u16) -> Settings {
 fn the_same_seed_gives_the_same_digest_in_two_processes() {
     for seed in [11, 12, 13, NETWORK_SEEDS + 1] {
         for shards in [1, 2] {
-            let (one, two) = (elsewhere(seed, shards), elsewhere(seed, shards));
+            let (one, two) = (run_in_subprocess(seed, shards), run_in_subprocess(seed, shards));
             assert!(one.contains("digest"), "{one}");
             assert_eq!(one, two, "seed {seed}, {shards} shards");
             let here = format!("digest {:016x}", run(&settings(seed, shards)).digest);
@@ -56,7 +56,7 @@ fn a_world_has_thousands_of_messages_and_twenty_faults_in_flight() {
 }
 
 #[test]
-fn worlds_with_transactions_have_some_of_every_fate() {
+fn worlds_cover_every_transaction_outcome() {
     let (mut committed, mut unknown, mut other, mut prepared, mut decided) = (0, 0, 0, 0, 0);
     let (mut resumed, mut shared) = (0, 0);
     for seed in [0, 1, 2, 9, 10, 11, 12, 13, 14] {
@@ -68,7 +68,7 @@ fn worlds_with_transactions_have_some_of_every_fate() {
         unknown += totals.transactions_unknown;
         other += totals.transactions - totals.transactions_committed - totals.transactions_unknown;
         prepared += report.judged(Invariant::Prepared);
-        decided += told(&verdict.files);
+        decided += operator_decisions(&verdict.files);
         for files in starts(&verdict.files).into_values() {
             resumed += usize::from(files.values().any(|starts| *starts > 1));
             shared += usize::from(files.len() > 1);
@@ -95,7 +95,7 @@ fn starts(files: &[(String, Vec<u8>)]) -> BTreeMap<String, BTreeMap<&str, u64>> 
 }
 
 /// Counts the operators' decisions on branches that the broker confirmed.
-fn told(files: &[(String, Vec<u8>)]) -> u64 {
+fn operator_decisions(files: &[(String, Vec<u8>)]) -> u64 {
     let mut decided = 0;
     for (name, bytes) in files {
         let source = Source::open(name.clone(), bytes.as_slice()).expect("it is a history");

@@ -50,7 +50,7 @@ pub enum Heard {
 pub(super) struct Log(BTreeMap<Name, Heard>);
 
 impl Log {
-    fn asks(&mut self, name: &Name, verb: Verb) {
+    fn record_request(&mut self, name: &Name, verb: Verb) {
         let heard = match verb {
             Verb::Prepare if self.0.get(name).is_none_or(|heard| *heard == Heard::Gone) => Heard::Asked,
             Verb::Commit { one_phase: false } | Verb::Rollback
@@ -64,7 +64,7 @@ impl Log {
         self.0.insert(name.clone(), heard);
     }
 
-    fn hears(&mut self, name: &Name, verb: Verb, code: i32) {
+    fn record_reply(&mut self, name: &Name, verb: Verb, code: i32) {
         let known = self.0.get(name).copied();
         let heard = match (verb, code, known) {
             (Verb::Prepare, 0, Some(Heard::Asked)) => Heard::Prepared,
@@ -82,8 +82,8 @@ impl Log {
 
     /// Compares the log with the branches that a broker lists, and returns one line per difference.
     fn judge(&self, listed: &[Name]) -> Vec<String> {
-        let surely = |heard: &Heard| matches!(heard, Heard::Prepared | Heard::Heuristic);
-        let missing = self.0.iter().filter(|(name, heard)| surely(heard) && !listed.contains(name));
+        let must_be_listed = |heard: &Heard| matches!(heard, Heard::Prepared | Heard::Heuristic);
+        let missing = self.0.iter().filter(|(name, heard)| must_be_listed(heard) && !listed.contains(name));
         let mut wrong: Vec<String> =
             missing.map(|(name, heard)| format!("{} is {heard:?}, and is not listed", name.name())).collect();
         for name in listed {
@@ -127,8 +127,8 @@ impl Script {
     /// Adds a client that numbers its commits within `session`, starting at `next`.
     pub fn client_of(&mut self, session: [u8; 16], next: u64) -> Who {
         let number = self.world.people.len();
-        let dice = Draw::new(self.world.seed, 1_000 + number as u64);
-        let role = Role::Script(Scripted::new(dice, Some(Commits { session, next })));
+        let random = Draw::new(self.world.seed, 1_000 + number as u64);
+        let role = Role::Script(Scripted::new(random, Some(Commits { session, next })));
         let at = self.world.now_us + 1;
         self.world.join(self.host, role, at);
         Who(number)
@@ -157,7 +157,7 @@ impl Script {
     }
 
     /// Sends a request and waits for the reply. Returns `None` if the connection ends first.
-    fn asked(&mut self, control: Control, question: Question) -> Option<Said> {
+    fn request(&mut self, control: Control, question: Question) -> Option<Said> {
         let before = self.answers(control);
         self.order(control.who, Order::Ask { control: control.at, question });
         self.until("a coordinator answers", |script| script.answers(control) > before || !script.is_there(control.who));
@@ -176,15 +176,15 @@ impl Script {
         let code = match said {
             Said::Declared(_) => 0,
             Said::Code(code, ..) => code,
-            other => self.give_up(&format!("a coordinator says {other:?} to {verb:?}")),
+            other => self.fail(&format!("a coordinator says {other:?} to {verb:?}")),
         };
-        self.log.hears(&branch.0.name, verb, code);
+        self.log.record_reply(&branch.0.name, verb, code);
         Some(code)
     }
 
     /// Sends an XA request without waiting for the reply.
     fn post(&mut self, control: Control, branch: &Branch, verb: Verb) {
-        self.log.asks(&branch.0.name, verb);
+        self.log.record_request(&branch.0.name, verb);
         let question = Question::Branch(branch.0.clone(), verb);
         self.order(control.who, Order::Ask { control: control.at, question });
     }
@@ -250,11 +250,11 @@ impl Script {
     /// # Panics
     /// If the broker's list contradicts the log.
     pub fn recover(&mut self, control: Control) -> Vec<Branch> {
-        let said = self.asked(control, Question::Recover { page: PAGE });
-        let Some(Said::Code(0, listed, _)) = said else { self.give_up(&format!("recover is answered with {said:?}")) };
+        let said = self.request(control, Question::Recover { page: PAGE });
+        let Some(Said::Code(0, listed, _)) = said else { self.fail(&format!("recover is answered with {said:?}")) };
         let wrong = self.log.judge(&listed);
         if !wrong.is_empty() {
-            self.give_up(&format!("recover: {wrong:#?}"));
+            self.fail(&format!("recover: {wrong:#?}"));
         }
         let tx = |name: &Name| <[u8; 8]>::try_from(name.global.as_slice()).ok().map(u64::from_be_bytes);
         listed.into_iter().map(|name| Branch(Subject { tx: tx(&name), name })).collect()
@@ -297,7 +297,7 @@ impl Script {
     /// Begins a local transaction.
     pub fn declare(&mut self, control: Control) -> Tx {
         let tx = self.world.books.tx();
-        let said = self.asked(control, Question::Declare(tx));
+        let said = self.request(control, Question::Declare(tx));
         assert!(matches!(said, Some(Said::Declared(_))), "{said:?}");
         self.tx(control)
     }
@@ -305,15 +305,15 @@ impl Script {
     /// Commits `tx` under the number `counter` of the client's session. Returns whether the commit succeeded, or `None`
     /// if the connection ended before the reply.
     pub fn commit_as(&mut self, control: Control, tx: &Tx, counter: u64) -> Option<bool> {
-        let said = self.asked(control, Question::CommitAs(tx.clone(), counter))?;
+        let said = self.request(control, Question::CommitAs(tx.clone(), counter))?;
         Some(said == Said::Done)
     }
 
     /// Asks for the outcome of the commit of `tx` that was numbered `counter`.
     pub fn status(&mut self, control: Control, tx: &Tx, counter: u64) -> TxOutcome {
-        match self.asked(control, Question::Status { tx: tx.number, counter }) {
+        match self.request(control, Question::Status { tx: tx.number, counter }) {
             Some(Said::Became(outcome)) => outcome,
-            other => self.give_up(&format!("the status of a commit is {other:?}")),
+            other => self.fail(&format!("the status of a commit is {other:?}")),
         }
     }
 
@@ -381,9 +381,9 @@ impl Script {
         self.world.asked += 1;
         let (id, now) = (self.world.asked, self.world.hosts[self.host].now(self.world.now_us));
         let (mut effects, starts) = (Vec::new(), self.starts());
-        let Some(life) = &mut self.world.hosts[self.host].life else { self.give_up("the broker does not run") };
-        life.node.turn([(ShardId(0), Input::Admin { id, command })], now, &mut effects);
-        self.world.obey(self.host, &mut effects);
+        let Some(process) = &mut self.world.hosts[self.host].process else { self.fail("the broker does not run") };
+        process.node.turn([(ShardId(0), Input::Admin { id, command })], now, &mut effects);
+        self.world.apply_effects(self.host, &mut effects);
         self.world.advance(self.host);
         let answer = |script: &Script| script.world.replies.iter().position(|(of, _)| *of == id);
         self.until("an operator is answered", |script| {
@@ -399,7 +399,7 @@ impl Script {
         self.world.books.put(book, &Event::Decide { xid: &xid, commit, code: None });
         let act = if commit { TxAct::Commit } else { TxAct::Rollback };
         let name = Xid::parse(&xid).expect("it is one");
-        let reply = self.operate(Command::TxDecide { xid: name, act, by: insists() })?;
+        let reply = self.operate(Command::TxDecide { xid: name, act, by: by_operator() })?;
         let done = matches!(reply, Reply::Decided { .. });
         let code = Some(if done { 0 } else { -6 });
         self.world.books.put(book, &Event::Decide { xid: &xid, commit, code });
@@ -416,18 +416,18 @@ impl Script {
         let (operation, full, book) = (self.operations, queue_name(self.host, queue), self.world.book);
         let event = |messages| Event::Purge { operation, queue: &full, deletes: true, messages };
         self.world.books.put(book, &event(None));
-        let by = by_force.then(insists);
+        let by = by_force.then(by_operator);
         let reply = self.operate(Command::QueueDelete { name: queue.to_owned(), force: by_force, by });
         let answer = match reply {
             Some(Reply::Deleted { messages }) => Ok(messages),
             Some(Reply::Refused(refusal)) => Err(refusal.code),
-            other => self.give_up(&format!("a deletion is answered with {other:?}")),
+            other => self.fail(&format!("a deletion is answered with {other:?}")),
         };
         self.world.books.put(book, &event(Some(answer.unwrap_or(0))));
         answer
     }
 }
 
-fn insists() -> By {
+fn by_operator() -> By {
     By { who: "operator".into(), reason: "as the script says".into() }
 }

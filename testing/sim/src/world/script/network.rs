@@ -49,7 +49,7 @@ impl Script {
     pub fn network_command(&mut self, command: NetworkCommand) -> NetworkReply {
         match self.operate(Command::Network(command)) {
             Some(Reply::Network(reply)) => reply,
-            other => self.give_up(&format!("a network command is answered with {other:?}")),
+            other => self.fail(&format!("a network command is answered with {other:?}")),
         }
     }
 

@@ -44,7 +44,7 @@ impl Script {
     /// Makes a subscriber or publisher close its connection.
     pub fn dismiss(&mut self, who: Who) {
         self.world.people[who.0].stage = Stage::Leaving;
-        self.world.alarm_now(who.0);
+        self.world.wake_client(who.0);
         self.until("a client leaves", |script| !script.is_there(who));
     }
 

@@ -1,7 +1,7 @@
 //! Crashes of the source, the target or both at each durable step of a transfer.
 
 use super::*;
-use crate::{back, places};
+use crate::{await_running, crash_points};
 use packhorse_sim::{BatchKind, Death, Point};
 
 /// Sends `count` messages to A while it cannot reach B.
@@ -17,7 +17,7 @@ fn crash_at(script: &mut Script, kind: BatchKind, point: Point, death: Death) {
     script.reconnect(A, B);
     script.until("the broker ends", |script| !script.is_running());
     script.partition(A, B);
-    back(script);
+    await_running(script);
 }
 
 /// Connects A and B, and checks that B gets each message once and in order.
@@ -66,7 +66,7 @@ fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
 }
 
 #[test]
-fn fs_05_what_the_target_had_not_stored_is_sent_again() {
+fn fs_05_messages_that_the_target_had_not_stored_are_sent_again() {
     each_death(50, &bridged(20), |script, death| {
         backlog(script, 50);
         crash_at(script.at(B), BatchKind::Arrive, Point::BeforeSync, death);
@@ -76,7 +76,7 @@ fn fs_05_what_the_target_had_not_stored_is_sent_again() {
 }
 
 #[test]
-fn fs_06_what_the_target_had_stored_is_not_sent_again() {
+fn fs_06_messages_that_the_target_had_stored_are_not_sent_again() {
     each_death(60, &bridged(1), |script, death| {
         backlog(script, 10);
         crash_at(script.at(B), BatchKind::Arrive, Point::AfterSync, death);
@@ -147,7 +147,7 @@ fn fs_72_either_broker_or_both_die_at_each_durable_step() {
         (B, BatchKind::Arrive),
         (A, BatchKind::Release),
     ];
-    let cases = steps.into_iter().flat_map(|step| places().map(move |place| (step, place)));
+    let cases = steps.into_iter().flat_map(|step| crash_points().map(move |place| (step, place)));
     for (((host, kind), (point, death)), seed) in cases.zip(7_200..) {
         let mut script = start(seed, &bridged(4));
         backlog(&mut script, 10);

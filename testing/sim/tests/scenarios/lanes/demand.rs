@@ -235,7 +235,7 @@ fn fs_99_a_message_that_has_moved_before_blocks_no_fresh_ones() {
 }
 
 #[test]
-fn fs_100_messages_come_home_to_their_positions_and_keep_them_over_a_restart() {
+fn fs_100_returned_messages_regain_their_positions_and_keep_them_across_a_restart() {
     run_on_demand(100, |script| {
         fill(script, Q, 10);
         pull(script.at(B), 5, 2);

@@ -74,7 +74,7 @@ fn fs_73_a_refused_lane_keeps_its_messages_while_others_go_on() {
 }
 
 #[test]
-fn fs_74_the_tomb_of_a_deleted_queue_says_what_it_had_stored() {
+fn fs_74_the_tombstone_of_a_deleted_queue_reports_which_messages_it_had_stored() {
     let mut nodes = bridged(100);
     nodes[B].auto_create = false;
     run(74, &nodes, |script| {

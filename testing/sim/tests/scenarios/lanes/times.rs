@@ -68,7 +68,7 @@ fn fs_59_a_rolled_back_message_returns_to_its_position_after_the_delay() {
             script.rest();
             if let Some(death) = death {
                 script.kill(death);
-                crate::back(script);
+                crate::await_running(script);
             }
             assert_eq!(counts(script, Q), (2, 0));
             await_counts(script, Q, (3, 0));
@@ -88,7 +88,7 @@ fn a_clock_step_on_an_idle_broker_is_not_taken_for_downtime() {
         script.step_clock(3_600_000);
         script.wait(2 * SECOND);
         script.kill(Death::Kill);
-        crate::back(script);
+        crate::await_running(script);
         assert_fresh(&consume(script, Q, 1, 1), [0]);
         assert!((due..due + SECOND).contains(&script.now_us()));
     });
@@ -103,7 +103,7 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
             let restart = |script: &mut Script, (launch_ms, recovery_ms)| {
                 script.kill(Death::Kill);
                 script.start_slowly(launch_ms, recovery_ms);
-                crate::back(script);
+                crate::await_running(script);
             };
             restart(script, starts[0]);
             let due = script.now_us() + 10 * SECOND;

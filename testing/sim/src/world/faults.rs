@@ -18,17 +18,17 @@ use packhorse_workload::Protocol;
 pub(super) const STOPPED: usize = 1 << 40;
 
 /// Delay before a fault that found nothing in flight is retried, and the maximum number of retries.
-const PUT_OFF_US: u64 = 4_000;
-const PUT_OFF_MOST: u32 = 100;
+const POSTPONE_US: u64 = 4_000;
+const MAX_POSTPONEMENTS: u32 = 100;
 /// Minimum number of retries, even if the broker's clients have finished their work.
-const VAIN: u32 = 25;
+const MIN_POSTPONEMENTS: u32 = 25;
 
 /// Faults taken from the reserve per extra round, and the extra messages that each producing link sends in it.
-const ENCORE: usize = 8;
-const ENCORE_MESSAGES: u64 = 40;
+const EXTRA_FAULTS: usize = 8;
+const EXTRA_MESSAGES: u64 = 40;
 
 /// Extra transactions that each transactional client runs per extra round.
-const ENCORE_TRANSACTIONS: u64 = 4;
+const EXTRA_TRANSACTIONS: u64 = 4;
 
 /// Mean time between the shutdowns in a series of restarts. It is long enough for clients to reconnect after most of
 /// them.
@@ -36,7 +36,7 @@ const RESTART_EVERY_US: u64 = 130_000;
 
 /// The action that is due when an active fault's timer fires.
 #[derive(Clone, Debug)]
-pub(super) enum Cure {
+pub(super) enum Recovery {
     /// Only marks the fault as over.
     None,
     /// Resumes the suspended process.
@@ -44,7 +44,7 @@ pub(super) enum Cure {
     /// Frees space on the disk.
     Space,
     /// Restores the disk's normal speed.
-    Quick,
+    NormalSpeed,
     /// Moves the wall clock by `by_ms`, and repeats that `left` more times.
     Skew { by_ms: i64, left: u32 },
     /// Restarts the broker `left` more times.
@@ -54,16 +54,16 @@ pub(super) enum Cure {
     /// Replaces the broken disk.
     Replace,
     /// Disarms the disk fault with this id if it has not triggered.
-    Spare(u64),
+    Disarm(u64),
 }
 
 /// A fault that is active for a period of time.
 #[derive(Clone, Debug)]
-pub(super) struct Spell {
+pub(super) struct ActiveFault {
     pub(super) host: usize,
     kind: Kind,
     name: String,
-    cure: Cure,
+    recovery: Recovery,
     pub(super) over: bool,
     /// The fault has been counted as a hit.
     counted: bool,
@@ -80,7 +80,7 @@ impl World {
         self.hits[kind as usize] += 1;
     }
 
-    pub(super) fn tell_fault(&mut self, name: &str, host: usize, start: bool) {
+    pub(super) fn record_fault(&mut self, name: &str, host: usize, start: bool) {
         let target = &self.hosts[host].name;
         self.books.put(self.book, &Event::Fault { kind: name, target, start });
         let kind = Kind::ALL.into_iter().find(|kind| name.split('#').next() == Some(kind.name()));
@@ -93,35 +93,38 @@ impl World {
         let Some(fault) = self.faults.last().copied() else { return };
         let Some(fault) = self.aim(fault) else { return self.at(self.now_us + AIM_EVERY_US, Due::Fault) };
         let ready = self.hosts[fault.host].is_running() && self.in_flight(fault.host) > 0;
-        let done = ready && self.carry_out(fault);
+        let done = ready && self.inject(fault);
         if done {
             let host = self.hosts[fault.host].name.clone();
-            self.told.push(Occurred { number: fault.number, at_us: self.now_us, kind: fault.kind, host });
+            self.injected.push(Occurred { number: fault.number, at_us: self.now_us, kind: fault.kind, host });
         }
-        if done || self.put_off >= PUT_OFF_MOST || (self.put_off >= VAIN && self.is_vain(fault.host)) {
+        if done
+            || self.postponements >= MAX_POSTPONEMENTS
+            || (self.postponements >= MIN_POSTPONEMENTS && self.is_workload_done(fault.host))
+        {
             self.faults.pop();
-            (self.put_off, self.aim) = (0, Aim::default());
+            (self.postponements, self.aim) = (0, Aim::default());
             self.arm_fault();
         } else {
-            self.put_off += 1;
-            self.at(self.now_us + PUT_OFF_US, Due::Fault);
+            self.postponements += 1;
+            self.at(self.now_us + POSTPONE_US, Due::Fault);
         }
     }
 
     /// Returns whether a broker is running and all its clients have finished their work.
-    fn is_vain(&self, host: usize) -> bool {
+    fn is_workload_done(&self, host: usize) -> bool {
         let mut people = self.people.iter().filter(|person| person.host == host);
         self.hosts[host].is_running() && self.in_flight(host) == 0 && people.all(Person::is_done)
     }
 
     /// If too few faults have hit, starts an extra round with more work and with faults from the reserve. Returns false
     /// if there were enough hits or the reserve is empty.
-    pub(super) fn encore(&mut self) -> bool {
-        let enough = !self.chosen && self.hits.iter().sum::<u64>() >= HITS;
+    pub(super) fn start_extra_round(&mut self) -> bool {
+        let enough = !self.faults_are_explicit && self.hits.iter().sum::<u64>() >= HITS;
         if enough || self.reserve.is_empty() {
             return false;
         }
-        let keep = self.reserve.len().saturating_sub(ENCORE);
+        let keep = self.reserve.len().saturating_sub(EXTRA_FAULTS);
         let mut more = self.reserve.split_off(keep);
         let first = more.last().map_or(0, |fault| fault.at_us);
         more.iter_mut().for_each(|fault| fault.at_us = self.now_us + 1_000 + fault.at_us - first);
@@ -129,39 +132,46 @@ impl World {
         self.arm_fault();
         for client in 0..self.people.len() {
             match &mut self.people[client].role {
-                Role::Produce(producer) => producer.more(ENCORE_MESSAGES),
-                Role::Transact(transactor) => transactor.more(ENCORE_TRANSACTIONS),
-                Role::Manage(manager) => manager.more(ENCORE_TRANSACTIONS),
+                Role::Produce(producer) => producer.more(EXTRA_MESSAGES),
+                Role::Transact(transactor) => transactor.more(EXTRA_TRANSACTIONS),
+                Role::Manage(manager) => manager.more(EXTRA_TRANSACTIONS),
                 _ => continue,
             }
-            self.alarm_now(client);
+            self.wake_client(client);
         }
         true
     }
 
-    /// Records the start of a fault in the history, and schedules `cure` for `us` microseconds later.
-    fn spell(&mut self, fault: Fault, us: u64, cure: Cure) {
+    /// Records the start of a fault in the history, and schedules `recovery` for `us` microseconds later.
+    fn activate(&mut self, fault: Fault, us: u64, recovery: Recovery) {
         let name = format!("{}#{}", fault.kind.name(), fault.number);
-        self.tell_fault(&name, fault.host, true);
-        self.spells.push(Spell { host: fault.host, kind: fault.kind, name, cure, over: false, counted: false });
-        self.at(self.now_us + us, Due::Heal(self.spells.len() - 1));
+        self.record_fault(&name, fault.host, true);
+        self.active_faults.push(ActiveFault {
+            host: fault.host,
+            kind: fault.kind,
+            name,
+            recovery,
+            over: false,
+            counted: false,
+        });
+        self.at(self.now_us + us, Due::EndFault(self.active_faults.len() - 1));
     }
 
     /// Counts an instantaneous fault as a hit. It stays active for 60 ms, so that its consequences are attributed to
     /// it.
     fn instant(&mut self, fault: Fault) {
         self.hit(fault.kind);
-        self.spell(fault, 60_000, Cure::None);
+        self.activate(fault, 60_000, Recovery::None);
     }
 
     /// Returns a broker's client streams that are open at both ends. If some have work in flight, returns only those.
     fn streams(&self, host: usize) -> Vec<usize> {
-        let life = self.hosts[host].starts;
+        let generation = self.hosts[host].starts;
         let open = |stream: &usize| {
             let one = self.net.get(*stream);
             one.client().is_some()
                 && one.host == host
-                && one.life == life
+                && one.generation == generation
                 && one.accepted
                 && !one.forgotten
                 && !one.left
@@ -175,9 +185,9 @@ impl World {
     }
 
     /// Injects a fault. Returns false if it has nothing to hit at the moment.
-    fn carry_out(&mut self, fault: Fault) -> bool {
-        let Fault { kind, host, dice, .. } = fault;
-        let mut draw = Draw::new(dice, 1);
+    fn inject(&mut self, fault: Fault) -> bool {
+        let Fault { kind, host, seed, .. } = fault;
+        let mut draw = Draw::new(seed, 1);
         match kind {
             Kind::Delay
             | Kind::Cut
@@ -186,7 +196,7 @@ impl World {
             | Kind::OneByte
             | Kind::HoleToBroker
             | Kind::HoleToClient
-            | Kind::OldAlive => self.disturb(fault, &mut draw),
+            | Kind::OldAlive => self.inject_network_fault(fault, &mut draw),
             Kind::ClockSecond => self.step_clock(fault, if draw.chance(50) { 1_000 } else { -1_000 }),
             Kind::ClockHour => self.step_clock(fault, if draw.chance(50) { 3_600_000 } else { -3_600_000 }),
             Kind::ClockDecade => {
@@ -195,7 +205,7 @@ impl World {
             Kind::ClockSkew => {
                 self.hit(kind);
                 let by_ms = draw.range(1, 40) as i64 * if draw.chance(50) { 1 } else { -1 };
-                self.spell(fault, 20_000, Cure::Skew { by_ms, left: draw.range(5, 25) as u32 });
+                self.activate(fault, 20_000, Recovery::Skew { by_ms, left: draw.range(5, 25) as u32 });
                 true
             }
             Kind::ClockBackAtRestart => {
@@ -215,7 +225,7 @@ impl World {
                 ended
             }
             Kind::Stop => {
-                if self.hosts[host].life.as_ref().is_some_and(|life| life.stopping.is_some()) {
+                if self.hosts[host].process.as_ref().is_some_and(|process| process.stopping.is_some()) {
                     return false;
                 }
                 self.instant(fault);
@@ -228,8 +238,8 @@ impl World {
                 }
                 self.hit(kind);
                 self.hosts[host].sole_consumer = Some(self.people.len());
-                self.add_slow_consumer(host, Draw::new(dice, 3));
-                self.spell(fault, 1, Cure::Restart { left: draw.range(8, 12) });
+                self.add_slow_consumer(host, Draw::new(seed, 3));
+                self.activate(fault, 1, Recovery::Restart { left: draw.range(8, 12) });
                 true
             }
             Kind::SlowStart => {
@@ -240,10 +250,10 @@ impl World {
             Kind::Pause => {
                 self.hit(kind);
                 let us = if draw.chance(15) { draw.range(3_000_000, 5_000_000) } else { draw.range(20_000, 900_000) };
-                if let Some(life) = &mut self.hosts[host].life {
-                    life.paused = true;
+                if let Some(process) = &mut self.hosts[host].process {
+                    process.paused = true;
                 }
-                self.spell(fault, us, Cure::Continue);
+                self.activate(fault, us, Recovery::Continue);
                 true
             }
             Kind::ReadError => self.plant(fault, Verb::Read, Effect::Error, 1),
@@ -259,20 +269,20 @@ impl World {
             }
             Kind::DiskFull => {
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(Some(0)));
-                self.spell(fault, draw.range(150_000, 1_200_000), Cure::Space);
+                self.activate(fault, draw.range(150_000, 1_200_000), Recovery::Space);
                 true
             }
             Kind::DiskFullAtStart => {
                 self.end(host, End::Process(CrashMode::Kill), |disk| disk.set_free_bytes(Some(0)));
                 self.hit(kind);
-                self.spell(fault, draw.range(100_000, 500_000), Cure::Space);
+                self.activate(fault, draw.range(100_000, 500_000), Recovery::Space);
                 true
             }
             Kind::DiskSlow => {
                 self.hit(kind);
                 let factor = draw.range(3, 40);
                 self.hosts[host].with_disk(|disk| disk.set_slow(factor));
-                self.spell(fault, draw.range(100_000, 800_000), Cure::Quick);
+                self.activate(fault, draw.range(100_000, 800_000), Recovery::NormalSpeed);
                 true
             }
             Kind::FlipTail | Kind::FlipBody | Kind::FlipHeader => self.flip(fault, &mut draw),
@@ -318,7 +328,7 @@ impl World {
     }
 
     /// Injects a network fault on a random stream of the broker. Returns false if there is no suitable stream.
-    fn disturb(&mut self, fault: Fault, draw: &mut Draw) -> bool {
+    fn inject_network_fault(&mut self, fault: Fault, draw: &mut Draw) -> bool {
         let streams = if self.is_linked() && draw.chance(80) {
             self.peer_streams(fault.host).into_iter().map(|(stream, _)| stream).collect()
         } else {
@@ -341,21 +351,21 @@ impl World {
             (Kind::Delay, _) => {
                 let us = draw.range(100_000, 600_000);
                 self.net.slow(stream, now + us, draw.range(5_000, 150_000));
-                self.spell(fault, us + 200_000, Cure::None);
+                self.activate(fault, us + 200_000, Recovery::None);
             }
             (Kind::Cut, _) => {
                 self.cut(stream);
-                self.spell(fault, 30_000, Cure::None);
+                self.activate(fault, 30_000, Recovery::None);
             }
             (Kind::OneByte, _) => {
                 self.net.single(stream, draw.range(200, 1_500) as usize);
-                self.spell(fault, 50_000, Cure::None);
+                self.activate(fault, 50_000, Recovery::None);
             }
             (Kind::HoleToBroker | Kind::HoleToClient, _) => {
                 let us = if draw.chance(25) { draw.range(3_000_000, 7_000_000) } else { draw.range(20_000, 800_000) };
                 let way = if fault.kind == Kind::HoleToBroker { Way::ToBroker } else { Way::ToClient };
                 self.net.hole(stream, way, now + us);
-                self.spell(fault, us + 50_000, Cure::None);
+                self.activate(fault, us + 50_000, Recovery::None);
             }
             (_, None) => {
                 // This broker goes on sending for a moment, then loses the connection. Its peer learns of all that much
@@ -366,32 +376,32 @@ impl World {
                 self.net.hole(stream, Way::ToBroker, now + draw.range(0, 10_000));
                 let at = self.net.end(now, stream, Way::ToBroker);
                 self.arm_net(at, stream, Way::ToBroker);
-                self.spell(fault, late_us.min(600_000), Cure::None);
+                self.activate(fault, late_us.min(600_000), Recovery::None);
             }
             (Kind::HalfOpenClient, Some(client)) => {
                 self.net.vanish(stream, Way::ToClient, draw.chance(50));
-                self.lasts(fault, stream);
+                self.activate_until_dropped(fault, stream);
                 self.leave(client, stream);
-                self.alarm(client);
+                self.schedule_client(client);
             }
             (Kind::OldAlive, Some(client)) => {
                 self.net.hole(stream, Way::ToBroker, now + draw.range(20_000, 1_500_000));
                 let at = self.net.end(now, stream, Way::ToBroker);
                 self.arm_net(at, stream, Way::ToBroker);
                 self.net.vanish(stream, Way::ToClient, false);
-                self.lasts(fault, stream);
+                self.activate_until_dropped(fault, stream);
                 self.leave(client, stream);
-                self.alarm(client);
+                self.schedule_client(client);
             }
             _ => {
                 // `HalfOpenBroker`: the broker sees the stream end, but the client is not notified.
-                self.lasts(fault, stream);
+                self.activate_until_dropped(fault, stream);
                 let [to_broker, _] = self.net.cut(now, stream);
                 self.arm_net(to_broker, stream, Way::ToBroker);
                 self.net.vanish(stream, Way::ToBroker, true);
-                self.net.hear_end(stream, Way::ToBroker);
-                if let Some(life) = &mut self.hosts[fault.host].life {
-                    life.ready.push(stream);
+                self.net.signal_end(stream, Way::ToBroker);
+                if let Some(process) = &mut self.hosts[fault.host].process {
+                    process.ready.push(stream);
                 }
                 self.want_turn(fault.host, 1);
             }
@@ -400,10 +410,10 @@ impl World {
     }
 
     /// Starts a fault that stays active until both ends have dropped the stream.
-    fn lasts(&mut self, fault: Fault, stream: usize) {
+    fn activate_until_dropped(&mut self, fault: Fault, stream: usize) {
         let name = format!("{}#{}", fault.kind.name(), fault.number);
-        self.tell_fault(&name, fault.host, true);
-        self.noticed.entry(stream).or_default().push(name);
+        self.record_fault(&name, fault.host, true);
+        self.stream_faults.entry(stream).or_default().push(name);
     }
 
     /// Arms a disk fault, which triggers on the next `times` operations that match `verb`.
@@ -411,40 +421,40 @@ impl World {
         let id = u64::from(fault.number);
         self.planted.insert(id, (fault.host, fault.kind));
         self.hosts[fault.host].with_disk(|disk| disk.plant_trouble(Trouble { id, verb, effect, times }));
-        let mut draw = Draw::new(fault.dice, 2);
-        let (us, cure) = match fault.kind {
-            Kind::DiskBroken => (draw.range(50_000, 400_000), Cure::Replace),
-            Kind::DiskStalled => (2_700_000, Cure::Spare(id)),
-            _ => (1_500_000, Cure::Spare(id)),
+        let mut draw = Draw::new(fault.seed, 2);
+        let (us, recovery) = match fault.kind {
+            Kind::DiskBroken => (draw.range(50_000, 400_000), Recovery::Replace),
+            Kind::DiskStalled => (2_700_000, Recovery::Disarm(id)),
+            _ => (1_500_000, Recovery::Disarm(id)),
         };
-        self.spell(fault, us, cure);
+        self.activate(fault, us, recovery);
         true
     }
 
     /// Collects the faults that have triggered on a host's disk, and records their hits and the messages they damaged.
-    pub(super) fn look_for_struck(&mut self, host: usize) {
+    pub(super) fn collect_disk_faults(&mut self, host: usize) {
         let mut struck = std::mem::take(&mut self.struck);
         self.hosts[host].with_disk(|disk| disk.take_struck(&mut struck));
         for one in struck.drain(..) {
             let in_flight = self.in_flight(host) > 0;
             if one.id == Struck::NO_SPACE {
                 // A full disk counts as one hit, however many operations fail.
-                let full = |spell: &&mut Spell| {
-                    spell.host == host && spell.kind == Kind::DiskFull && !spell.over && !spell.counted
+                let full = |active: &&mut ActiveFault| {
+                    active.host == host && active.kind == Kind::DiskFull && !active.over && !active.counted
                 };
-                if in_flight && let Some(spell) = self.spells.iter_mut().find(full) {
-                    spell.counted = true;
+                if in_flight && let Some(active) = self.active_faults.iter_mut().find(full) {
+                    active.counted = true;
                     self.hit(Kind::DiskFull);
                 }
                 continue;
             }
             let Some((_, kind)) = self.planted.get(&one.id).copied() else { continue };
             // A broken disk counts as one hit, however many operations fail.
-            if in_flight && !self.hosts[host].ill.contains(&one.id) {
+            if in_flight && !self.hosts[host].triggered_disk_faults.contains(&one.id) {
                 self.hit(kind);
             }
             if kind != Kind::DiskStalled {
-                self.hosts[host].ill.push(one.id);
+                self.hosts[host].triggered_disk_faults.push(one.id);
             }
             if let Some((name, offset, length)) = one.unread
                 && !self.hosts[host].unread.insert((name, offset, length))
@@ -472,42 +482,42 @@ impl World {
     }
 
     /// Returns whether a disk fault justifies exit code 70 or a refused start.
-    pub(super) fn disk_is_ill(&self, host: usize) -> bool {
-        let full = self.spells.iter().any(|spell| {
-            spell.host == host && !spell.over && matches!(spell.kind, Kind::DiskFull | Kind::DiskFullAtStart)
+    pub(super) fn has_disk_fault(&self, host: usize) -> bool {
+        let full = self.active_faults.iter().any(|active| {
+            active.host == host && !active.over && matches!(active.kind, Kind::DiskFull | Kind::DiskFullAtStart)
         });
-        full || !self.hosts[host].ill.is_empty()
+        full || !self.hosts[host].triggered_disk_faults.is_empty()
     }
 
     /// Clears a host's triggered disk faults after a successful start, except for a broken disk that is not yet
     /// replaced.
-    pub(super) fn healthy(&mut self, host: usize) {
-        let mut ill = std::mem::take(&mut self.hosts[host].ill);
-        ill.retain(|id| {
+    pub(super) fn clear_disk_faults(&mut self, host: usize) {
+        let mut triggered_disk_faults = std::mem::take(&mut self.hosts[host].triggered_disk_faults);
+        triggered_disk_faults.retain(|id| {
             let broken = self.planted.get(id).is_some_and(|(_, kind)| *kind == Kind::DiskBroken);
             broken && !self.replaced.contains(id)
         });
-        self.hosts[host].ill = ill;
+        self.hosts[host].triggered_disk_faults = triggered_disk_faults;
     }
 
     fn flip(&mut self, fault: Fault, draw: &mut Draw) -> bool {
         let host = fault.host;
-        let Some(life) = &self.hosts[host].life else { return false };
-        let told = {
+        let Some(process) = &self.hosts[host].process else { return false };
+        let durable = {
             use packhorse_store::Store;
-            life.node.shard(packhorse_model::ShardId(0)).store().status().durable_block
+            process.node.shard(packhorse_model::ShardId(0)).store().status().durable_block
         };
         // `FlipTail` needs a block that has not been reported as durable.
-        let blocks = damage::blocks(&life.sim.disk());
-        if fault.kind == Kind::FlipTail && blocks.last().is_none_or(|last| last.number <= told) {
+        let blocks = damage::blocks(&process.sim.disk());
+        if fault.kind == Kind::FlipTail && blocks.last().is_none_or(|last| last.number <= durable) {
             return false;
         }
         let mut flipped: Option<Vec<MessageId>> = None;
         let mut in_header = None;
         let ended = self.end(host, End::Process(CrashMode::Kill), |disk| match fault.kind {
-            Kind::FlipTail => flipped = damage::flip_tail(disk, told, draw.chance(30), draw),
+            Kind::FlipTail => flipped = damage::flip_tail(disk, durable, draw.chance(30), draw),
             Kind::FlipBody => flipped = damage::flip_body(disk, draw).map(|message| vec![message]),
-            _ => in_header = damage::flip_header(disk, told, draw),
+            _ => in_header = damage::flip_header(disk, durable, draw),
         });
         if let Some(flipped) = &in_header {
             self.note(|_| format!("a bit flips in a header: {flipped:?}"));
@@ -518,7 +528,7 @@ impl World {
             // This counts as a hit only when a start is refused.
             Kind::FlipHeader => {
                 self.hosts[host].flipped.extend(in_header);
-                self.spell(fault, 60_000, Cure::None);
+                self.activate(fault, 60_000, Recovery::None);
             }
             _ if hit => self.instant(fault),
             _ => {}
@@ -529,7 +539,7 @@ impl World {
     /// Resumes a suspended process.
     pub(super) fn wake(&mut self, host: usize) {
         self.hosts[host].wake_up(self.now_us);
-        let unwritten = self.hosts[host].life.as_mut().map(|life| std::mem::take(&mut life.unwritten));
+        let unwritten = self.hosts[host].process.as_mut().map(|process| std::mem::take(&mut process.unwritten));
         for stream in unwritten.into_iter().flatten() {
             let shard = packhorse_model::ShardId(self.net.get(stream).shard);
             self.write(host, shard, stream);
@@ -539,45 +549,49 @@ impl World {
     }
 
     /// Handles the timer of an active fault: ends the fault, or takes its next step.
-    pub(super) fn heal(&mut self, spell: usize) {
-        if spell >= STOPPED {
-            return self.all_stopped(spell - STOPPED);
+    pub(super) fn end_fault(&mut self, active: usize) {
+        if active >= STOPPED {
+            return self.all_stopped(active - STOPPED);
         }
-        let Spell { host, ref name, ref cure, .. } = self.spells[spell];
-        let (name, cure) = (name.clone(), cure.clone());
-        match cure {
-            Cure::None => {}
-            Cure::Continue => self.wake(host),
-            Cure::Space => {
+        let ActiveFault { host, ref name, ref recovery, .. } = self.active_faults[active];
+        let (name, recovery) = (name.clone(), recovery.clone());
+        match recovery {
+            Recovery::None => {}
+            Recovery::Continue => self.wake(host),
+            Recovery::Space => {
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(None));
                 self.advance(host);
             }
-            Cure::Quick => self.hosts[host].with_disk(|disk| disk.set_slow(1)),
-            Cure::Skew { by_ms, left } => {
+            Recovery::NormalSpeed => self.hosts[host].with_disk(|disk| disk.set_slow(1)),
+            Recovery::Skew { by_ms, left } => {
                 self.hosts[host].step_wall(self.now_us, by_ms);
                 if left > 0 {
-                    self.spells[spell].cure = Cure::Skew { by_ms, left: left - 1 };
-                    self.at(self.now_us + 20_000, Due::Heal(spell));
+                    self.active_faults[active].recovery = Recovery::Skew { by_ms, left: left - 1 };
+                    self.at(self.now_us + 20_000, Due::EndFault(active));
                     return;
                 }
             }
-            Cure::Readmit => self.hosts[host].sole_consumer = None,
-            Cure::Restart { left: 0 } => {
+            Recovery::Readmit => self.hosts[host].sole_consumer = None,
+            Recovery::Restart { left: 0 } => {
                 if self.people.iter().any(|person| person.protocol != Protocol::Amqp) {
                     self.add_strict_consumer(host);
                 }
-                self.spells[spell].cure = Cure::Readmit;
-                return self.at(self.now_us + RESTART_EVERY_US, Due::Heal(spell));
+                self.active_faults[active].recovery = Recovery::Readmit;
+                return self.at(self.now_us + RESTART_EVERY_US, Due::EndFault(active));
             }
-            Cure::Restart { left } => {
-                if self.hosts[host].life.as_ref().is_some_and(|life| !life.paused && life.stopping.is_none()) {
-                    self.spells[spell].cure = Cure::Restart { left: left - 1 };
+            Recovery::Restart { left } => {
+                if self.hosts[host]
+                    .process
+                    .as_ref()
+                    .is_some_and(|process| !process.paused && process.stopping.is_none())
+                {
+                    self.active_faults[active].recovery = Recovery::Restart { left: left - 1 };
                     self.ask_to_stop(host);
                 }
                 let us = self.draw.range(RESTART_EVERY_US / 2, RESTART_EVERY_US * 3 / 2);
-                return self.at(self.now_us + us, Due::Heal(spell));
+                return self.at(self.now_us + us, Due::EndFault(active));
             }
-            Cure::Replace => {
+            Recovery::Replace => {
                 self.hosts[host].with_disk(|disk| disk.repair());
                 // The fault justifies an exit until the next successful start, because the process may not have seen
                 // the error yet.
@@ -586,15 +600,15 @@ impl World {
             }
             // The fault may have triggered late, behind another stall. It ends when the operation that it delays
             // completes.
-            Cure::Spare(id) => {
+            Recovery::Disarm(id) => {
                 let until = self.hosts[host].with_disk(|disk| disk.spare(id));
                 if let Some(until) = until.filter(|until| *until > self.now_us) {
-                    self.at(until, Due::Heal(spell));
+                    self.at(until, Due::EndFault(active));
                     return;
                 }
             }
         }
-        self.spells[spell].over = true;
-        self.tell_fault(&name, host, false);
+        self.active_faults[active].over = true;
+        self.record_fault(&name, host, false);
     }
 }
