@@ -52,4 +52,4 @@ pub use times::backoff_rule;
 pub use trial::trial;
 pub use verdict::{Breach, Occurred, Totals, Verdict};
 pub use world::run;
-pub use world::script::{Branch, Control, Heard, Held, Receiver, Script, Sender, Who};
+pub use world::script::{Branch, Control, Coordinator, Heard, Held, Machine, Receiver, Script, Sender, Who};

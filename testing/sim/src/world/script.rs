@@ -5,6 +5,8 @@
 //! This module provides the operations that scripts use. It must not depend on any one scenario.
 
 mod branches;
+mod coordinator;
+mod machine;
 mod network;
 mod requests;
 mod topics;
@@ -20,18 +22,18 @@ use crate::matching::{Matching, Terms};
 use crate::message::Shape;
 use crate::net::Way;
 use crate::plan::{Plan, PlannedClient, Settings};
-use crate::seam::{Death, Kind, Point};
+use crate::seam::Death;
 use crate::times::{Times, Timing};
 use crate::verdict::Verdict;
-pub use branches::{Branch, Control, Heard};
+pub use branches::{Branch, Control};
+pub use coordinator::{Coordinator, Heard};
+pub use machine::Machine;
 pub use network::Held;
 use packhorse_broker::{Command, QueuePatch, QueueReport, Reply, ShardReport};
-use packhorse_client_core::{Decision, Verdict as Outcome};
+use packhorse_client_core::{Commits, Decision, Verdict as Outcome};
 use packhorse_history::Event;
-use packhorse_journal::DiskOp;
-use packhorse_journal::sim::{CrashMode, Effect, Trouble, Verb, When};
+use packhorse_journal::sim::{CrashMode, Effect, Trouble, Verb};
 use packhorse_model::ShardId;
-use packhorse_store::Store;
 
 /// Termination by `kill -9`.
 const KILLED: End = End::Process(CrashMode::Kill);
@@ -69,7 +71,7 @@ pub struct Script {
     random: Draw,
     dead_letters: Queue,
     /// The replies that the script's transaction managers have received.
-    log: branches::Log,
+    log: coordinator::Log,
     /// Number of operator operations recorded in the history so far.
     operations: u64,
 }
@@ -102,7 +104,7 @@ impl Script {
         let mut world = World::of(&settings, plan);
         world.phase = Phase::Script;
         let random = Draw::new(seed, 6);
-        let (dead_letters, log) = (Queue::new(0, "DLQ"), branches::Log::default());
+        let (dead_letters, log) = (Queue::new(0, "DLQ"), coordinator::Log::default());
         let mut script = Script { world, host: 0, shards, random, dead_letters, log, operations: 0 };
         script.until("all brokers run", |script| script.world.hosts.iter().all(Host::is_running));
         script
@@ -206,11 +208,12 @@ impl Script {
 
     /// Adds a client, which connects to the selected broker.
     pub fn client(&mut self) -> Who {
-        let number = self.world.people.len();
-        let role = Role::Script(Scripted::new(Draw::new(self.world.seed, 1_000 + number as u64), None));
-        let at = self.world.now_us + 1;
-        self.world.join(self.host, role, at);
-        Who(number)
+        self.scripted_client(None)
+    }
+
+    fn scripted_client(&mut self, commits: Option<Commits>) -> Who {
+        let random = Draw::new(self.world.seed, 1_000 + self.world.people.len() as u64);
+        self.enter(Role::Script(Scripted::new(random, commits)))
     }
 
     /// Attaches a producing link.
@@ -222,12 +225,7 @@ impl Script {
 
     /// Attaches a consuming link with initial credit. It asks the broker to confirm each settlement.
     pub fn consumer(&mut self, who: Who, queue: &str, credit: u32) -> Receiver {
-        self.attach(who, queue, credit, true, None)
-    }
-
-    /// Attaches a consuming link that does not ask the broker to confirm settlements.
-    pub fn careless_consumer(&mut self, who: Who, queue: &str, credit: u32) -> Receiver {
-        self.attach(who, queue, credit, false, None)
+        self.attach(who, queue, credit, None)
     }
 
     /// Colors even messages `red` and odd ones `green`, and may put all in one group. Call it before the first link.
@@ -237,13 +235,13 @@ impl Script {
 
     /// Attaches a consumer whose selector matches one of the [colors](Script::color_messages).
     pub fn selecting_consumer(&mut self, who: Who, queue: &str, credit: u32, color: &str) -> Receiver {
-        self.attach(who, queue, credit, true, Some(Terms::only(color)))
+        self.attach(who, queue, credit, Some(Terms::only(color)))
     }
 
-    fn attach(&mut self, who: Who, queue: &str, credit: u32, careful: bool, terms: Option<Terms>) -> Receiver {
+    fn attach(&mut self, who: Who, queue: &str, credit: u32, terms: Option<Terms>) -> Receiver {
         let input = self.orders(who, |order| matches!(order, Order::Consume { .. })) + self.scripted(who).got.len();
         let purpose = if queue == self.dead_letters.name { Use::DeadLetters } else { Use::Consume };
-        self.order(who, Order::Consume { queue: Queue::new(self.host, queue), purpose, credit, careful, terms });
+        self.order(who, Order::Consume { queue: Queue::new(self.host, queue), purpose, credit, careful: true, terms });
         Receiver { who, input }
     }
 
@@ -257,11 +255,6 @@ impl Script {
     /// Gives all further messages this time to live and delivery delay; 0 means none.
     pub fn set_times(&mut self, ttl_ms: u32, delay_ms: u32) {
         self.world.press.timing = Timing::Fixed(Times { ttl_ms, delay_ms });
-    }
-
-    /// Moves the wall clock of the broker.
-    pub fn step_clock(&mut self, by_ms: i64) {
-        self.world.hosts[self.host].step_wall(self.world.now_us, by_ms);
     }
 
     /// Sends a message of this shape.
@@ -387,14 +380,9 @@ impl Script {
 
     // ---- the broker ----
 
-    /// Returns whether the broker is up and not suspended.
-    pub fn is_running(&self) -> bool {
-        self.world.hosts[self.host].is_running()
-    }
-
-    /// Returns the number of start attempts so far.
-    pub fn starts(&self) -> u32 {
-        self.world.hosts[self.host].starts
+    /// Returns the machine of the selected broker.
+    pub fn machine(&mut self) -> Machine<'_> {
+        Machine::new(&mut self.world.hosts[self.host], &mut self.random, self.world.now_us)
     }
 
     /// Returns the exit codes of the broker processes that exited without being killed.
@@ -412,17 +400,6 @@ impl Script {
         self.world.reports(self.host)
     }
 
-    /// Returns the size of one of the broker's internal tables, summed over its shards.
-    ///
-    /// # Panics
-    /// If the broker is down or has no such table.
-    pub fn table_size(&self, name: &str) -> usize {
-        let process = self.world.hosts[self.host].process.as_ref().expect("the broker runs");
-        let tables = (0..self.shards).flat_map(|shard| process.node.shard(ShardId(shard)).table_sizes());
-        let sizes = tables.filter(|(table, _)| *table == name).map(|(_, size)| size);
-        sizes.reduce(|sum, size| sum + size).expect("the table exists")
-    }
-
     /// Creates a queue with a delivery limit.
     pub fn create(&mut self, name: &str, max_deliveries: u32) {
         let patch = QueuePatch { max_deliveries: Some(max_deliveries), ..QueuePatch::default() };
@@ -436,54 +413,13 @@ impl Script {
         self.world.notes.iter().flatten().map(|(_, note)| note.as_str())
     }
 
-    /// Returns the number of the last block that the store has reported as durable.
-    pub fn durable_block(&self) -> u64 {
-        let process = self.world.hosts[self.host].process.as_ref().expect("the broker runs");
-        process.node.shard(ShardId(0)).store().status().durable_block
-    }
-
-    /// Returns the number of segments that compaction has emptied, across restarts.
-    pub fn compacted(&self) -> u64 {
-        self.world.hosts[self.host].compacted()
-    }
-
     // ---- faults ----
-
-    /// Arms a failpoint: the process is terminated the `passes`-th time that a batch of `kind` reaches `point`. Passes
-    /// count from 1, and across restarts.
-    pub fn arm(&mut self, kind: Kind, point: Point, passes: u64, death: Death) {
-        self.world.hosts[self.host].seam.arm(kind, point, passes, death);
-    }
-
-    /// Returns whether an armed termination is still pending.
-    pub fn is_armed(&self) -> bool {
-        self.world.hosts[self.host].seam.is_armed()
-    }
-
-    /// Terminates the process at the `n`-th disk operation from now on that matches `fits`.
-    pub fn arm_disk(&mut self, fits: fn(&DiskOp) -> bool, n: u64, when: When, death: Death) {
-        let host = &mut self.world.hosts[self.host];
-        host.seam.on_disk_crash(death);
-        host.with_disk(|disk| disk.crash_on(fits, n, when));
-    }
-
-    /// Cancels the armed failpoint and disk crash point.
-    pub fn disarm(&mut self) {
-        self.world.hosts[self.host].seam.disarm();
-        self.world.hosts[self.host].with_disk(|disk| disk.crash_never());
-    }
 
     /// Applies `effect` to the next disk operation of kind `verb`. The process may exit because of it without a breach.
     pub fn trouble(&mut self, verb: Verb, effect: Effect) {
         let id = self.world.planted.len() as u64;
         self.world.planted.insert(id, (self.host, fault::Kind::SyncError));
         self.world.hosts[self.host].with_disk(|disk| disk.plant_trouble(Trouble { id, verb, effect, times: 1 }));
-    }
-
-    /// Gives the disk a size, of which another process uses `foreign_bytes`. The broker monitors free space only if the
-    /// disk had a size when it started.
-    pub fn set_volume(&mut self, total_bytes: u64, foreign_bytes: u64) {
-        self.world.hosts[self.host].with_disk(|disk| disk.set_volume(total_bytes, foreign_bytes));
     }
 
     /// Terminates the process now, and schedules its restart.
@@ -495,29 +431,6 @@ impl Script {
     pub fn start_slowly(&mut self, launch_ms: u64, recovery_ms: u64) {
         self.world.start_in(self.host, 1000 * (launch_ms + recovery_ms));
         self.world.hosts[self.host].startup = crate::host::Startup { launch_ms, recovery_ms };
-    }
-
-    /// Terminates the next start at its `n`-th disk operation. The process must be down.
-    pub fn kill_start(&mut self, n: u64, when: When, death: Death) {
-        let host = &mut self.world.hosts[self.host];
-        host.seam.on_disk_crash(death);
-        host.with_disk(|disk| disk.crash_at(n, when));
-    }
-
-    /// Corrupts a sector of a block above `durable`, the last block reported as durable. Returns false if there is no
-    /// such block. The process must be down.
-    pub fn flip_tail(&mut self, durable: u64) -> bool {
-        let Script { world, random, .. } = self;
-        world.hosts[self.host].with_disk(damage::forget_flushes);
-        world.hosts[self.host].with_disk(|disk| damage::flip_tail(disk, durable, false, random)).is_some()
-    }
-
-    /// Zeroes the end of the last block, like a torn write. Returns false if that block is not above `durable`. The
-    /// process must be down.
-    pub fn tear_tail(&mut self, durable: u64) -> bool {
-        let Script { world, random, .. } = self;
-        world.hosts[self.host].with_disk(damage::forget_flushes);
-        world.hosts[self.host].with_disk(|disk| damage::tear_tail(disk, durable, random))
     }
 
     /// Kills the process and flips a bit in a stored message body. Returns the message's producer and sequence number.

@@ -11,16 +11,20 @@ fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
         let sender = script.producer(who, Q);
         script.send(sender, 20);
         script.rest();
-        let durable = script.durable_block();
+        let durable = script.machine().durable_block();
         let point = [Point::AfterSync, Point::DuringSync][script.draw(0, 1) as usize];
-        script.arm(BatchKind::Enqueue, point, 1, Death::Kill);
+        script.machine().arm(BatchKind::Enqueue, point, 1, Death::Kill);
         let size = [100, 5_000, 60_000][script.draw(0, 2) as usize];
         script.send_shaped(sender, Shape { size, ..Shape::default() });
-        script.until("the broker ends", |s| !s.is_armed());
+        script.until("the broker ends", |s| !s.machine().is_armed());
         // Simulate a bad sector or a torn write.
-        let hit = if script.draw(0, 1) == 0 { script.flip_tail(durable) } else { script.tear_tail(durable) };
+        let hit = if script.draw(0, 1) == 0 {
+            script.machine().flip_tail(durable)
+        } else {
+            script.machine().tear_tail(durable)
+        };
         assert!(hit, "there is a block above {durable}");
-        script.until("the broker runs", |s| s.is_running());
+        script.until("the broker runs", |s| s.machine().is_running());
         assert_eq!(script.confirmed(sender).len(), 20);
         let all = script.drain(Q);
         assert!(all.iter().all(|got| got.whole));
@@ -36,14 +40,14 @@ fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
 fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
     worlds(6_320, 10, |script| {
         filled(script, Q, 30);
-        let starts = script.starts();
+        let starts = script.machine().starts();
         assert!(script.flip_header());
-        script.until("a start is refused", |s| s.starts() > starts);
-        assert!(!script.is_running(), "it does not run on a log that has a hole");
+        script.until("a start is refused", |s| s.machine().starts() > starts);
+        assert!(!script.machine().is_running(), "it does not run on a log that has a hole");
         let report = script.notes().find(|note| note.contains("is refused")).expect("a report").to_owned();
         assert!(report.contains("is damaged at byte") && report.contains(".seg"), "{report}");
         // The simulated operator restores the file.
-        script.until("the broker runs", |s| s.is_running());
+        script.until("the broker runs", |s| s.machine().is_running());
         let all = script.drain(Q);
         assert_eq!(numbers(&all), (0..30).collect::<Vec<_>>());
     });

@@ -19,7 +19,7 @@ fn fs_47_an_unconfirmed_message_is_recovered_whole_or_not_at_all() {
             let sender = script.producer(who, Q);
             script.send(sender, 2);
             script.rest();
-            script.arm(BatchKind::Enqueue, point, 1, death);
+            script.machine().arm(BatchKind::Enqueue, point, 1, death);
             let size = sizes[script.draw(0, sizes.len() as u64 - 1) as usize];
             script.send_shaped(sender, Shape { size, ..Shape::default() });
             restarted(script);
@@ -68,7 +68,7 @@ fn fs_49_an_unconfirmed_acknowledgement_is_applied_or_the_message_is_redelivered
             let receiver = script.consumer(who, Q, 1);
             let held = script.receive(receiver, 0, 1);
             script.rest();
-            script.arm(BatchKind::Acknowledge, point, 1, death);
+            script.machine().arm(BatchKind::Acknowledge, point, 1, death);
             decide(script, receiver, &held, Verdict::Accept);
             restarted(script);
             assert!(!script.got(receiver)[0].answered, "{point:?} {death:?}: there was no answer");
@@ -95,7 +95,7 @@ fn fs_56_the_third_failed_delivery_leads_to_the_dead_letter_queue_once() {
                 assert_eq!((came[0].number, came[0].deliveries as usize), (0, attempt));
                 script.rest();
                 if let (2, Some((point, death))) = (attempt, end) {
-                    script.arm(BatchKind::Relocate, point, 1, death);
+                    script.machine().arm(BatchKind::Relocate, point, 1, death);
                 } else if attempt < 2 {
                     script.grant(receiver, 1);
                 }
@@ -222,10 +222,10 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
     script.rest();
     let (mut seen, mut was_armed) = (0, false);
     for round in 0..load.rounds {
-        if !was_armed && round >= 3 && (!load.after_compaction || script.compacted() > 0) {
-            script.arm_disk(load.fits, n, when, death);
+        if !was_armed && round >= 3 && (!load.after_compaction || script.machine().compacted() > 0) {
+            script.machine().arm_disk(load.fits, n, when, death);
             was_armed = true;
-        } else if was_armed && !script.is_armed() {
+        } else if was_armed && !script.machine().is_armed() {
             break;
         }
         for _ in 0..20 {
@@ -240,9 +240,9 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
         let done: Vec<_> = came.into_iter().filter(|got| got.number % load.kept_each != 0).collect();
         decide(&mut script, receiver, &done, Verdict::Accept);
     }
-    let died = was_armed && !script.is_armed();
+    let died = was_armed && !script.machine().is_armed();
     if died {
-        script.until("the broker runs again", |s| s.is_running());
+        script.until("the broker runs again", |s| s.machine().is_running());
         script.until("clients notice", |s| !s.is_there(who) && !s.is_there(other));
         let answered: Vec<u64> = script.got(receiver).iter().filter(|got| got.answered).map(|got| got.number).collect();
         let confirmed = script.confirmed(sender);
@@ -256,7 +256,7 @@ fn crash_under_load(seed: u64, load: Load, n: u64, when: When, death: Death) -> 
         let waited = numbers(&script.drain("waiting"));
         assert!(waited.is_sorted() && script.confirmed(waiting).iter().all(|number| waited.contains(number)));
     } else {
-        script.disarm();
+        script.machine().disarm();
     }
     script.finish();
     died
@@ -313,12 +313,12 @@ fn fs_64_one_failed_sync_stops_the_broker_and_loses_no_confirmed_message() {
                 script.wait(1_500);
             }
             script.trouble(verb, effect);
-            let struck = script.starts();
-            while script.starts() == struck {
+            let struck = script.machine().starts();
+            while script.machine().starts() == struck {
                 script.send(sender, 5);
                 script.wait(1_000);
             }
-            script.until("the broker runs again", |s| s.is_running());
+            script.until("the broker runs again", |s| s.machine().is_running());
             let confirmed = script.confirmed(sender);
             assert_eq!(script.exits(), [70], "{verb:?} {effect:?}");
             let there = numbers(&script.drain(Q));

@@ -19,7 +19,7 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
                 let fixture = prepared(script);
                 let death = end.map_or(Death::Kill, |(_, death)| death);
                 if let Some((point, death)) = end {
-                    script.arm(BatchKind::Heuristic, point, 1, death);
+                    script.machine().arm(BatchKind::Heuristic, point, 1, death);
                     assert_eq!(script.decide_by_operator(&fixture.x, commit), None, "{end:?}: no answer came");
                     await_running(script);
                     let there = script.counts(Q) == [4, 0, 0, 4];
@@ -34,16 +34,16 @@ fn fs_41_an_operator_decides_a_prepared_branch() {
                 let manager = assert_recovers(script, &[&fixture.x]);
                 let outcome = Some(if commit { 7 } else { 6 });
                 assert_eq!(
-                    script.decide_branch(manager, &fixture.x, !commit),
+                    script.coordinator(manager).decide(&fixture.x, !commit),
                     outcome,
                     "XA_HEUR*, whatever it asks for"
                 );
-                assert_eq!(script.decide_branch(manager, &fixture.x, commit), outcome);
+                assert_eq!(script.coordinator(manager).decide(&fixture.x, commit), outcome);
                 script.kill(death);
                 restarted(script);
                 let manager = assert_recovers(script, &[&fixture.x]);
-                assert_eq!(script.forget(manager, &fixture.x), Some(0));
-                assert_eq!(script.recover(manager), []);
+                assert_eq!(script.coordinator(manager).forget(&fixture.x), Some(0));
+                assert_eq!(script.coordinator(manager).recover(), []);
                 script.kill(death);
                 restarted(script);
                 assert_recovers(script, &[]);
@@ -60,13 +60,13 @@ fn fs_41_killed_around_a_forget() {
         worlds(4_160 + number as u64, 1, |script| {
             let fixture = prepared(script);
             assert_eq!(script.decide_by_operator(&fixture.x, true), Some(true));
-            script.arm(BatchKind::Forget, point, 1, death);
-            assert_eq!(script.forget(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            script.machine().arm(BatchKind::Forget, point, 1, death);
+            assert_eq!(script.coordinator(fixture.app).forget(&fixture.x), None, "{point:?} {death:?}");
             await_running(script);
             let manager = script.manager();
-            let forgotten = script.recover(manager).is_empty();
+            let forgotten = script.coordinator(manager).recover().is_empty();
             assert_eq!(forgotten, is_kept(point, death).unwrap_or(forgotten), "{point:?} {death:?}");
-            assert_eq!(script.forget(manager, &fixture.x), Some(if forgotten { -4 } else { 0 }));
+            assert_eq!(script.coordinator(manager).forget(&fixture.x), Some(if forgotten { -4 } else { 0 }));
             assert_eq!(fixture.drain(script), ["m2", "m3", "n0", "n1"]);
         });
     }
@@ -82,20 +82,20 @@ fn fs_42_two_connections_join_one_branch() {
         let sender = script.producer(two, "other");
         let got = script.receive(receiver, 0, 1);
         let x = script.branch();
-        let tx = script.begin(controls[0], &x);
-        assert_eq!(script.start(controls[1], &x, flags::JOIN), Some(0));
-        let joined = script.tx(controls[1]);
+        let tx = script.coordinator(controls[0]).begin(&x);
+        assert_eq!(script.coordinator(controls[1]).start(&x, flags::JOIN), Some(0));
+        let joined = script.coordinator(controls[1]).tx();
         script.accept_in(&tx, receiver, got[0].delivery);
         script.send_in(&joined, sender, 1);
-        assert_eq!(script.end(controls[0], &x, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(controls[0], &x), Some(-6), "the other one still works in it");
-        assert_eq!(script.end(controls[1], &x, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(controls[1], &x), Some(0));
+        assert_eq!(script.coordinator(controls[0]).end(&x, flags::SUCCESS), Some(0));
+        assert_eq!(script.coordinator(controls[0]).prepare(&x), Some(-6), "the other one still works in it");
+        assert_eq!(script.coordinator(controls[1]).end(&x, flags::SUCCESS), Some(0));
+        assert_eq!(script.coordinator(controls[1]).prepare(&x), Some(0));
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&x]);
         assert_eq!((script.counts(Q), script.counts("other")), ([0, 0, 1, 1], [0, 1, 0, 0]));
-        assert_eq!(script.commit(manager, &x), Some(0));
+        assert_eq!(script.coordinator(manager).commit(&x), Some(0));
         assert_eq!(script.counts(Q), [0; 4]);
         assert_eq!(numbers(&script.drain("other")), [0]);
     });
@@ -112,9 +112,9 @@ fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
             let sender = script.producer(clients[1], "other");
             let got = script.receive(receiver, 0, 1);
             let x = script.branch();
-            let tx = script.begin(controls[0], &x);
-            assert_eq!(script.start(controls[1], &x, flags::JOIN), Some(0));
-            let joined = script.tx(controls[1]);
+            let tx = script.coordinator(controls[0]).begin(&x);
+            assert_eq!(script.coordinator(controls[1]).start(&x, flags::JOIN), Some(0));
+            let joined = script.coordinator(controls[1]).tx();
             script.accept_in(&tx, receiver, got[0].delivery);
             script.send_in(&joined, sender, 1);
             script.rest();
@@ -122,8 +122,8 @@ fn fs_42_losing_either_joined_connection_rolls_back_the_work_of_both() {
             script.until("it leaves", |s| !s.is_there(clients[at]));
             script.rest();
             let left = controls[1 - at];
-            assert_eq!(script.end(left, &x, flags::SUCCESS), Some(101), "XA_RBCOMMFAIL");
-            assert_eq!(script.prepare(left, &x), Some(101));
+            assert_eq!(script.coordinator(left).end(&x, flags::SUCCESS), Some(101), "XA_RBCOMMFAIL");
+            assert_eq!(script.coordinator(left).prepare(&x), Some(101));
             script.close(clients[1 - at]);
             script.rest();
             assert_eq!((script.counts(Q), script.counts("other")), ([1, 0, 0, 1], [0; 4]));
@@ -142,13 +142,13 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
             let sender = script.producer(who, "other");
             let got = script.receive(receiver, 0, 1);
             let x = script.branch();
-            let tx = script.begin(control, &x);
+            let tx = script.coordinator(control).begin(&x);
             script.accept_in(&tx, receiver, got[0].delivery);
             if others {
                 script.send_in(&tx, sender, 1);
             }
-            assert_eq!(script.end(control, &x, flags::SUCCESS), Some(0));
-            assert_eq!(script.prepare(control, &x), Some(0));
+            assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
+            assert_eq!(script.coordinator(control).prepare(&x), Some(0));
             script.close(who);
             script.rest();
             assert_eq!(script.delete(Q, false), Err("queue-in-doubt"));
@@ -158,8 +158,8 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
             restarted(script);
             let manager = assert_recovers(script, &[&x]);
             // XA_HEURMIX if the other queue committed its part, and XA_HEURRB otherwise.
-            assert_eq!(script.commit(manager, &x), Some(if others { 5 } else { 6 }));
-            assert_eq!(script.forget(manager, &x), Some(0));
+            assert_eq!(script.coordinator(manager).commit(&x), Some(if others { 5 } else { 6 }));
+            assert_eq!(script.coordinator(manager).forget(&x), Some(0));
             script.kill(death);
             restarted(script);
             assert_recovers(script, &[]);
@@ -182,21 +182,21 @@ fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicate
             let got = script.receive(receiver, 0, 2);
             let mut txs = Vec::new();
             for counter in [1, 2] {
-                let tx = script.declare(control);
+                let tx = script.coordinator(control).declare();
                 script.accept_in(&tx, receiver, got[counter as usize - 1].delivery);
                 script.send_in(&tx, sender, 1);
                 script.rest();
                 if counter == 2 {
-                    script.arm(BatchKind::Commit, point, 1, death);
+                    script.machine().arm(BatchKind::Commit, point, 1, death);
                 }
-                let answer = script.commit_as(control, &tx, counter);
+                let answer = script.coordinator(control).commit_as(&tx, counter);
                 assert_eq!(answer, (counter == 1).then_some(true), "{point:?} {death:?}");
                 txs.push(tx);
             }
             await_running(script);
             let who = script.client_of(session, 2);
             let control = script.control(who);
-            let outcome = script.status(control, &txs[1], 2);
+            let outcome = script.coordinator(control).status(&txs[1], 2);
             let kept = outcome == TxOutcome::Committed;
             assert!(kept || outcome == TxOutcome::RolledBack, "{outcome:?}");
             assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
@@ -208,12 +208,12 @@ fn fs_44_after_a_kill_around_a_commit_its_outcome_is_known_and_a_retry_duplicate
                 assert_eq!((again[0].number, again[0].deliveries), (1, 1));
                 let sender = script.producer(who, "other");
                 for (counter, fine) in [(2, false), (3, true)] {
-                    let tx = script.declare(control);
+                    let tx = script.coordinator(control).declare();
                     if fine {
                         script.accept_in(&tx, receiver, again[0].delivery);
                     }
                     script.send_in(&tx, sender, 1);
-                    assert_eq!(script.commit_as(control, &tx, counter), Some(fine), "number {counter}");
+                    assert_eq!(script.coordinator(control).commit_as(&tx, counter), Some(fine), "number {counter}");
                 }
             }
             script.rest();
@@ -228,13 +228,13 @@ fn fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome() {
     for (number, (point, death)) in crash_points().enumerate() {
         worlds(4_430 + number as u64, 1, |script| {
             let fixture = worked(script);
-            script.arm(BatchKind::Commit, point, 1, death);
-            assert_eq!(script.commit_one_phase(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            script.machine().arm(BatchKind::Commit, point, 1, death);
+            assert_eq!(script.coordinator(fixture.app).commit_one_phase(&fixture.x), None, "{point:?} {death:?}");
             await_running(script);
             let manager = assert_recovers(script, &[]);
             let kept = script.counts(Q) == [4, 0, 0, 4] && fixture.browse(script)[0] == "m2";
             assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
-            assert_eq!(script.commit_one_phase(manager, &fixture.x), Some(if kept { 0 } else { -4 }));
+            assert_eq!(script.coordinator(manager).commit_one_phase(&fixture.x), Some(if kept { 0 } else { -4 }));
             let after = if kept { ["m2", "m3", "n0", "n1"] } else { ["m0", "m1", "m2", "m3"] };
             assert_eq!(fixture.drain(script), after);
         });
@@ -276,20 +276,20 @@ fn commit_over_fifty_queues(
     let receivers: Vec<_> = outs.iter().map(|queue| script.consumer(who, queue, 1)).collect();
     let deliveries: Vec<u32> = receivers.iter().map(|r| script.receive(*r, 0, 1)[0].delivery).collect();
     script.rest();
-    script.arm_disk(is_block_write, n, end.0, end.1);
-    if script.start(control, x, flags::NONE) != Some(0) {
+    script.machine().arm_disk(is_block_write, n, end.0, end.1);
+    if script.coordinator(control).start(x, flags::NONE) != Some(0) {
         return false;
     }
-    let tx = script.tx(control);
+    let tx = script.coordinator(control).tx();
     for (nth, receiver) in receivers.iter().enumerate() {
         script.accept_in(&tx, *receiver, deliveries[nth]);
         for size in if nth == 0 { &[400_000; 3][..] } else { &[200] } {
             script.send_shaped_in(&tx, senders[nth], Shape { size: *size, ..Shape::default() });
         }
     }
-    script.end(control, x, flags::SUCCESS) == Some(0)
-        && script.prepare(control, x) == Some(0)
-        && script.commit(control, x) == Some(0)
+    script.coordinator(control).end(x, flags::SUCCESS) == Some(0)
+        && script.coordinator(control).prepare(x) == Some(0)
+        && script.coordinator(control).commit(x) == Some(0)
 }
 
 #[test]
@@ -319,29 +319,29 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
             script.rest();
             script.close(writer);
             let x = script.branch();
-            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end) && script.is_armed();
+            let over = commit_over_fifty_queues(&mut script, &x, &ins, &outs, n, end) && script.machine().is_armed();
             if over {
-                script.disarm();
+                script.machine().disarm();
                 script.kill(end.1);
             }
             await_running(&mut script);
             let manager = script.manager();
-            let listed = script.recover(manager);
+            let listed = script.coordinator(manager).recover();
             let (adds, removes) = (sums(&mut script, &ins), sums(&mut script, &outs));
             let heard = script.heard(&x);
             if listed.contains(&x) {
                 in_doubt += 1;
                 assert_eq!((adds, removes), ([0, ALL + 2, 0, 0], [0, 0, ALL, ALL]), "{end:?} {n}: it is in doubt");
-                assert_eq!(script.commit(manager, &x), Some(0));
+                assert_eq!(script.coordinator(manager).commit(&x), Some(0));
             } else if matches!(heard, Some(Heard::Deciding(_) | Heard::Decided(_))) {
                 committed += 1;
                 assert_eq!((adds, removes), ([ALL + 2, 0, 0, ALL + 2], [0; 4]), "{end:?} {n}: it is committed");
-                assert_eq!(script.commit(manager, &x), Some(0), "remembered");
+                assert_eq!(script.coordinator(manager).commit(&x), Some(0), "remembered");
             } else {
                 nothing += 1;
                 assert_eq!((adds, removes), ([0; 4], [ALL, 0, 0, ALL]), "{end:?} {n}: it never was");
             }
-            script.close(script.client_of_control(manager));
+            script.close(manager.client());
             for queue in &all {
                 script.drain(queue);
             }
@@ -358,15 +358,15 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_record() {
 /// Consumes one message and sends another in branch `x`, and prepares the branch. Returns the consumed message's
 /// number.
 fn prepare_transfer(script: &mut Script, control: Control, x: &Branch) -> u64 {
-    let who = script.client_of_control(control);
+    let who = control.client();
     let receiver = script.consumer(who, Q, 1);
     let sender = script.producer(who, "other");
     let got = script.receive(receiver, 0, 1).remove(0);
-    let tx = script.begin(control, x);
+    let tx = script.coordinator(control).begin(x);
     script.accept_in(&tx, receiver, got.delivery);
     script.send_in(&tx, sender, 1);
-    assert_eq!(script.end(control, x, flags::SUCCESS), Some(0));
-    assert_eq!(script.prepare(control, x), Some(0));
+    assert_eq!(script.coordinator(control).end(x, flags::SUCCESS), Some(0));
+    assert_eq!(script.coordinator(control).prepare(x), Some(0));
     got.number
 }
 
@@ -384,10 +384,10 @@ fn fs_46_a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() 
         let mut rolled_back = 0;
         for death in 0..=DEATHS {
             let manager = script.manager();
-            for x in script.recover(manager) {
+            for x in script.coordinator(manager).recover() {
                 let commit = log.get(&x).is_some_and(|(_, commit)| *commit);
                 rolled_back += u64::from(!commit);
-                assert_eq!(script.decide_branch(manager, &x, commit), Some(0));
+                assert_eq!(script.coordinator(manager).decide(&x, commit), Some(0));
             }
             if death == DEATHS {
                 break;
@@ -399,7 +399,7 @@ fn fs_46_a_pipeline_with_an_external_decision_log_survives_a_thousand_crashes() 
                 let commit = script.draw(0, 4) < 3;
                 log.insert(x, (number, commit));
             }
-            script.kill_client(script.client_of_control(manager));
+            script.kill_client(manager.client());
             if script.draw(0, 5) == 0 {
                 with_broker.set(with_broker.get() + 1);
                 let how = Death::ALL[script.draw(0, 4) as usize];

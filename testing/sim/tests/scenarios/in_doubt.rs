@@ -59,12 +59,12 @@ pub(crate) fn worked(script: &mut Script) -> Fixture {
     let got = script.receive(receiver, 0, 2);
     let n = script.number_of(sender);
     let x = script.branch();
-    let tx = script.begin(app, &x);
+    let tx = script.coordinator(app).begin(&x);
     for one in &got {
         script.accept_in(&tx, receiver, one.delivery);
     }
     script.send_in(&tx, sender, 2);
-    assert_eq!(script.end(app, &x, flags::SUCCESS), Some(0));
+    assert_eq!(script.coordinator(app).end(&x, flags::SUCCESS), Some(0));
     let fixture = Fixture { x, app, got, m, n };
     assert_eq!(fixture.names(&fixture.got), ["m0", "m1"]);
     fixture
@@ -73,7 +73,7 @@ pub(crate) fn worked(script: &mut Script) -> Fixture {
 /// Builds the fixture and prepares X.
 pub(crate) fn prepared(script: &mut Script) -> Fixture {
     let fixture = worked(script);
-    assert_eq!(script.prepare(fixture.app, &fixture.x), Some(0));
+    assert_eq!(script.coordinator(fixture.app).prepare(&fixture.x), Some(0));
     fixture
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn prepared(script: &mut Script) -> Fixture {
 /// replies.
 pub(crate) fn assert_recovers(script: &mut Script, branches: &[&Branch]) -> Control {
     let manager = script.manager();
-    let listed = script.recover(manager);
+    let listed = script.coordinator(manager).recover();
     assert_eq!(listed.iter().collect::<Vec<_>>(), branches);
     manager
 }
@@ -107,12 +107,12 @@ fn fs_23_killed_when_prepared_then_committed() {
         script.receive(r, 0, 2);
         script.rest();
         assert_eq!(fixture.names(script.got(r)), ["m2", "m3"], "and nothing else");
-        assert_eq!(script.commit(manager, &fixture.x), Some(0));
+        assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
         script.receive(r, 2, 2);
         script.rest();
         assert_eq!(fixture.names(script.got(r)), COMMITTED);
         assert!(script.got(r)[2..].iter().all(|got| got.deliveries == 0));
-        assert_eq!(script.recover(manager), []);
+        assert_eq!(script.coordinator(manager).recover(), []);
         script.kill(death);
         restarted(script);
         assert_recovers(script, &[]);
@@ -132,7 +132,7 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
             let r = script.consumer(k, Q, 1);
             let held = script.receive(r, 0, 1);
             assert_eq!(fixture.names(&held), ["m2"]);
-            assert_eq!(script.rollback(manager, &fixture.x), Some(0));
+            assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(0));
             script.rest();
             assert_eq!(script.counts(Q), [3, 0, 0, 4]);
             // Browsers also see the message that consumer `k` holds.
@@ -157,7 +157,7 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
             }
             script.rest();
             assert_eq!(script.counts(Q), [0; 4]);
-            assert_eq!(script.rollback(manager, &fixture.x), Some(0), "remembered");
+            assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(0), "remembered");
             script.close(k);
         });
     }
@@ -173,7 +173,7 @@ fn fs_25_prepared_for_longer_than_any_timeout() {
         restarted(script);
         script.wait(3 * TIMEOUT_US);
         let manager = assert_recovers(script, &[&fixture.x]);
-        assert_eq!(script.commit(manager, &fixture.x), Some(0));
+        assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
         assert_eq!(fixture.drain(script), COMMITTED);
     });
 }
@@ -183,11 +183,11 @@ fn fs_26_killed_before_the_prepare_is_durable() {
     for (number, (point, death)) in crash_points().filter(|(p, d)| is_kept(*p, *d) == Some(false)).enumerate() {
         worlds(2_600 + number as u64, 1, |script| {
             let fixture = worked(script);
-            script.arm(BatchKind::Prepare, point, 1, death);
-            assert_eq!(script.prepare(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            script.machine().arm(BatchKind::Prepare, point, 1, death);
+            assert_eq!(script.coordinator(fixture.app).prepare(&fixture.x), None, "{point:?} {death:?}");
             await_running(script);
             let manager = assert_recovers(script, &[]);
-            assert_eq!(script.prepare(manager, &fixture.x), Some(-4), "XAER_NOTA");
+            assert_eq!(script.coordinator(manager).prepare(&fixture.x), Some(-4), "XAER_NOTA");
             let k = script.client();
             let r = script.consumer(k, Q, 10);
             let came = script.receive(r, 0, 4);
@@ -207,15 +207,15 @@ fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
         let runs = if is_kept(point, death).is_none() { 3 } else { 1 };
         worlds(2_700 + 10 * number as u64, runs, |script| {
             let fixture = worked(script);
-            script.arm(BatchKind::Prepare, point, 1, death);
-            assert_eq!(script.prepare(fixture.app, &fixture.x), None, "{point:?} {death:?}");
+            script.machine().arm(BatchKind::Prepare, point, 1, death);
+            assert_eq!(script.coordinator(fixture.app).prepare(&fixture.x), None, "{point:?} {death:?}");
             await_running(script);
             let manager = script.manager();
-            let there = !script.recover(manager).is_empty();
+            let there = !script.coordinator(manager).recover().is_empty();
             assert!(there || is_kept(point, death).is_none(), "{point:?} {death:?}");
             listed.set(listed.get() + usize::from(there));
             assert_eq!(script.counts(Q), if there { [2, 2, 2, 4] } else { [4, 0, 0, 4] });
-            assert_eq!(script.rollback(manager, &fixture.x), Some(if there { 0 } else { -4 }));
+            assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(if there { 0 } else { -4 }));
             assert_eq!(fixture.drain(script), ROLLED_BACK);
         });
         if runs > 1 {
@@ -234,12 +234,12 @@ fn decided(script: &mut Script, commit: bool, point: packhorse_sim::Point, death
     let r = script.consumer(k, Q, 10);
     script.receive(r, 0, 2);
     script.rest();
-    script.arm(BatchKind::Decide, point, 1, death);
-    assert_eq!(script.decide_branch(fixture.app, &fixture.x, commit), None, "{point:?} {death:?}");
+    script.machine().arm(BatchKind::Decide, point, 1, death);
+    assert_eq!(script.coordinator(fixture.app).decide(&fixture.x, commit), None, "{point:?} {death:?}");
     await_running(script);
     assert_eq!(fixture.names(script.got(r)), ["m2", "m3"], "{point:?} {death:?}: nothing was seen of it");
     let manager = script.manager();
-    let kept = script.recover(manager).is_empty();
+    let kept = script.coordinator(manager).recover().is_empty();
     assert_eq!(kept, is_kept(point, death).unwrap_or(kept), "{point:?} {death:?}");
     assert_eq!(script.counts(Q), if kept { [4, 0, 0, 4] } else { [2, 2, 2, 4] }, "{point:?} {death:?}");
     (fixture, manager, kept)
@@ -253,7 +253,7 @@ fn fs_28_killed_before_the_decision_is_durable() {
             worlds(2_800 + 2 * number as u64 + u64::from(commit), 1, |script| {
                 let (fixture, manager, kept) = decided(script, commit, point, death);
                 assert!(!kept, "it is in doubt as before");
-                assert_eq!(script.decide_branch(manager, &fixture.x, commit), Some(0));
+                assert_eq!(script.coordinator(manager).decide(&fixture.x, commit), Some(0));
                 assert_eq!(fixture.drain(script), after(commit));
             });
         }
@@ -271,8 +271,8 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
             worlds(2_900 + 10 * number as u64 + 5 * u64::from(commit), runs, |script| {
                 let (fixture, manager, kept) = decided(script, commit, point, death);
                 there.set(there.get() + usize::from(kept));
-                assert_eq!(script.decide_branch(manager, &fixture.x, commit), Some(0), "asked again");
-                assert_eq!(script.decide_branch(manager, &fixture.x, !commit), Some(-4), "and not the opposite");
+                assert_eq!(script.coordinator(manager).decide(&fixture.x, commit), Some(0), "asked again");
+                assert_eq!(script.coordinator(manager).decide(&fixture.x, !commit), Some(-4), "and not the opposite");
                 assert_eq!(fixture.drain(script), after(commit));
             });
             if runs > 1 {
@@ -291,31 +291,31 @@ fn fs_29_a_completed_branch_is_forgotten_after_the_retention_time() {
     worlds(2_999, 1, |script| {
         let (fixture, manager, _) = decided(script, true, packhorse_sim::Point::AfterSync, Death::Kill);
         script.wait(REMEMBERED_US / 3);
-        assert_eq!(script.commit(manager, &fixture.x), Some(0));
+        assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
         script.wait(REMEMBERED_US);
-        assert_eq!(script.commit(manager, &fixture.x), Some(-4), "XAER_NOTA");
+        assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(-4), "XAER_NOTA");
     });
 }
 
 #[test]
 fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
     let ends: [fn(&mut Script, Control); 3] = [
-        |script, control| script.cut(script.client_of_control(control)),
-        |script, control| script.kill_client(script.client_of_control(control)),
-        |script, control| script.close(script.client_of_control(control)),
+        |script, control| script.cut(control.client()),
+        |script, control| script.kill_client(control.client()),
+        |script, control| script.close(control.client()),
     ];
     for (number, end) in ends.into_iter().enumerate() {
         worlds(3_000 + 10 * number as u64, 2, |script| {
             let fixture = prepared(script);
             end(script, fixture.app);
             let manager = assert_recovers(script, &[&fixture.x]);
-            assert_eq!(script.commit(manager, &fixture.x), Some(0));
+            assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
             assert_eq!(fixture.drain(script), COMMITTED);
             let fixture = worked(script);
             end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
             let manager = assert_recovers(script, &[]);
-            assert_eq!(script.prepare(manager, &fixture.x), Some(101), "XA_RBCOMMFAIL");
+            assert_eq!(script.coordinator(manager).prepare(&fixture.x), Some(101), "XA_RBCOMMFAIL");
             let left = script.drain(Q);
             assert_eq!(fixture.names(&left), ROLLED_BACK);
             // The two messages that the branch had acknowledged count as delivered, even after a graceful close.
@@ -327,7 +327,7 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
 /// Leaves one message waiting in each of several segments, until compaction has emptied some and checkpoints have freed
 /// them. Compaction takes the emptiest segments first, which include the one with the branch's bodies.
 fn force_compaction(script: &mut Script) {
-    let (load, before) = (script.client(), script.compacted());
+    let (load, before) = (script.client(), script.machine().compacted());
     let (sender, waiting) = (script.producer(load, "other"), script.producer(load, "waiting"));
     for _ in 0..5 {
         script.send(waiting, 1);
@@ -337,7 +337,7 @@ fn force_compaction(script: &mut Script) {
         assert_eq!(script.drain("other").len(), 10);
         script.wait(40_000);
     }
-    assert!(script.compacted() >= before + 3, "{} segments after {before}", script.compacted());
+    assert!(script.machine().compacted() >= before + 3, "{} segments after {before}", script.machine().compacted());
 }
 
 #[test]
@@ -357,27 +357,27 @@ fn fs_31_killed_again_and_again_while_recovering() {
                     force_compaction(script);
                     script.kill(death);
                 }
-                let (starts, n) = (script.starts(), script.draw(1, 12));
-                script.kill_start(n, [When::Before, When::During, When::After][(n % 3) as usize], death);
-                script.until("a start is tried", |s| s.starts() > starts);
-                if script.is_running() {
-                    script.disarm();
+                let (starts, n) = (script.machine().starts(), script.draw(1, 12));
+                script.machine().kill_start(n, [When::Before, When::During, When::After][(n % 3) as usize], death);
+                script.until("a start is tried", |s| s.machine().starts() > starts);
+                if script.machine().is_running() {
+                    script.machine().disarm();
                     script.kill(death);
                 } else {
                     hits += 1;
                 }
             }
-            script.until("the broker runs", |s| s.is_running());
+            script.until("the broker runs", |s| s.machine().is_running());
             assert_eq!(script.counts(Q), [2, 2, 2, 4]);
             let manager = assert_recovers(script, &[&fixture.x]);
             assert_eq!(fixture.browse(script), ["m2", "m3"]);
-            assert_eq!(script.commit(manager, &fixture.x), Some(0));
+            assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
             script.kill(death);
             restarted(script);
             // Each body carries its own checksum, which `drain` verifies.
             assert_eq!(fixture.drain(script), COMMITTED);
             let manager = assert_recovers(script, &[]);
-            assert_eq!(script.commit(manager, &fixture.x), Some(0), "remembered over all of them");
+            assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0), "remembered over all of them");
             world.finish();
         }
         assert!(hits >= 8, "{hits} of 15 starts were killed");
@@ -398,7 +398,7 @@ fn fs_32_rolled_back_among_messages_that_came_later() {
                 restarted(script);
             }
             let manager = assert_recovers(script, &[&fixture.x]);
-            assert_eq!(script.rollback(manager, &fixture.x), Some(0));
+            assert_eq!(script.coordinator(manager).rollback(&fixture.x), Some(0));
             let all = script.drain(Q);
             assert_eq!(fixture.names(&all[..4]), ROLLED_BACK);
             assert_eq!(crate::numbers(&all[4..]), (0..20).collect::<Vec<_>>());
@@ -415,21 +415,21 @@ fn fs_33_two_branches_interleaved_on_a_queue() {
         let receiver = script.consumer(who, Q, 4);
         let got = script.receive(receiver, 0, 4);
         let branches = [script.branch(), script.branch()];
-        let txs = [0, 1].map(|at| script.begin(controls[at], &branches[at]));
+        let txs = [0, 1].map(|at| script.coordinator(controls[at]).begin(&branches[at]));
         for (at, one) in got.iter().enumerate() {
             script.accept_in(&txs[at % 2], receiver, one.delivery);
         }
         for at in 0..2 {
-            assert_eq!(script.end(controls[at], &branches[at], flags::SUCCESS), Some(0));
-            assert_eq!(script.prepare(controls[at], &branches[at]), Some(0));
+            assert_eq!(script.coordinator(controls[at]).end(&branches[at], flags::SUCCESS), Some(0));
+            assert_eq!(script.coordinator(controls[at]).prepare(&branches[at]), Some(0));
         }
         script.kill(death);
         restarted(script);
         let [x, y] = &branches;
         let manager = assert_recovers(script, &[x, y]);
-        assert_eq!(script.commit(manager, y), Some(0));
-        assert_eq!(script.recover(manager), std::slice::from_ref(x));
-        assert_eq!(script.rollback(manager, x), Some(0));
+        assert_eq!(script.coordinator(manager).commit(y), Some(0));
+        assert_eq!(script.coordinator(manager).recover(), std::slice::from_ref(x));
+        assert_eq!(script.coordinator(manager).rollback(x), Some(0));
         let left = script.drain(Q);
         assert_eq!(crate::numbers(&left), [0, 2]);
         assert!(left.iter().all(|got| got.deliveries == 1), "{left:?}");

@@ -159,7 +159,7 @@ fn assert_fresh(got: &[Got], expected: impl IntoIterator<Item = u64>) {
 
 /// Returns the numbers of ready and of moving messages in a queue.
 fn counts(script: &mut Script, queue: &str) -> (u64, u64) {
-    script.until("the broker runs", |script| script.is_running());
+    script.until("the broker runs", |script| script.machine().is_running());
     script.queue(queue).map_or((0, 0), |report| (report.counters.ready, report.counters.moving))
 }
 

@@ -27,7 +27,7 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
         filled(script, Q, before);
         let (who, branch) = (script.client(), script.branch());
         let control = script.control(who);
-        let tx = script.begin(control, &branch);
+        let tx = script.coordinator(control).begin(&branch);
         if before > 0 {
             let receiver = script.consumer(who, Q, 1);
             let got = script.receive(receiver, 0, 1);
@@ -39,10 +39,10 @@ fn a_branch_commits_exactly_if_it_fits_within_twice_the_limits() {
             script.send_in(&tx, sender, count);
             fits &= count <= capacity;
         }
-        script.end(control, &branch, flags::SUCCESS);
+        script.coordinator(control).end(&branch, flags::SUCCESS);
         assert_at_most(script, Q, 2 * max);
         assert_at_most(script, "other", 2 * other_max);
-        assert_eq!(script.commit_one_phase(control, &branch), Some(if fits { 0 } else { 107 }));
+        assert_eq!(script.coordinator(control).commit_one_phase(&branch), Some(if fits { 0 } else { 107 }));
     });
 }
 
@@ -54,18 +54,18 @@ fn branches_that_together_fill_a_queue_all_reach_their_end() {
         for _ in 0..script.draw(2, 5) {
             let (who, branch) = (script.client(), script.branch());
             let (control, sender) = (script.control(who), script.producer(who, Q));
-            branches.push((control, sender, script.begin(control, &branch), branch));
+            branches.push((control, sender, script.coordinator(control).begin(&branch), branch));
         }
         for (_, sender, tx, _) in &branches {
             let count = script.draw(max, 3 * max);
             script.send_in(tx, *sender, count);
         }
         for (control, _, _, branch) in &branches {
-            assert!(script.end(*control, branch, flags::SUCCESS).is_some());
+            assert!(script.coordinator(*control).end(branch, flags::SUCCESS).is_some());
             assert_at_most(script, Q, 2 * max);
         }
         for (control, _, _, branch) in &branches {
-            script.rollback(*control, branch);
+            script.coordinator(*control).rollback(branch);
         }
     });
 }

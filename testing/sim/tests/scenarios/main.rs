@@ -86,12 +86,14 @@ fn filled(script: &mut Script, queue: &str, count: u64) {
 
 /// Waits until any armed termination has happened and a new broker process is running.
 fn restarted(script: &mut Script) {
-    let starts = script.starts();
-    script.until("the broker ends, and starts again", |s| !s.is_armed() && s.starts() > starts && s.is_running());
+    let starts = script.machine().starts();
+    script.until("the broker ends, and starts again", |s| {
+        !s.machine().is_armed() && s.machine().starts() > starts && s.machine().is_running()
+    });
 }
 
 /// Waits until no termination is pending and the broker runs. Unlike `restarted`, it accepts a restart that is
 /// complete.
 fn await_running(script: &mut Script) {
-    script.until("the broker starts again", |s| !s.is_armed() && s.is_running());
+    script.until("the broker starts again", |s| !s.machine().is_armed() && s.machine().is_running());
 }

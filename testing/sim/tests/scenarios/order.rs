@@ -225,24 +225,24 @@ fn fs_55_the_end_of_a_transaction_of_thousands_leaves_other_queues_alone() {
     // This test uses 4,000 operations. `core/queue/tests/it/transactions/slices.rs` uses a million of each kind.
     const HALF: u64 = 2_000;
     let ends: [fn(&mut Script, Control, &Branch); 2] = [
-        |script, control, _| script.cut(script.client_of_control(control)),
-        |script, control, x| script.post_decision(control, x, false),
+        |script, control, _| script.cut(control.client()),
+        |script, control, x| script.coordinator(control).post_decision(x, false),
     ];
     for (number, end) in ends.into_iter().enumerate() {
         worlds(5_560 + number as u64, 1, |script| {
             filled(script, Q, HALF);
             let (control, other) = (script.manager(), script.client());
-            let holder = script.client_of_control(control);
+            let holder = control.client();
             let (sender, receiver) = (script.producer(other, "other"), script.consumer(other, "other", 100));
             let (adds, holds) = (script.producer(holder, Q), script.consumer(holder, Q, HALF as u32));
             let held = script.receive(holds, 0, HALF as usize);
             let x = script.branch();
-            let tx = script.begin(control, &x);
+            let tx = script.coordinator(control).begin(&x);
             for got in &held {
                 script.accept_in(&tx, holds, got.delivery);
             }
             script.send_in(&tx, adds, HALF);
-            assert_eq!(script.end(control, &x, flags::SUCCESS), Some(0));
+            assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
             end(script, control, &x);
             flows_meanwhile(script, sender, receiver);
             script.rest();

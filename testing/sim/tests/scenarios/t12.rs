@@ -97,18 +97,18 @@ impl Work {
     fn post(&self, script: &mut Script, step: Step) {
         let (control, x) = (self.control, &self.x);
         match step {
-            Step::Start => script.post_start(control, x),
+            Step::Start => script.coordinator(control).post_start(x),
             Step::Work => self.work(script),
-            Step::End => script.post_end(control, x),
-            Step::Prepare => script.post_prepare(control, x),
-            Step::Commit => script.post_decision(control, x, true),
-            Step::Rollback => script.post_decision(control, x, false),
-            Step::Forget => script.post_forget(control, x),
+            Step::End => script.coordinator(control).post_end(x),
+            Step::Prepare => script.coordinator(control).post_prepare(x),
+            Step::Commit => script.coordinator(control).post_decision(x, true),
+            Step::Rollback => script.coordinator(control).post_decision(x, false),
+            Step::Forget => script.coordinator(control).post_forget(x),
         }
     }
 
     fn work(&self, script: &mut Script) {
-        let (tx, delivery) = (script.tx(self.control), script.got(self.receiver)[0].delivery);
+        let (tx, delivery) = (script.coordinator(self.control).tx(), script.got(self.receiver)[0].delivery);
         script.accept_in(&tx, self.receiver, delivery);
         script.send_in(&tx, self.sender, 1);
     }
@@ -116,17 +116,17 @@ impl Work {
     fn carry_out(&self, script: &mut Script, step: Step) {
         let (control, x) = (self.control, &self.x);
         let code = match step {
-            Step::Start => script.start(control, x, flags::NONE),
+            Step::Start => script.coordinator(control).start(x, flags::NONE),
             Step::Work => {
                 self.work(script);
                 script.rest();
                 Some(0)
             }
-            Step::End => script.end(control, x, flags::SUCCESS),
-            Step::Prepare => script.prepare(control, x),
-            Step::Commit => script.commit(control, x),
-            Step::Rollback => script.rollback(control, x),
-            Step::Forget => script.forget(control, x),
+            Step::End => script.coordinator(control).end(x, flags::SUCCESS),
+            Step::Prepare => script.coordinator(control).prepare(x),
+            Step::Commit => script.coordinator(control).commit(x),
+            Step::Rollback => script.coordinator(control).rollback(x),
+            Step::Forget => script.coordinator(control).forget(x),
         };
         assert_eq!(code, Some(0), "{step:?}");
     }
@@ -147,7 +147,7 @@ impl Work {
             let commits = script.draw(0, 1) == 0;
             assert_eq!(script.decide_by_operator(&self.x, commits), Some(true));
             self.heuristic = Some(commits);
-            let code = script.decide_branch(self.control, &self.x, self.decision == Some(true));
+            let code = script.coordinator(self.control).decide(&self.x, self.decision == Some(true));
             assert_eq!(code, Some(heuristic(commits)), "what the manager hears");
         }
         match cell.when {
@@ -166,7 +166,7 @@ impl Work {
     }
 
     fn die(&self, script: &mut Script, who: Who) {
-        let client = script.client_of_control(self.control);
+        let client = self.control.client();
         let death = Death::ALL[script.draw(0, 4) as usize];
         match who {
             Who::Manager => script.kill_client(client),
@@ -195,7 +195,7 @@ impl Work {
     /// Resolves the branch from the manager's log over a new connection. Returns whether the branch committed.
     fn recover(&self, script: &mut Script, cell: Cell, found: &mut Found) -> bool {
         let (manager, x) = (script.manager(), &self.x);
-        let listed = script.recover(manager).contains(x);
+        let listed = script.coordinator(manager).recover().contains(x);
         found.listed += u32::from(listed);
         found.unanswered += u32::from(matches!(script.heard(x), Some(Heard::Asked | Heard::Deciding(_))));
         let decision = self.decision.unwrap_or(false);
@@ -205,23 +205,23 @@ impl Work {
                 assert!(listed || cell.when != When::Before, "listed before the forget");
                 assert!(!listed || cell.when != When::After, "not listed after it");
                 if listed {
-                    let code = script.decide_branch(manager, x, decision);
+                    let code = script.coordinator(manager).decide(x, decision);
                     // The forget that was sent before the failure may have arrived only now.
                     let late = cell.when == When::During && code == Some(-4);
                     assert!(late || code == Some(heuristic(commits)), "{code:?}");
                 }
-                let code = script.forget(manager, x);
+                let code = script.coordinator(manager).forget(x);
                 assert!(code == Some(0) || (code == Some(-4) && cell.when != When::Before), "{code:?}");
                 commits
             }
             (None, Some(Heard::Decided(commits))) => {
-                assert_eq!(script.decide_branch(manager, x, commits), Some(0), "the same decision again");
+                assert_eq!(script.coordinator(manager).decide(x, commits), Some(0), "the same decision again");
                 commits
             }
             (None, _) => {
                 // While the broker considers the old connection alive, no other connection can end its work.
                 let code = loop {
-                    match script.decide_branch(manager, x, decision) {
+                    match script.coordinator(manager).decide(x, decision) {
                         Some(-6) => script.wait(100_000),
                         code => break code.expect("the connection stands"),
                     }
@@ -230,8 +230,8 @@ impl Work {
                 decision
             }
         };
-        assert_eq!(script.recover(manager), []);
-        script.close(script.client_of_control(manager));
+        assert_eq!(script.coordinator(manager).recover(), []);
+        script.close(manager.client());
         happened
     }
 }

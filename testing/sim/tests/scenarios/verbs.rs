@@ -12,37 +12,37 @@ const PROTO: Option<i32> = Some(-6);
 fn fs_34_a_branch_acknowledges_a_delivery_that_another_branch_holds() {
     deaths(3_400, |script, death| {
         let fixture = prepared(script);
-        let (who, m0) = (script.client_of_control(fixture.app), fixture.got[0].delivery);
+        let (who, m0) = (fixture.app.client(), fixture.got[0].delivery);
         // Settle the same delivery again, both in another branch and outside any branch.
         let y = script.branch();
-        let tx = script.begin(fixture.app, &y);
+        let tx = script.coordinator(fixture.app).begin(&y);
         script.claim_in(&tx, who, m0);
         script.claim(who, m0, true);
         script.claim(who, m0, false);
         script.rest();
         assert!(script.is_there(who), "outside of a branch it is ignored");
-        assert_eq!(script.end(fixture.app, &y, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(fixture.app, &y), Some(103), "XA_RBINTEGRITY");
+        assert_eq!(script.coordinator(fixture.app).end(&y, flags::SUCCESS), Some(0));
+        assert_eq!(script.coordinator(fixture.app).prepare(&y), Some(103), "XA_RBINTEGRITY");
         assert_eq!(script.counts(Q), [2, 2, 2, 4], "X is as it was");
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&fixture.x]);
         assert_eq!(script.counts(Q), [2, 2, 2, 4]);
-        assert_eq!(script.commit(manager, &fixture.x), Some(0));
+        assert_eq!(script.coordinator(manager).commit(&fixture.x), Some(0));
         assert_eq!(fixture.drain(script), ["m2", "m3", "n0", "n1"]);
     });
 }
 
 /// Ends a failed branch, and checks that nothing of it exists before or after a crash.
 fn assert_prepare_rolls_back(script: &mut Script, control: Control, x: &Branch, death: Death) {
-    assert_eq!(script.end(control, x, flags::SUCCESS), Some(0));
-    assert_eq!(script.prepare(control, x), Some(104), "XA_RBOTHER");
+    assert_eq!(script.coordinator(control).end(x, flags::SUCCESS), Some(0));
+    assert_eq!(script.coordinator(control).prepare(x), Some(104), "XA_RBOTHER");
     assert_eq!(script.counts(Q), [0; 4]);
     script.kill(death);
     restarted(script);
     let manager = assert_recovers(script, &[]);
     assert_eq!(script.counts(Q), [0; 4]);
-    assert_eq!(script.commit(manager, x), Some(-4));
+    assert_eq!(script.coordinator(manager).commit(x), Some(-4));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn fs_35_an_error_inside_a_branch_rolls_back_the_whole_branch() {
         let control = script.control(who);
         let sender = script.producer(who, Q);
         let x = script.branch();
-        let tx = script.begin(control, &x);
+        let tx = script.coordinator(control).begin(&x);
         script.send_in(&tx, sender, 1);
         script.spoil(&tx, sender);
         script.send_in(&tx, sender, 1);
@@ -68,20 +68,20 @@ fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
         script.reports().iter().flat_map(|report| &report.alarms).any(|alarm| alarm.code == "disk-full")
     };
     deaths(3_550, |script, death| {
-        script.set_volume(VOLUME_BYTES, 0);
+        script.machine().set_volume(VOLUME_BYTES, 0);
         script.kill(Death::Kill);
         restarted(script);
         let who = script.client();
         let control = script.control(who);
         let sender = script.producer(who, Q);
         let x = script.branch();
-        let tx = script.begin(control, &x);
+        let tx = script.coordinator(control).begin(&x);
         script.send_in(&tx, sender, 1);
         script.rest();
 
         // A full disk revokes the producer's credit, so the second send must come before the client learns of that.
         let held = script.hold_client(who);
-        script.set_volume(VOLUME_BYTES, u64::MAX);
+        script.machine().set_volume(VOLUME_BYTES, u64::MAX);
         script.until("the disk is full", is_disk_full);
         script.send_in(&tx, sender, 1);
         script.wait(50_000);
@@ -89,7 +89,7 @@ fn fs_35_a_full_disk_at_the_second_of_three_sends_rolls_back_the_branch() {
         script.rest();
         assert_eq!((script.confirmed(sender), script.rejected(sender)), (vec![0], vec![1]));
 
-        script.set_volume(VOLUME_BYTES, 0);
+        script.machine().set_volume(VOLUME_BYTES, 0);
         script.until("the disk has space", |script| !is_disk_full(script));
         script.send_in(&tx, sender, 1);
         assert_prepare_rolls_back(script, control, &x, death);
@@ -106,14 +106,14 @@ fn fs_36_a_branch_that_ended_in_failure_cannot_be_prepared() {
         let receiver = script.consumer(who, Q, 1);
         let got = script.receive(receiver, 0, 1);
         let x = script.branch();
-        let tx = script.begin(control, &x);
+        let tx = script.coordinator(control).begin(&x);
         script.accept_in(&tx, receiver, got[0].delivery);
         script.send_in(&tx, sender, 1);
-        assert_eq!(script.end(control, &x, flags::FAIL), Some(0));
+        assert_eq!(script.coordinator(control).end(&x, flags::FAIL), Some(0));
         script.rest();
         assert_eq!(script.counts(Q), [2, 0, 0, 2], "it is undone at once");
-        assert_eq!(script.prepare(control, &x), Some(100), "XA_RBROLLBACK");
-        assert_eq!(script.commit(control, &x), Some(-4));
+        assert_eq!(script.coordinator(control).prepare(&x), Some(100), "XA_RBROLLBACK");
+        assert_eq!(script.coordinator(control).commit(&x), Some(-4));
         script.close(who);
         let left = script.drain(Q);
         assert_eq!(numbers(&left), [0, 1]);
@@ -132,21 +132,21 @@ fn fs_37_a_branch_that_runs_into_its_timeout() {
         let k = script.client();
         let theirs = script.consumer(k, Q, 1);
         let x = script.branch();
-        assert_eq!(script.start_for(control, &x, 1_000), Some(0));
-        let tx = script.tx(control);
+        assert_eq!(script.coordinator(control).start_for(&x, 1_000), Some(0));
+        let tx = script.coordinator(control).tx();
         script.accept_in(&tx, receiver, got[0].delivery);
         script.wait(950_000);
         assert_eq!(script.got(theirs), []);
         script.wait(60_000);
         let again = script.got(theirs).to_vec();
         assert_eq!((numbers(&again), again[0].deliveries), (vec![0], 1));
-        assert_eq!(script.end(control, &x, flags::SUCCESS), Some(106), "XA_RBTIMEOUT");
-        assert_eq!(script.prepare(control, &x), Some(106));
-        assert_eq!(script.prepare(control, &x), Some(106), "remembered for a while");
+        assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(106), "XA_RBTIMEOUT");
+        assert_eq!(script.coordinator(control).prepare(&x), Some(106));
+        assert_eq!(script.coordinator(control).prepare(&x), Some(106), "remembered for a while");
         decide(script, theirs, &again, Verdict::Accept);
         script.rest();
         assert_eq!(script.counts(Q), [0; 4]);
-        assert_eq!(script.recover(control), []);
+        assert_eq!(script.coordinator(control).recover(), []);
     });
 }
 
@@ -157,20 +157,20 @@ fn fs_38_prepared_without_work_and_with_volatile_work_only() {
         let control = script.control(who);
         let sender = script.producer(who, Q);
         let (x, y) = (script.branch(), script.branch());
-        script.begin(control, &x);
-        assert_eq!(script.end(control, &x, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(control, &x), Some(3), "XA_RDONLY");
-        assert_eq!(script.recover(control), []);
-        let tx = script.begin(control, &y);
+        script.coordinator(control).begin(&x);
+        assert_eq!(script.coordinator(control).end(&x, flags::SUCCESS), Some(0));
+        assert_eq!(script.coordinator(control).prepare(&x), Some(3), "XA_RDONLY");
+        assert_eq!(script.coordinator(control).recover(), []);
+        let tx = script.coordinator(control).begin(&y);
         for _ in 0..2 {
             script.send_shaped_in(&tx, sender, Shape { persistent: false, ..Shape::default() });
         }
-        assert_eq!(script.end(control, &y, flags::SUCCESS), Some(0));
-        assert_eq!(script.prepare(control, &y), Some(0));
+        assert_eq!(script.coordinator(control).end(&y, flags::SUCCESS), Some(0));
+        assert_eq!(script.coordinator(control).prepare(&y), Some(0));
         script.kill(death);
         restarted(script);
         let manager = assert_recovers(script, &[&y]);
-        assert_eq!(script.commit(manager, &y), Some(0));
+        assert_eq!(script.coordinator(manager).commit(&y), Some(0));
         assert_eq!(script.counts(Q), [0; 4], "what was not persistent is gone");
         assert!(script.notes().any(|note| note.contains("without 2 of its operations")), "and counted in the log");
     });
@@ -225,26 +225,26 @@ fn ask(script: &mut Script, control: Control, branch: &Branch, verb: &str) -> Op
     match verb {
         // The XID may have been used before, and the history can record each XID only once.
         "Start" => {
-            let again = script.again(branch);
-            script.start(control, &again, flags::NONE)
+            let again = branch.again();
+            script.coordinator(control).start(&again, flags::NONE)
         }
-        "Join" => script.start(control, branch, flags::JOIN),
-        "Resume" => script.start(control, branch, flags::RESUME),
-        "End" => script.end(control, branch, flags::SUCCESS),
-        "Suspend" => script.end(control, branch, flags::SUSPEND),
-        "Fail" => script.end(control, branch, flags::FAIL),
-        "Prepare" => script.prepare(control, branch),
-        "Commit" => script.commit(control, branch),
-        "CommitOnePhase" => script.commit_one_phase(control, branch),
-        "Rollback" => script.rollback(control, branch),
-        "Forget" => script.forget(control, branch),
+        "Join" => script.coordinator(control).start(branch, flags::JOIN),
+        "Resume" => script.coordinator(control).start(branch, flags::RESUME),
+        "End" => script.coordinator(control).end(branch, flags::SUCCESS),
+        "Suspend" => script.coordinator(control).end(branch, flags::SUSPEND),
+        "Fail" => script.coordinator(control).end(branch, flags::FAIL),
+        "Prepare" => script.coordinator(control).prepare(branch),
+        "Commit" => script.coordinator(control).commit(branch),
+        "CommitOnePhase" => script.coordinator(control).commit_one_phase(branch),
+        "Rollback" => script.coordinator(control).rollback(branch),
+        "Forget" => script.coordinator(control).forget(branch),
         other => panic!("the table has a verb `{other}`, and nothing here asks it"),
     }
 }
 
 /// Sends one message to each of these queues in a transaction.
 fn work(script: &mut Script, control: Control, tx: &Tx, queues: &[&str]) {
-    let who = script.client_of_control(control);
+    let who = control.client();
     for queue in queues {
         let sender = script.producer(who, queue);
         script.send_in(tx, sender, 1);
@@ -255,7 +255,7 @@ fn work(script: &mut Script, control: Control, tx: &Tx, queues: &[&str]) {
 /// Creates a branch in the state named `case`, using a new client.
 fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
     let (control, x) = (script.manager(), script.branch());
-    let who = script.client_of_control(control);
+    let who = control.client();
     let verbs: &[&str] = match case {
         "none" => return (control, x),
         "associated" | "associated,mine" | "lost" | "timed-out" => &[],
@@ -267,8 +267,8 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
         "prepared" | "h-committed" | "h-rolled-back" | "h-mixed" => &["End", "Prepare"],
         other => panic!("the table has a case `{other}`, and nothing here brings a branch there"),
     };
-    assert_eq!(script.start_for(control, &x, if case == "timed-out" { 1 } else { 0 }), Some(0));
-    let tx = script.tx(control);
+    assert_eq!(script.coordinator(control).start_for(&x, if case == "timed-out" { 1 } else { 0 }), Some(0));
+    let tx = script.coordinator(control).tx();
     match case {
         "timed-out" => script.wait(10_000),
         "idle,no-work" => {}
@@ -296,7 +296,7 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
             script.until("it leaves", |s| !s.is_there(who));
             assert_eq!(script.delete("gone", true), Ok(0));
             let manager = script.manager();
-            assert_eq!(script.commit(manager, &x), Some(5), "XA_HEURMIX");
+            assert_eq!(script.coordinator(manager).commit(&x), Some(5), "XA_HEURMIX");
         }
         _ => {}
     }
@@ -306,16 +306,16 @@ fn branch_in_state(script: &mut Script, case: &str) -> (Control, Branch) {
 /// Removes whatever is left of a branch, and closes both clients.
 fn clear(script: &mut Script, controls: [Control; 2], branch: &Branch) {
     for control in controls {
-        if script.is_there(script.client_of_control(control)) {
-            script.end(control, branch, flags::SUCCESS);
+        if script.is_there(control.client()) {
+            script.coordinator(control).end(branch, flags::SUCCESS);
         }
     }
     let stranger = controls[1];
-    script.rollback(stranger, branch);
-    script.forget(stranger, branch);
-    assert_eq!(script.recover(stranger), []);
+    script.coordinator(stranger).rollback(branch);
+    script.coordinator(stranger).forget(branch);
+    assert_eq!(script.coordinator(stranger).recover(), []);
     for control in controls {
-        script.close(script.client_of_control(control));
+        script.close(control.client());
     }
     script.rest();
 }
@@ -340,12 +340,12 @@ fn fs_39_each_verb_in_each_state() {
                     let asks = if row[0].ends_with(",mine") { control } else { stranger };
                     // Only prepared and heuristically completed branches may be listed. `recover` checks that against
                     // the log.
-                    script.recover(stranger);
+                    script.coordinator(stranger).recover();
                     let answer = ask(script, asks, &x, verb);
                     assert_eq!(answer, Some(code(expected)), "{} {verb} after a death: {death:?}", row[0]);
-                    script.recover(stranger);
+                    script.coordinator(stranger).recover();
                     // Reusing an XID starts a different branch, which the history does not record.
-                    let left = if (*verb, *expected) == ("Start", "OK") { script.again(&x) } else { x };
+                    let left = if (*verb, *expected) == ("Start", "OK") { x.again() } else { x };
                     clear(script, [control, stranger], &left);
                     cells += 1;
                 }
@@ -359,24 +359,24 @@ fn fs_39_each_verb_in_each_state() {
 fn fs_39_xids_differ_by_format_and_have_length_limits() {
     worlds(3_910, 2, |script| {
         let (one, two) = (script.manager(), script.manager());
-        let names = [script.unrecorded(1, b"X", b"b"), script.unrecorded(2, b"X", b"b")];
-        assert_eq!(script.start(one, &names[0], flags::NONE), Some(0));
-        assert_eq!(script.start(two, &names[1], flags::NONE), Some(0), "another branch");
+        let names = [Branch::unrecorded(1, b"X", b"b"), Branch::unrecorded(2, b"X", b"b")];
+        assert_eq!(script.coordinator(one).start(&names[0], flags::NONE), Some(0));
+        assert_eq!(script.coordinator(two).start(&names[1], flags::NONE), Some(0), "another branch");
         for (control, name) in [(one, &names[0]), (two, &names[1])] {
-            assert_eq!(script.end(control, name, flags::SUCCESS), Some(0));
+            assert_eq!(script.coordinator(control).end(name, flags::SUCCESS), Some(0));
         }
-        assert_eq!(script.rollback(one, &names[0]), Some(0));
-        assert_eq!(script.rollback(one, &names[1]), Some(0), "it is still there");
-        let longest = script.unrecorded(1, &[7; 64], &[7; 64]);
-        assert_eq!(script.rollback(one, &longest), Some(-4), "XAER_NOTA");
+        assert_eq!(script.coordinator(one).rollback(&names[0]), Some(0));
+        assert_eq!(script.coordinator(one).rollback(&names[1]), Some(0), "it is still there");
+        let longest = Branch::unrecorded(1, &[7; 64], &[7; 64]);
+        assert_eq!(script.coordinator(one).rollback(&longest), Some(-4), "XAER_NOTA");
         for (format, global, qualifier) in [(1, &[7; 65][..], &[7; 64][..]), (1, &[7; 64], &[7; 65]), (-1, b"X", b"b")]
         {
-            let name = script.unrecorded(format, global, qualifier);
-            assert_eq!(script.start(one, &name, flags::NONE), Some(-5), "XAER_INVAL");
-            assert_eq!(script.rollback(one, &name), Some(-5));
+            let name = Branch::unrecorded(format, global, qualifier);
+            assert_eq!(script.coordinator(one).start(&name, flags::NONE), Some(-5), "XAER_INVAL");
+            assert_eq!(script.coordinator(one).rollback(&name), Some(-5));
         }
         for control in [one, two] {
-            script.close(script.client_of_control(control));
+            script.close(control.client());
         }
         script.rest();
     });
@@ -393,28 +393,28 @@ fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
             let receiver = script.consumer(who, Q, 1);
             let got = script.receive(receiver, 0, 1);
             let x = script.branch();
-            let first = script.begin(control, &x);
+            let first = script.coordinator(control).begin(&x);
             script.accept_in(&first, receiver, got[0].delivery);
             script.rest();
-            assert_eq!(script.end(control, &x, flags::SUSPEND), Some(0));
+            assert_eq!(script.coordinator(control).end(&x, flags::SUSPEND), Some(0));
             // A message sent under the id of the suspended association belongs to no transaction and is not accepted.
             script.send_in(&first, sender, 1);
             script.rest();
             assert!(script.confirmed(sender).is_empty());
             let other = script.manager();
             for asks in [control, other] {
-                assert_eq!(script.rollback(asks, &x), PROTO, "it is suspended, and still there");
-                assert_eq!(script.prepare(asks, &x), PROTO);
+                assert_eq!(script.coordinator(asks).rollback(&x), PROTO, "it is suspended, and still there");
+                assert_eq!(script.coordinator(asks).prepare(&x), PROTO);
             }
             let resumes = if elsewhere { other } else { control };
-            assert_eq!(script.start(resumes, &x, flags::RESUME), Some(0));
-            let tx = script.tx(resumes);
-            let theirs = script.producer(script.client_of_control(resumes), Q);
+            assert_eq!(script.coordinator(resumes).start(&x, flags::RESUME), Some(0));
+            let tx = script.coordinator(resumes).tx();
+            let theirs = script.producer(resumes.client(), Q);
             script.send_in(&tx, theirs, 1);
             script.rest();
-            assert_eq!(script.end(resumes, &x, flags::SUCCESS), Some(0));
+            assert_eq!(script.coordinator(resumes).end(&x, flags::SUCCESS), Some(0));
             assert_eq!(script.counts(Q)[0], 1);
-            assert_eq!(script.rollback(control, &x), Some(0));
+            assert_eq!(script.coordinator(control).rollback(&x), Some(0));
             script.rest();
             assert_eq!(script.counts(Q)[3], 2);
             script.close(who);
@@ -427,24 +427,24 @@ fn fs_40_suspended_and_resumed_here_and_from_elsewhere() {
 #[test]
 fn fs_40_a_suspended_branch_is_rolled_back_when_its_session_or_connection_ends() {
     let ends: [fn(&mut Script, Control); 4] = [
-        |script, control| script.end_session(script.client_of_control(control)),
-        |script, control| script.close(script.client_of_control(control)),
-        |script, control| script.kill_client(script.client_of_control(control)),
-        |script, control| script.cut(script.client_of_control(control)),
+        |script, control| script.end_session(control.client()),
+        |script, control| script.close(control.client()),
+        |script, control| script.kill_client(control.client()),
+        |script, control| script.cut(control.client()),
     ];
     for (number, end) in ends.into_iter().enumerate() {
         worlds(4_020 + number as u64, 1, |script| {
             let fixture = worked(script);
-            assert_eq!(script.start(fixture.app, &fixture.x, flags::JOIN), Some(0));
-            assert_eq!(script.end(fixture.app, &fixture.x, flags::SUSPEND), Some(0));
+            assert_eq!(script.coordinator(fixture.app).start(&fixture.x, flags::JOIN), Some(0));
+            assert_eq!(script.coordinator(fixture.app).end(&fixture.x, flags::SUSPEND), Some(0));
             end(script, fixture.app);
             script.until("it is rolled back", |s| s.counts(Q)[0] == 4);
             let other = script.manager();
-            assert_eq!(script.prepare(other, &fixture.x), Some(101), "XA_RBCOMMFAIL");
-            let again = script.again(&fixture.x);
-            assert_eq!(script.start(other, &again, flags::NONE), Some(0), "the name is not stuck");
-            assert_eq!(script.end(other, &again, flags::SUCCESS), Some(0));
-            assert_eq!(script.rollback(other, &again), Some(0));
+            assert_eq!(script.coordinator(other).prepare(&fixture.x), Some(101), "XA_RBCOMMFAIL");
+            let again = fixture.x.again();
+            assert_eq!(script.coordinator(other).start(&again, flags::NONE), Some(0), "the name is not stuck");
+            assert_eq!(script.coordinator(other).end(&again, flags::SUCCESS), Some(0));
+            assert_eq!(script.coordinator(other).rollback(&again), Some(0));
             assert_eq!(fixture.drain(script), ["m0", "m1", "m2", "m3"]);
         });
     }

@@ -1,100 +1,43 @@
-//! Transactions in scripts: coordinator links, the transaction managers' log, and operator decisions on branches.
+//! Transactions in scripts: branch ids, coordinator links, transactional work, and operator commands. The requests to
+//! the coordinator are in `coordinator.rs`.
 
-use super::{Receiver, Script, Sender, Who};
+use super::{Heard, Receiver, Script, Sender, Who};
 use crate::books::{host_name, queue_name};
-use crate::client::{Branch as Name, Desk, Order, Question, Queue, Role, Said, Scripted, Subject, Tx, Verb};
-use crate::draw::Draw;
+use crate::client::{Branch as Name, Order, Queue, Subject, Tx};
 use crate::message::Shape;
 use packhorse_broker::{By, Command, Input, Reply, TxAct};
-use packhorse_client_core::transaction::{TxOutcome, flags};
 use packhorse_client_core::{Commits, Verdict};
 use packhorse_history::Event;
 use packhorse_model::{ShardId, Xid};
-use std::collections::BTreeMap;
-
-/// Page size for `xa_recover`.
-const PAGE: u32 = 2;
 
 /// A client's link to the transaction coordinator. It corresponds to an XA thread of control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Control {
     who: Who,
-    at: usize,
+    pub(super) at: usize,
+}
+
+impl Control {
+    /// Returns the client that owns this link.
+    pub fn client(self) -> Who {
+        self.who
+    }
 }
 
 /// An XA branch, identified by its XID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Branch(Subject);
+pub struct Branch(pub(super) Subject);
 
-/// What a transaction manager knows about a branch from the replies that it has received.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
-    /// Prepare was requested, with no reply yet.
-    Asked,
-    /// Prepare was answered with `XA_OK`.
-    Prepared,
-    /// A commit (true) or rollback was requested, with no reply yet.
-    Deciding(bool),
-    /// The commit (true) or rollback succeeded.
-    Decided(bool),
-    /// An operator has decided the branch, and it has not been forgotten.
-    Heuristic,
-    /// Forget was requested, with no reply yet.
-    Forgetting,
-    /// The broker no longer has the branch.
-    Gone,
-}
-
-/// The transaction managers' log. It is built only from requests and replies, never from the broker's own lists.
-#[derive(Debug, Default)]
-pub(super) struct Log(BTreeMap<Name, Heard>);
-
-impl Log {
-    fn record_request(&mut self, name: &Name, verb: Verb) {
-        let heard = match verb {
-            Verb::Prepare if self.0.get(name).is_none_or(|heard| *heard == Heard::Gone) => Heard::Asked,
-            Verb::Commit { one_phase: false } | Verb::Rollback
-                if matches!(self.0.get(name), Some(Heard::Asked | Heard::Prepared | Heard::Deciding(_))) =>
-            {
-                Heard::Deciding(verb != Verb::Rollback)
-            }
-            Verb::Forget if self.0.get(name) == Some(&Heard::Heuristic) => Heard::Forgetting,
-            _ => return,
-        };
-        self.0.insert(name.clone(), heard);
+impl Branch {
+    /// Returns a branch id that is not recorded in the history. It must never be prepared.
+    pub fn unrecorded(format: i32, global: &[u8], qualifier: &[u8]) -> Branch {
+        let name = Name { format, global: global.to_vec(), qualifier: qualifier.to_vec() };
+        Branch(Subject { name, tx: None })
     }
 
-    fn record_reply(&mut self, name: &Name, verb: Verb, code: i32) {
-        let known = self.0.get(name).copied();
-        let heard = match (verb, code, known) {
-            (Verb::Prepare, 0, Some(Heard::Asked)) => Heard::Prepared,
-            (Verb::Prepare, 3 | -4 | 100..=107, Some(Heard::Asked)) => Heard::Gone,
-            (Verb::Commit { .. } | Verb::Rollback, 0, Some(Heard::Deciding(commit))) => Heard::Decided(commit),
-            (Verb::Commit { .. } | Verb::Rollback, -4 | 100..=107, Some(Heard::Deciding(_))) => Heard::Gone,
-            (Verb::Commit { .. } | Verb::Rollback, 5..=8, Some(_)) => Heard::Heuristic,
-            // The decision failed, so the branch is still prepared.
-            (Verb::Commit { .. } | Verb::Rollback, _, Some(Heard::Deciding(_))) => Heard::Prepared,
-            (Verb::Forget, 0 | -4, Some(_)) => Heard::Gone,
-            _ => return,
-        };
-        self.0.insert(name.clone(), heard);
-    }
-
-    /// Compares the log with the branches that a broker lists, and returns one line per difference.
-    fn judge(&self, listed: &[Name]) -> Vec<String> {
-        let must_be_listed = |heard: &Heard| matches!(heard, Heard::Prepared | Heard::Heuristic);
-        let missing = self.0.iter().filter(|(name, heard)| must_be_listed(heard) && !listed.contains(name));
-        let mut wrong: Vec<String> =
-            missing.map(|(name, heard)| format!("{} is {heard:?}, and is not listed", name.name())).collect();
-        for name in listed {
-            match self.0.get(name) {
-                Some(Heard::Decided(_) | Heard::Gone) | None => {
-                    wrong.push(format!("{} is listed, and is {:?}", name.name(), self.0.get(name)));
-                }
-                Some(_) => {}
-            }
-        }
-        wrong
+    /// Returns the same XID for a further use that is not recorded in the history.
+    pub fn again(&self) -> Branch {
+        Branch(Subject { tx: None, ..self.0.clone() })
     }
 }
 
@@ -111,27 +54,11 @@ impl Script {
         Branch(Subject { name, tx: Some(tx) })
     }
 
-    /// Returns a branch id that is not recorded in the history. It must never be prepared.
-    pub fn unrecorded(&self, format: i32, global: &[u8], qualifier: &[u8]) -> Branch {
-        let name = Name { format, global: global.to_vec(), qualifier: qualifier.to_vec() };
-        Branch(Subject { name, tx: None })
-    }
-
-    /// Returns the same XID for a further use that is not recorded in the history.
-    pub fn again(&self, branch: &Branch) -> Branch {
-        Branch(Subject { tx: None, ..branch.0.clone() })
-    }
-
     // ---- clients ----
 
     /// Adds a client that numbers its commits within `session`, starting at `next`.
     pub fn client_of(&mut self, session: [u8; 16], next: u64) -> Who {
-        let number = self.world.people.len();
-        let random = Draw::new(self.world.seed, 1_000 + number as u64);
-        let role = Role::Script(Scripted::new(random, Some(Commits { session, next })));
-        let at = self.world.now_us + 1;
-        self.world.join(self.host, role, at);
-        Who(number)
+        self.scripted_client(Some(Commits { session, next }))
     }
 
     /// Attaches a client's link to the coordinator.
@@ -147,174 +74,9 @@ impl Script {
         self.control(who)
     }
 
-    fn desk(&self, control: Control) -> Option<&Desk> {
-        self.scripted(control.who).desks.get(control.at)
-    }
-
-    /// Returns the client that owns a coordinator link.
-    pub fn client_of_control(&self, control: Control) -> Who {
-        control.who
-    }
-
-    /// Sends a request and waits for the reply. Returns `None` if the connection ends first.
-    fn request(&mut self, control: Control, question: Question) -> Option<Said> {
-        let before = self.answers(control);
-        self.order(control.who, Order::Ask { control: control.at, question });
-        self.until("a coordinator answers", |script| script.answers(control) > before || !script.is_there(control.who));
-        self.desk(control).and_then(|desk| desk.answers.get(before)).cloned()
-    }
-
-    fn answers(&self, control: Control) -> usize {
-        self.desk(control).map_or(0, |desk| desk.answers.len())
-    }
-
-    fn verb(&mut self, control: Control, branch: &Branch, verb: Verb) -> Option<i32> {
-        let before = self.answers(control);
-        self.post(control, branch, verb);
-        self.until("a coordinator answers", |script| script.answers(control) > before || !script.is_there(control.who));
-        let said = self.desk(control).and_then(|desk| desk.answers.get(before)).cloned()?;
-        let code = match said {
-            Said::Declared(_) => 0,
-            Said::Code(code, ..) => code,
-            other => self.fail(&format!("a coordinator says {other:?} to {verb:?}")),
-        };
-        self.log.record_reply(&branch.0.name, verb, code);
-        Some(code)
-    }
-
-    /// Sends an XA request without waiting for the reply.
-    fn post(&mut self, control: Control, branch: &Branch, verb: Verb) {
-        self.log.record_request(&branch.0.name, verb);
-        let question = Question::Branch(branch.0.clone(), verb);
-        self.order(control.who, Order::Ask { control: control.at, question });
-    }
-
-    /// Calls `xa_start` with these flags. On success, [`Script::tx`] returns the transaction.
-    pub fn start(&mut self, control: Control, branch: &Branch, flags: u32) -> Option<i32> {
-        self.verb(control, branch, Verb::Start { flags, timeout_ms: 0 })
-    }
-
-    /// Calls `xa_start` with a timeout.
-    pub fn start_for(&mut self, control: Control, branch: &Branch, timeout_ms: u64) -> Option<i32> {
-        self.verb(control, branch, Verb::Start { flags: flags::NONE, timeout_ms })
-    }
-
-    /// Starts a new branch, which must succeed, and returns its transaction.
-    pub fn begin(&mut self, control: Control, branch: &Branch) -> Tx {
-        assert_eq!(self.start(control, branch, flags::NONE), Some(0), "a branch begins");
-        self.tx(control)
-    }
-
-    /// Returns the transaction that was most recently started or declared on this link.
-    pub fn tx(&self, control: Control) -> Tx {
-        self.desk(control).and_then(|desk| desk.txs.last()).expect("something was started").clone()
-    }
-
-    /// Calls `xa_end` with these flags.
-    pub fn end(&mut self, control: Control, branch: &Branch, flags: u32) -> Option<i32> {
-        self.verb(control, branch, Verb::End(flags))
-    }
-
-    /// Calls `xa_prepare`.
-    pub fn prepare(&mut self, control: Control, branch: &Branch) -> Option<i32> {
-        self.verb(control, branch, Verb::Prepare)
-    }
-
-    /// Calls the two-phase `xa_commit` if `commit` is set, and `xa_rollback` otherwise.
-    pub fn decide_branch(&mut self, control: Control, branch: &Branch, commit: bool) -> Option<i32> {
-        if commit { self.commit(control, branch) } else { self.rollback(control, branch) }
-    }
-
-    /// Calls `xa_commit` as the second of two phases.
-    pub fn commit(&mut self, control: Control, branch: &Branch) -> Option<i32> {
-        self.verb(control, branch, Verb::Commit { one_phase: false })
-    }
-
-    /// Calls `xa_commit(TMONEPHASE)`.
-    pub fn commit_one_phase(&mut self, control: Control, branch: &Branch) -> Option<i32> {
-        self.verb(control, branch, Verb::Commit { one_phase: true })
-    }
-
-    /// Calls `xa_rollback`.
-    pub fn rollback(&mut self, control: Control, branch: &Branch) -> Option<i32> {
-        self.verb(control, branch, Verb::Rollback)
-    }
-
-    /// Calls `xa_forget`.
-    pub fn forget(&mut self, control: Control, branch: &Branch) -> Option<i32> {
-        self.verb(control, branch, Verb::Forget)
-    }
-
-    /// Calls `xa_recover` for all pages, and compares the result with the log of the script's transaction managers.
-    ///
-    /// # Panics
-    /// If the broker's list contradicts the log.
-    pub fn recover(&mut self, control: Control) -> Vec<Branch> {
-        let said = self.request(control, Question::Recover { page: PAGE });
-        let Some(Said::Code(0, listed, _)) = said else { self.fail(&format!("recover is answered with {said:?}")) };
-        let wrong = self.log.judge(&listed);
-        if !wrong.is_empty() {
-            self.fail(&format!("recover: {wrong:#?}"));
-        }
-        let tx = |name: &Name| <[u8; 8]>::try_from(name.global.as_slice()).ok().map(u64::from_be_bytes);
-        listed.into_iter().map(|name| Branch(Subject { tx: tx(&name), name })).collect()
-    }
-
     /// Returns what the script's transaction managers know about a branch that they asked to prepare.
     pub fn heard(&self, branch: &Branch) -> Option<Heard> {
-        self.log.0.get(&branch.0.name).copied()
-    }
-
-    // ---- requests that do not wait for the reply ----
-
-    /// Sends `xa_start` without waiting.
-    pub fn post_start(&mut self, control: Control, branch: &Branch) {
-        self.post(control, branch, Verb::Start { flags: flags::NONE, timeout_ms: 0 });
-    }
-
-    /// Sends `xa_end(TMSUCCESS)` without waiting.
-    pub fn post_end(&mut self, control: Control, branch: &Branch) {
-        self.post(control, branch, Verb::End(flags::SUCCESS));
-    }
-
-    /// Sends `xa_prepare` without waiting.
-    pub fn post_prepare(&mut self, control: Control, branch: &Branch) {
-        self.post(control, branch, Verb::Prepare);
-    }
-
-    /// Sends the two-phase `xa_commit`, or `xa_rollback`, without waiting.
-    pub fn post_decision(&mut self, control: Control, branch: &Branch, commit: bool) {
-        self.post(control, branch, if commit { Verb::Commit { one_phase: false } } else { Verb::Rollback });
-    }
-
-    /// Sends `xa_forget` without waiting.
-    pub fn post_forget(&mut self, control: Control, branch: &Branch) {
-        self.post(control, branch, Verb::Forget);
-    }
-
-    // ---- local transactions ----
-
-    /// Begins a local transaction.
-    pub fn declare(&mut self, control: Control) -> Tx {
-        let tx = self.world.books.tx();
-        let said = self.request(control, Question::Declare(tx));
-        assert!(matches!(said, Some(Said::Declared(_))), "{said:?}");
-        self.tx(control)
-    }
-
-    /// Commits `tx` under the number `counter` of the client's session. Returns whether the commit succeeded, or `None`
-    /// if the connection ended before the reply.
-    pub fn commit_as(&mut self, control: Control, tx: &Tx, counter: u64) -> Option<bool> {
-        let said = self.request(control, Question::CommitAs(tx.clone(), counter))?;
-        Some(said == Said::Done)
-    }
-
-    /// Asks for the outcome of the commit of `tx` that was numbered `counter`.
-    pub fn status(&mut self, control: Control, tx: &Tx, counter: u64) -> TxOutcome {
-        match self.request(control, Question::Status { tx: tx.number, counter }) {
-            Some(Said::Became(outcome)) => outcome,
-            other => self.fail(&format!("the status of a commit is {other:?}")),
-        }
+        self.log.get(&branch.0.name)
     }
 
     // ---- work ----
@@ -380,14 +142,14 @@ impl Script {
         // The reply arrives only once the command is durable.
         self.world.asked += 1;
         let (id, now) = (self.world.asked, self.world.hosts[self.host].now(self.world.now_us));
-        let (mut effects, starts) = (Vec::new(), self.starts());
+        let (mut effects, starts) = (Vec::new(), self.machine().starts());
         let Some(process) = &mut self.world.hosts[self.host].process else { self.fail("the broker does not run") };
         process.node.turn([(ShardId(0), Input::Admin { id, command })], now, &mut effects);
         self.world.apply_effects(self.host, &mut effects);
         self.world.advance(self.host);
         let answer = |script: &Script| script.world.replies.iter().position(|(of, _)| *of == id);
         self.until("an operator is answered", |script| {
-            answer(script).is_some() || script.starts() > starts || !script.is_running()
+            answer(script).is_some() || script.machine().starts() > starts || !script.machine().is_running()
         });
         answer(self).map(|at| self.world.replies.swap_remove(at).1)
     }
@@ -404,7 +166,7 @@ impl Script {
         let code = Some(if done { 0 } else { -6 });
         self.world.books.put(book, &Event::Decide { xid: &xid, commit, code });
         if done {
-            self.log.0.insert(branch.0.name.clone(), Heard::Heuristic);
+            self.log.record_heuristic(&branch.0.name);
         }
         Some(done)
     }

@@ -6,7 +6,7 @@ use crate::host::{NodeSetup, Setup};
 use crate::net::Way;
 use crate::seam::Death;
 use packhorse_broker::{Command, NetworkCommand, NetworkReply, Reply};
-use packhorse_journal::sim::{CrashMode, SimDisk};
+use packhorse_journal::sim::SimDisk;
 
 /// Bytes from a broker to a peer or a client that are held back.
 #[derive(Debug)]
@@ -121,15 +121,10 @@ impl Script {
         self.world.stop_shards(self.host, (0..self.shards).filter(|shard| *shard != first));
     }
 
-    /// Returns a copy of the selected broker's data directory.
-    pub fn copy_disk(&mut self) -> SimDisk {
-        self.world.hosts[self.host].with_disk(|disk| disk.crash(CrashMode::Kill, 0))
-    }
-
     /// Restarts the selected broker on another data directory.
     pub fn replace_disk(&mut self, disk: SimDisk) {
         self.kill(Death::Kill);
         self.world.hosts[self.host].disk = Some(disk);
-        self.until("the broker runs", |script| script.is_running());
+        self.until("the broker runs", |script| script.machine().is_running());
     }
 }

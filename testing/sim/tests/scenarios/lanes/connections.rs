@@ -91,7 +91,7 @@ fn a_copy_that_was_reclaimed_after_a_timeout_is_removed_when_the_peer_has_it() {
 fn fs_21_a_copied_data_directory_is_refused() {
     run(21, &[node([bridge_to(B)]), node([]), node([bridge_to(B)])], |script| {
         let (sender, _, receiver) = open_lane(script, 5);
-        let copy = script.copy_disk();
+        let copy = script.machine().copy_disk();
         script.at(C).replace_disk(copy);
         fill(script, Q, 3);
         eventually(script, "the copy is refused", |script| bridge(script).state == LinkState::Refused);

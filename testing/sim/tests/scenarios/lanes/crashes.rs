@@ -13,9 +13,9 @@ fn backlog(script: &mut Script, count: usize) {
 
 /// Connects A and B until the selected broker dies at this point, and keeps them partitioned while it restarts.
 fn crash_at(script: &mut Script, kind: BatchKind, point: Point, death: Death) {
-    script.arm(kind, point, 1, death);
+    script.machine().arm(kind, point, 1, death);
     script.reconnect(A, B);
-    script.until("the broker ends", |script| !script.is_running());
+    script.until("the broker ends", |script| !script.machine().is_running());
     script.partition(A, B);
     await_running(script);
 }
@@ -125,7 +125,9 @@ fn fs_09_both_brokers_die_at_two_hundred_random_points() {
         backlog(script, 1_500);
         script.reconnect(A, B);
         for _ in 0..100 {
-            eventually(script.at(A), "the lane is up", |script| script.is_running() && traffic(script).sent_total > 0);
+            eventually(script.at(A), "the lane is up", |script| {
+                script.machine().is_running() && traffic(script).sent_total > 0
+            });
             let mut order = [A, B];
             script.shuffle(&mut order);
             for host in order {

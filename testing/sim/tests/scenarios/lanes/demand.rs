@@ -156,7 +156,7 @@ fn fs_77_demand_converges_after_a_storm_of_consumers() {
     const CONSUMERS_PER_MS: usize = 10;
     let tables = |script: &mut Script| {
         let names = ["subscribers", "links", "link names", "opening links", "authorized links", "paired queues"];
-        [A, B].map(|host| names.map(|name| (name, script.at(host).table_size(name))))
+        [A, B].map(|host| names.map(|name| (name, script.at(host).machine().table_size(name))))
     };
     run_on_demand(77, |script| {
         let (sender, who, _) = open_lane(script, 0);
@@ -183,7 +183,7 @@ fn fs_77_demand_converges_after_a_storm_of_consumers() {
         script.wait(SECOND);
         assert!(clients.iter().all(|who| script.is_there(*who)));
         assert_eq!(outgoing_lane(script.at(A), Q).unwrap().credit, 0);
-        assert_eq!((tables(script), script.at(B).table_size("subscribers")), (before, 0));
+        assert_eq!((tables(script), script.at(B).machine().table_size("subscribers")), (before, 0));
         send(script, sender, 10);
         script.wait(SECOND);
         assert_eq!(counts(script.at(A), Q), (10, 0));

@@ -16,9 +16,9 @@ fn publish(script: &mut Script, queues: &[&str], count: u64, size: usize, (persi
     if transacted {
         let control = script.control(who);
         for (batch, number) in Vec::from_iter(messages).chunks(MESSAGES_PER_TRANSACTION).zip(1..) {
-            let tx = script.declare(control);
+            let tx = script.coordinator(control).declare();
             batch.iter().for_each(|sender| script.send_shaped_in(&tx, *sender, shape));
-            assert_eq!(script.commit_as(control, &tx, number), Some(true));
+            assert_eq!(script.coordinator(control).commit_as(&tx, number), Some(true));
         }
     } else {
         messages.for_each(|sender| script.send_shaped(sender, shape));

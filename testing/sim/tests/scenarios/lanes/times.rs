@@ -58,11 +58,11 @@ fn fs_59_a_rolled_back_message_returns_to_its_position_after_the_delay() {
             fill(script, Q, 5);
             let (who, receiver) = consumer(script, Q, 1);
             let (control, branch) = (script.control(who), script.branch());
-            let (tx, first) = (script.begin(control, &branch), script.receive(receiver, 0, 1));
+            let (tx, first) = (script.coordinator(control).begin(&branch), script.receive(receiver, 0, 1));
             script.accept_in(&tx, receiver, first[0].delivery);
-            script.end(control, &branch, packhorse_amqp10::transaction::flags::SUCCESS);
+            script.coordinator(control).end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
             let due = script.now_us() + 500 * MS;
-            assert_eq!(script.rollback(control, &branch), Some(0));
+            assert_eq!(script.coordinator(control).rollback(&branch), Some(0));
             leave(script, who);
             assert_fresh(&consume(script, Q, 2, 2), [1, 2]);
             script.rest();
@@ -85,7 +85,7 @@ fn a_clock_step_on_an_idle_broker_is_not_taken_for_downtime() {
         let due = script.now_us() + 10 * SECOND;
         crate::filled(script, Q, 1);
         script.wait(2 * SECOND);
-        script.step_clock(3_600_000);
+        script.machine().step_clock(3_600_000);
         script.wait(2 * SECOND);
         script.kill(Death::Kill);
         crate::await_running(script);
@@ -110,10 +110,10 @@ fn stored_times_do_not_depend_on_how_long_starts_take() {
             fill(script, Q, 1);
             let (who, receiver) = consumer(script, Q, 1);
             let (control, branch) = (script.control(who), script.branch());
-            let (tx, first) = (script.begin(control, &branch), script.receive(receiver, 0, 1));
+            let (tx, first) = (script.coordinator(control).begin(&branch), script.receive(receiver, 0, 1));
             script.accept_in(&tx, receiver, first[0].delivery);
-            script.end(control, &branch, packhorse_amqp10::transaction::flags::SUCCESS);
-            assert_eq!(script.rollback(control, &branch), Some(0));
+            script.coordinator(control).end(&branch, packhorse_amqp10::transaction::flags::SUCCESS);
+            assert_eq!(script.coordinator(control).rollback(&branch), Some(0));
             leave(script, who);
             for (ttl_ms, delay_ms) in [(0, 10_000), (10_000, 0)] {
                 script.set_times(ttl_ms, delay_ms);

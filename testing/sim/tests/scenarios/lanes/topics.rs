@@ -33,7 +33,7 @@ fn fs_84_a_durable_subscription_gets_remote_messages_across_restarts_until_it_is
             script.partition(A, B);
             for host in order {
                 script.at(host).kill(Death::Power(CrashMode::Lose));
-                script.until("the broker runs", |script| script.is_running());
+                script.until("the broker runs", |script| script.machine().is_running());
                 script.at(A).publish(30);
             }
             script.reconnect(A, B);
