@@ -385,6 +385,23 @@ impl Host {
         process.node.shard(shard).output(ConnectionId(connection)).map(|chunk| chunk.len() as u64).sum()
     }
 
+    /// Returns the names of the workload's queues, followed by the dead-letter queue.
+    pub(crate) fn queue_names(&self) -> Vec<String> {
+        self.setup.queues.iter().cloned().chain(["DLQ".into()]).collect()
+    }
+
+    /// Restores the bits that were flipped in confirmed blocks. Returns false if none of them still exists.
+    pub(crate) fn restore_flipped_bits(&mut self) -> bool {
+        let flipped = std::mem::take(&mut self.flipped);
+        self.with_disk(|disk| flipped.into_iter().filter(|one| one.undo(disk)).count() > 0)
+    }
+
+    /// Arms a power loss at a random disk operation of the next start.
+    pub(crate) fn cut_power_in_next_start(&mut self, random: u64) {
+        let when = [When::Before, When::During, When::After][(random % 3) as usize];
+        self.with_disk(|disk| disk.crash_at(1 + random / 3 % 60, when));
+    }
+
     pub(crate) fn is_up(&self) -> bool {
         self.process.is_some()
     }

@@ -172,6 +172,17 @@ impl Net {
         self.streams.len()
     }
 
+    /// Returns a broker's open connections to other brokers, each as its stream and the peer's host.
+    pub(crate) fn peer_streams(&self, host: usize) -> Vec<(usize, usize)> {
+        let streams = (0..self.count()).map(|stream| (stream, self.get(stream)));
+        let open = streams.filter(|(_, end)| end.host == host && !end.forgotten);
+        open.filter_map(|(stream, end)| match end.remote {
+            Remote::Broker { twin, .. } => Some((stream, self.get(twin).host)),
+            Remote::Client(_) => None,
+        })
+        .collect()
+    }
+
     /// Returns how many bytes can be sent now.
     pub(crate) fn free_bytes(&mut self, stream: usize, way: Way) -> usize {
         let direction = &mut self.directions[self.streams[stream].direction(way)];

@@ -5,6 +5,7 @@
 
 mod bounds;
 mod faults;
+mod history;
 mod operators;
 mod peers;
 mod phases;
@@ -214,7 +215,7 @@ impl World {
             steps: 0,
             notes: settings.notes.then(Vec::new),
         };
-        world.record_queue_owners();
+        world.history().queue_owners();
         for host in 0..world.hosts.len() {
             world.at(0, Due::Start(host));
         }

@@ -91,7 +91,8 @@ impl World {
 
     pub(super) fn next_fault(&mut self) {
         let Some(fault) = self.faults.last().copied() else { return };
-        let Some(fault) = self.aim(fault) else { return self.at(self.now_us + AIM_EVERY_US, Due::Fault) };
+        let aimed = if self.topology.is_some() { self.aim.poll(fault, &self.hosts) } else { Some(fault) };
+        let Some(fault) = aimed else { return self.at(self.now_us + AIM_EVERY_US, Due::Fault) };
         let ready = self.hosts[fault.host].is_running() && self.in_flight(fault.host) > 0;
         let done = ready && self.inject(fault);
         if done {
@@ -221,7 +222,7 @@ impl World {
             Kind::PowerReordered => self.end_by(fault, End::Power(CrashMode::Torn(usize::MAX))),
             Kind::PowerInRecovery => {
                 let ended = self.end_by(fault, End::Power(CrashMode::Torn(512)));
-                self.power_in_recovery(host, draw.number());
+                self.hosts[host].cut_power_in_next_start(draw.number());
                 ended
             }
             Kind::Stop => {
@@ -330,7 +331,7 @@ impl World {
     /// Injects a network fault on a random stream of the broker. Returns false if there is no suitable stream.
     fn inject_network_fault(&mut self, fault: Fault, draw: &mut Draw) -> bool {
         let streams = if self.is_linked() && draw.chance(80) {
-            self.peer_streams(fault.host).into_iter().map(|(stream, _)| stream).collect()
+            self.net.peer_streams(fault.host).into_iter().map(|(stream, _)| stream).collect()
         } else {
             self.streams(fault.host)
         };
@@ -461,24 +462,10 @@ impl World {
             {
                 let mut bodies = Vec::new();
                 self.hosts[host].with_disk(|disk| damage::bodies_in(disk, name, offset, length, &mut bodies));
-                self.damaged(&bodies);
+                self.history().damaged(&bodies);
             }
         }
         self.struck = struck;
-    }
-
-    /// Tells the checker that these messages are damaged, and so may be missing from now on.
-    fn damaged(&mut self, messages: &[MessageId]) {
-        for message in messages {
-            if message.producer == crate::topics::PUBLISHER {
-                // Other bytes can look like the body of a message that is yet to be published.
-                if message.sequence >= self.books.topics.oracle.sent() {
-                    continue;
-                }
-                self.books.topics.oracle.note_damaged(message.sequence);
-            }
-            self.books.put(self.book, &Event::Damaged { message: *message });
-        }
     }
 
     /// Returns whether a disk fault justifies exit code 70 or a refused start.
@@ -523,7 +510,7 @@ impl World {
             self.note(|_| format!("a bit flips in a header: {flipped:?}"));
         }
         let hit = flipped.is_some();
-        self.damaged(&flipped.unwrap_or_default());
+        self.history().damaged(&flipped.unwrap_or_default());
         match fault.kind {
             // This counts as a hit only when a start is refused.
             Kind::FlipHeader => {

@@ -1,6 +1,7 @@
 //! Performs the planned operator actions while clients work and faults are injected. A command is answered once it is
 //! durable. If its broker dies first, there is no reply and the outcome is unknown.
 
+use super::history::History;
 use super::{Due, World};
 use crate::books::queue_name;
 use crate::draw::Draw;
@@ -45,6 +46,21 @@ struct Recorded {
     operation: u64,
     queue: String,
     what: Operation,
+}
+
+impl Recorded {
+    /// Records the operation: its start if `messages` is `None`, and otherwise its result.
+    fn record(&self, mut history: History<'_>, host: usize, messages: Option<u64>) {
+        let (operation, queue) = (self.operation, self.queue.as_str());
+        match &self.what {
+            Operation::Purge => history.put(&Event::Purge { operation, queue, deletes: false, messages }),
+            Operation::Delete => history.put(&Event::Purge { operation, queue, deletes: true, messages }),
+            Operation::Move(target) => {
+                let target = &queue_name(host, target);
+                history.put(&Event::Move { operation, queue, target, messages });
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -218,7 +234,7 @@ impl World {
         self.operators.operations += 1;
         let recorded =
             Recorded { operation: self.operators.operations, queue: queue_name(host, name), what: what.clone() };
-        self.record_operation(host, &recorded, None);
+        recorded.record(self.history(), host, None);
         let name = name.to_owned();
         // Half of the commands override the protection of in-doubt branches.
         let by = draw.chance(50).then(by_operator);
@@ -283,11 +299,6 @@ impl World {
         }
     }
 
-    /// Removes the queue limits on all brokers, so that the workload can finish.
-    pub(super) fn lift_all(&mut self) {
-        (0..self.hosts.len()).for_each(|host| self.lift(host));
-    }
-
     /// Queues a command for one of a broker's shards. The reply may arrive in a later turn.
     fn command(&mut self, draw: &mut Draw, asked: PendingCommand, command: Command) {
         let host = asked.host;
@@ -312,12 +323,12 @@ impl World {
         if let Some(recorded) = &asked.recorded {
             match reply {
                 Reply::Purged { messages } | Reply::Moved { messages } | Reply::Deleted { messages } => {
-                    self.record_operation(asked.host, recorded, Some(*messages));
+                    recorded.record(self.history(), asked.host, Some(*messages));
                 }
                 // Only an immediate refusal means that nothing was done. After a later one (the broker stopped, or the
                 // queue was deleted), the count is unknown.
                 Reply::Refused(_) if self.operators.asking.contains(&id) => {
-                    self.record_operation(asked.host, recorded, Some(0));
+                    recorded.record(self.history(), asked.host, Some(0));
                 }
                 _ => {}
             }
@@ -341,18 +352,6 @@ impl World {
             }
         }
         true
-    }
-
-    fn record_operation(&mut self, host: usize, recorded: &Recorded, messages: Option<u64>) {
-        let (operation, queue) = (recorded.operation, recorded.queue.as_str());
-        match &recorded.what {
-            Operation::Purge => self.books.put(self.book, &Event::Purge { operation, queue, deletes: false, messages }),
-            Operation::Delete => self.books.put(self.book, &Event::Purge { operation, queue, deletes: true, messages }),
-            Operation::Move(target) => {
-                let target = &queue_name(host, target);
-                self.books.put(self.book, &Event::Move { operation, queue, target, messages });
-            }
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::World;
 use crate::client::Stage;
+use crate::host::Host;
 use crate::net::{Remote, Way};
 use crate::plan::{Fault, address_of};
 use packhorse_broker::{HostPort, Input};
@@ -30,24 +31,26 @@ pub(super) struct Aim {
     moving: Vec<Option<u64>>,
 }
 
-impl World {
+impl Aim {
     /// Delays most faults until messages leave some broker, because a transfer is too short to be hit by chance.
     /// Returns the fault when it is due, often redirected to that broker.
-    pub(super) fn aim(&mut self, fault: Fault) -> Option<Fault> {
-        if self.topology.is_none() || fault.seed.is_multiple_of(5) || self.aim.attempts >= AIM_ATTEMPTS {
+    pub(super) fn poll(&mut self, fault: Fault, hosts: &[Host]) -> Option<Fault> {
+        if fault.seed.is_multiple_of(5) || self.attempts >= AIM_ATTEMPTS {
             return Some(fault);
         }
-        self.aim.attempts += 1;
-        let moving = self.hosts.iter().map(|host| {
+        self.attempts += 1;
+        let moving = hosts.iter().map(|host| {
             let node = &host.process.as_ref()?.node;
             Some((0..host.setup.shards).map(|shard| node.shard(ShardId(shard)).totals().moving).sum())
         });
-        let before = std::mem::replace(&mut self.aim.moving, moving.collect());
-        let source = before.iter().zip(&self.aim.moving).position(|(before, now)| before.is_some() && now > before)?;
-        self.aim.attempts = AIM_ATTEMPTS;
+        let before = std::mem::replace(&mut self.moving, moving.collect());
+        let source = before.iter().zip(&self.moving).position(|(before, now)| before.is_some() && now > before)?;
+        self.attempts = AIM_ATTEMPTS;
         Some(if fault.seed.is_multiple_of(3) { fault } else { Fault { host: source, ..fault } })
     }
+}
 
+impl World {
     /// Connects a broker to another, or reports the failure in its next turn.
     pub(super) fn dial(&mut self, host: usize, shard: ShardId, token: u64, address: &HostPort) {
         let is_reachable = |peer: &usize| {
@@ -71,17 +74,6 @@ impl World {
         }
     }
 
-    /// The open connections of a broker to other brokers: its stream, and the peer.
-    pub(super) fn peer_streams(&self, host: usize) -> Vec<(usize, usize)> {
-        let streams = (0..self.net.count()).map(|stream| (stream, self.net.get(stream)));
-        let open = streams.filter(|(_, end)| end.host == host && !end.forgotten);
-        open.filter_map(|(stream, end)| match end.remote {
-            Remote::Broker { twin, .. } => Some((stream, self.net.get(twin).host)),
-            Remote::Client(_) => None,
-        })
-        .collect()
-    }
-
     /// Discards the bytes in transit on a stream, and closes it at both ends.
     pub(super) fn cut(&mut self, stream: usize) {
         let [to_broker, to_client] = self.net.cut(self.now_us, stream);
@@ -94,7 +86,7 @@ impl World {
         for (host, peer) in [(a, b), (b, a)] {
             if apart {
                 self.partitions.pairs.insert((host, peer));
-                let streams = self.peer_streams(host).into_iter().filter(|(_, other)| *other == peer);
+                let streams = self.net.peer_streams(host).into_iter().filter(|(_, other)| *other == peer);
                 streams.for_each(|(stream, _)| self.cut(stream));
             } else {
                 self.partitions.pairs.remove(&(host, peer));
@@ -109,7 +101,7 @@ impl World {
         let hosts = 0..self.hosts.len();
         let is_at_rest = self.people.iter().all(|person| person.stage == Stage::Gone)
             && hosts.clone().all(|host| self.reports(host).iter().all(|report| report.totals.moving == 0));
-        let streams: Vec<_> = hosts.flat_map(|host| self.peer_streams(host)).collect();
+        let streams: Vec<_> = hosts.flat_map(|host| self.net.peer_streams(host)).collect();
         if is_at_rest && !self.partitions.isolated {
             streams.iter().for_each(|(stream, _)| self.cut(*stream));
         }

@@ -6,7 +6,6 @@ use crate::books::{SHARED_PREFIX, queue_name};
 use crate::client::{Consumer, In, Manner, Queue, Role, Stage, Subscriber, Use};
 use crate::draw::Draw;
 use crate::times::{LONGEST_MS, Timing};
-use crate::topics::subscription_name;
 use crate::verdict::Breach;
 use packhorse_broker::{Command, Input, LaneFilter, NetworkCommand, QueueReport, Reply, ShardReport};
 use packhorse_history::{Counters, Event};
@@ -66,7 +65,7 @@ impl World {
                 let healed = self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
                 let up = self.hosts.iter().all(|host| host.is_running() && host.setup.joins_at_us <= self.now_us);
                 if healed && up && self.operators.actions.is_empty() && !self.operators.are_done() {
-                    self.lift_all();
+                    (0..self.hosts.len()).for_each(|host| self.lift(host));
                 }
                 let done = self.operators.are_done() && self.people.iter().all(|person| person.is_done());
                 if healed && up && done {
@@ -98,7 +97,7 @@ impl World {
             }
             Phase::Closing if self.comes_to_rest() && !self.awaits_lane_timers() => {
                 self.count(true);
-                self.drained();
+                self.history().drained();
                 self.record_idle_gauges();
                 self.enter(Phase::Done);
             }
@@ -191,12 +190,6 @@ impl World {
         })
     }
 
-    fn queue_names(&self, host: usize) -> Vec<String> {
-        let mut names = self.hosts[host].setup.queues.clone();
-        names.push("DLQ".into());
-        names
-    }
-
     /// Returns whether messages can still expire. One that expired during the survey would be found in two queues.
     fn may_expire(&self) -> bool {
         self.press.timing == Timing::Drawn && self.now_us < self.phase_since + 2_000 * LONGEST_MS
@@ -244,7 +237,7 @@ impl World {
             self.books.put(self.book, &Event::Counters { queue: &queue, counters });
         }
         for host in 0..self.hosts.len() {
-            for name in self.queue_names(host).into_iter().filter(|name| !name.starts_with(SHARED_PREFIX)) {
+            for name in self.hosts[host].queue_names().into_iter().filter(|name| !name.starts_with(SHARED_PREFIX)) {
                 let at = self.books.stamp();
                 let Some(report) = self.queue(host, &name) else { continue };
                 let signed = |number: u64| i64::try_from(number).ok();
@@ -268,36 +261,6 @@ impl World {
         }
     }
 
-    /// Records in the history that all subscriptions and queues are empty, dead-letter queues last.
-    fn drained(&mut self) {
-        for index in 0..self.books.topics.listeners.len() {
-            self.books.put(self.book, &Event::Drained { queue: &subscription_name(index) });
-        }
-        for host in 0..self.hosts.len() {
-            for name in self.hosts[host].setup.queues.clone() {
-                let queue = queue_name(host, &name);
-                self.books.put(self.book, &Event::Drained { queue: &queue });
-            }
-        }
-        for host in 0..self.hosts.len() {
-            let queue = queue_name(host, "DLQ");
-            self.books.put(self.book, &Event::Drained { queue: &queue });
-        }
-    }
-
-    /// Records in the history that the queues of one broker are empty.
-    pub(super) fn drained_at(&mut self, host: usize) {
-        for name in self.queue_names(host) {
-            let queue = queue_name(host, &name);
-            self.books.put(self.book, &Event::Drained { queue: &queue });
-        }
-    }
-
-    fn gauge(&mut self, kind: &str, host: usize, value: u64, most: u64) {
-        let target = &self.hosts[host].name;
-        self.books.put(self.book, &Event::Gauge { kind, target, value, most });
-    }
-
     /// Records the memory, connection and output gauges, each with the bound that the settings imply.
     fn measure(&mut self) {
         for host in 0..self.hosts.len() {
@@ -306,7 +269,7 @@ impl World {
             }
             let memory: u64 = self.reports(host).iter().map(|report| report.memory_bytes).sum();
             let most = self.hosts[host].max_memory_bytes();
-            self.gauge("memory", host, memory, most);
+            self.history().gauge("memory", host, memory, most);
             let connections = self.people.iter().filter(|person| person.host == host || person.roams()).count() as u64
                 + if self.is_linked() { self.hosts.len() as u64 } else { 0 };
             let generation = self.hosts[host].starts;
@@ -320,9 +283,9 @@ impl World {
             }
             // A client may have three connections: its new one, an old one, and one whose loss the broker has not
             // noticed.
-            self.gauge("handles", host, open, connections * 3 + 8);
+            self.history().gauge("handles", host, open, connections * 3 + 8);
             let most = self.hosts[host].max_output_bytes();
-            self.gauge("output", host, longest, most);
+            self.history().gauge("output", host, longest, most);
         }
     }
 
@@ -335,15 +298,15 @@ impl World {
                 memory += report.memory_bytes;
                 damaged += report.totals.damaged;
             }
-            self.gauge("handles at rest", host, links, 0);
+            self.history().gauge("handles at rest", host, links, 0);
             self.check_idle_tables(host);
             let most = self.hosts[host].setup.memory_bytes;
-            self.gauge("memory at rest", host, memory, most);
+            self.history().gauge("memory at rest", host, memory, most);
             let large = self.hosts[host].with_disk(|disk| {
                 disk.names().filter(|name| matches!(name, packhorse_journal::FileName::Large(_))).count() as u64
             });
             // A message that was set aside as damaged keeps the remains of its file.
-            self.gauge("large files at rest", host, large, damaged);
+            self.history().gauge("large files at rest", host, large, damaged);
         }
     }
 

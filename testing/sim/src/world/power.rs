@@ -2,16 +2,15 @@
 //! exit or a refused start is justified by an injected fault.
 
 use super::{Due, World};
-use crate::books::SHARED_PREFIX;
 use crate::fault::Kind;
 use crate::host::Startup;
 use crate::net::Way;
 use crate::seam::Death;
 use crate::verdict::Breach;
 use packhorse_broker::Input;
-use packhorse_history::{BrokerChange, Event};
+use packhorse_history::BrokerChange;
 use packhorse_journal::JournalError;
-use packhorse_journal::sim::{CrashMode, SimDisk, When};
+use packhorse_journal::sim::{CrashMode, SimDisk};
 use packhorse_model::ShardId;
 
 /// How a process is terminated.
@@ -24,34 +23,12 @@ pub(super) enum End {
 }
 
 impl World {
-    /// Records which broker owns each unshared queue, so that the checker can tell brokers apart from the first event
-    /// on.
-    pub(super) fn record_queue_owners(&mut self) {
-        for (number, host) in self.hosts.iter().enumerate() {
-            for queue in host
-                .setup
-                .queues
-                .iter()
-                .map(String::as_str)
-                .filter(|name| !name.starts_with(SHARED_PREFIX))
-                .chain(["DLQ"])
-            {
-                let queue = crate::books::queue_name(number, queue);
-                self.books.put(self.book, &Event::Host { queue: &queue, broker: &host.name });
-            }
-        }
-    }
-
-    fn record_change(&mut self, host: usize, change: BrokerChange) {
-        self.books.put(self.book, &Event::Node { broker: &self.hosts[host].name, change });
-    }
-
     /// Terminates a broker, applies `damage` to its disk and schedules a restart. Returns false if it was already down.
     pub(super) fn end(&mut self, host: usize, end: End, damage: impl FnOnce(&mut SimDisk)) -> bool {
         if !self.hosts[host].is_up() {
             return false;
         }
-        self.record_change(host, BrokerChange::Kill);
+        self.history().change(host, BrokerChange::Kill);
         self.terminate(host, end);
         self.hosts[host].with_disk(damage);
         let wait = self.draw.range(2_000, 80_000);
@@ -70,7 +47,7 @@ impl World {
 
     /// Handles a broker's exit after a store failure. That is a breach unless a disk fault explains it.
     pub(super) fn exit_failed(&mut self, host: usize, what: &str) {
-        self.record_change(host, BrokerChange::Exit(Some(70)));
+        self.history().change(host, BrokerChange::Exit(Some(70)));
         self.exits.push(70);
         self.collect_disk_faults(host);
         if !self.has_disk_fault(host) {
@@ -142,7 +119,7 @@ impl World {
             Ok(()) => {
                 self.hosts[host].with_disk(SimDisk::crash_never);
                 self.collect_disk_faults(host);
-                self.record_change(host, BrokerChange::Start);
+                self.history().change(host, BrokerChange::Start);
                 self.clear_disk_faults(host);
                 self.advance(host);
                 self.want_turn(host, 1);
@@ -152,12 +129,6 @@ impl World {
                 self.refused(host, &error);
             }
         }
-    }
-
-    /// Restores the bits that were flipped in confirmed blocks. Returns false if none of them still exists.
-    fn restore_flipped_bits(&mut self, host: usize) -> bool {
-        let flipped = std::mem::take(&mut self.hosts[host].flipped);
-        self.hosts[host].with_disk(|disk| flipped.into_iter().filter(|one| one.undo(disk)).count() > 0)
     }
 
     fn refused(&mut self, host: usize, error: &JournalError) {
@@ -174,7 +145,7 @@ impl World {
             };
             let disk = self.hosts[host].disk.take().expect("it was refused");
             self.hosts[host].disk = Some(disk.crash(mode, seed));
-        } else if error.exit_code() == 65 && self.restore_flipped_bits(host) {
+        } else if error.exit_code() == 65 && self.hosts[host].restore_flipped_bits() {
             // A confirmed block is corrupt, and the operator has restored the file.
             self.hit(Kind::FlipHeader);
         } else if !(self.has_disk_fault(host) && error.exit_code() == 70) {
@@ -184,7 +155,7 @@ impl World {
         }
         if self.breaches.len() > 5 {
             // Give up. The broker's messages are unreachable, so record its queues as empty.
-            self.drained_at(host);
+            self.history().drained_at(host);
             self.phase = super::Phase::Done;
             return;
         }
@@ -193,12 +164,6 @@ impl World {
         self.hosts[host].disk = Some(disk.crash(CrashMode::Kill, seed));
         let wait = self.draw.range(10_000, 100_000);
         self.start_in(host, wait);
-    }
-
-    /// Arms a power loss at a random disk operation of the next start.
-    pub(super) fn power_in_recovery(&mut self, host: usize, random: u64) {
-        let when = [When::Before, When::During, When::After][(random % 3) as usize];
-        self.hosts[host].with_disk(|disk| disk.crash_at(1 + random / 3 % 60, when));
     }
 
     /// Requests a graceful shutdown of a broker.
@@ -239,7 +204,7 @@ impl World {
         }
         let closed_us = self.hosts[host].stop();
         self.operators.ended(host);
-        self.record_change(host, BrokerChange::Exit(Some(0)));
+        self.history().change(host, BrokerChange::Exit(Some(0)));
         self.exits.push(0);
         self.close_streams(host, false);
         let wait = self.draw.range(1_000, 60_000);

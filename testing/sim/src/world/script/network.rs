@@ -65,7 +65,7 @@ impl Script {
 
     /// Holds back what one broker sends to another on their present connections.
     pub fn hold(&mut self, from: usize, to: usize) -> Held {
-        let streams = self.world.peer_streams(from).into_iter().filter(|(_, peer)| *peer == to);
+        let streams = self.world.net.peer_streams(from).into_iter().filter(|(_, peer)| *peer == to);
         let held = Held(streams.map(|(stream, _)| stream).collect());
         assert!(!held.0.is_empty(), "broker {from} is not connected to broker {to}");
         held.0.iter().for_each(|stream| self.world.net.pause(*stream, Way::ToClient, true));
@@ -102,7 +102,7 @@ impl Script {
     pub fn impersonate_peer(&mut self, bytes: &[u8], then_close: bool) {
         let known = self.world.net.count();
         let newest =
-            |script: &Script| script.world.peer_streams(script.host).pop().filter(|(stream, _)| *stream >= known);
+            |script: &Script| script.world.net.peer_streams(script.host).pop().filter(|(stream, _)| *stream >= known);
         self.until("the broker dials", |script| newest(script).is_some());
         let (stream, _) = newest(self).expect("it has dialed");
         let (net, now_us) = (&mut self.world.net, self.world.now_us);
