@@ -35,7 +35,7 @@ pub struct Home<P> {
     /// The unprepared transactions that each connection takes or took part in.
     owners: BTreeSet<(ConnectionId, TxnId)>,
     /// Connections with a start, join or resume that waits for a branch in a transitional state.
-    knocking: BTreeSet<(ConnectionId, TxnId)>,
+    waiting_joins: BTreeSet<(ConnectionId, TxnId)>,
     /// The branch that each control is actively associated with.
     active: BTreeMap<Control, TxnId>,
     deadlines: BTreeSet<(u64, TxnId)>,
@@ -71,8 +71,8 @@ struct Txn<P> {
     /// Wall-clock time of the start or, once prepared, of the prepare. `at_ms` is the same instant in broker time.
     wall_ms: i64,
     at_ms: u64,
-    going: Option<Box<Going<P>>>,
-    waiting: VecDeque<Ask>,
+    completion: Option<Box<Completion<P>>>,
+    waiting: VecDeque<BranchRequest>,
     lost: Vec<LostPart>,
     volatile: u64,
     /// Whether the branch was recovered at startup, which means that its non-persistent operations are lost.
@@ -93,7 +93,7 @@ enum Goal {
 }
 
 #[derive(Debug)]
-struct Going<P> {
+struct Completion<P> {
     goal: Goal,
     to: Option<ReplyTo>,
     /// The audit entry, if an operator made the decision.
@@ -111,7 +111,7 @@ struct Going<P> {
 
 /// A request or event for a branch. It waits while the branch is in a transitional state.
 #[derive(Clone, Debug)]
-enum Ask {
+enum BranchRequest {
     Xa { to: Option<ReplyTo>, control: Control, verb: Verb, start: Option<Start> },
     Operate { to: ReplyTo, audit: Box<Audit> },
     Lose(Lost),
@@ -126,7 +126,7 @@ enum Lost {
 }
 
 impl Lost {
-    fn takes(self, control: &Control) -> bool {
+    fn covers(self, control: &Control) -> bool {
         match self {
             Lost::Connection(connection) => control.connection == connection,
             Lost::Control(lost) => *control == lost,
@@ -151,7 +151,7 @@ impl<P> Home<P> {
             txns: Recent::new(),
             names: BTreeMap::new(),
             owners: BTreeSet::new(),
-            knocking: BTreeSet::new(),
+            waiting_joins: BTreeSet::new(),
             active: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             flushing: VecDeque::new(),
@@ -196,11 +196,16 @@ impl<P> Home<P> {
                 | Verb::Force
                 | Verb::Lose
                 | Verb::Timeout => answer(to, crate::Code::Invalid, out),
-                _ => self.ask(xid, Ask::Xa { to: Some(to), control: to.control, verb, start }, turn, out),
+                _ => self.run_request(
+                    xid,
+                    BranchRequest::Xa { to: Some(to), control: to.control, verb, start },
+                    turn,
+                    out,
+                ),
             },
             Input::Recover { to, scan, max } => self.recover(to, scan, max, out),
             Input::Work(work) => self.work(work, out),
-            Input::Failed { txn, cause } => self.poison(txn, cause),
+            Input::Failed { txn, cause } => self.record_failure(txn, cause),
             Input::Gathered { txn, queue, answer } => self.gathered(txn, queue, answer, turn, out),
             Input::Admitted { txn, granted } => self.admitted(txn, granted, turn, out),
             Input::Durable { up_to } => {
@@ -211,9 +216,9 @@ impl<P> Home<P> {
             }
             Input::StoreFailed => self.fail(out),
             Input::Space { full } => self.full = full,
-            Input::ControlLost { control } => self.lose(Lost::Control(control), turn, out),
+            Input::ControlLost { control } => self.on_lost(Lost::Control(control), turn, out),
             Input::ConnectionLost { connection } => {
-                self.lose(Lost::Connection(connection), turn, out);
+                self.on_lost(Lost::Connection(connection), turn, out);
                 self.plant_loss(out);
             }
             Input::Operate { to, xid, act, who, reason } => {
@@ -222,7 +227,7 @@ impl<P> Home<P> {
                     return;
                 }
                 let audit = Box::new(Audit { xid: xid.clone(), act, who, reason, wall_ms: turn.now.wall_ms });
-                self.ask(xid, Ask::Operate { to, audit }, turn, out);
+                self.run_request(xid, BranchRequest::Operate { to, audit }, turn, out);
             }
             Input::Recovered(recovered) => self.recovered(*recovered),
             Input::Tick => {}
@@ -237,20 +242,20 @@ impl<P> Home<P> {
             let Some(txn) = self.txns.get_mut(&id) else { continue };
             txn.deadline = None;
             match txn.xid.clone() {
-                Some(xid) => self.ask(xid, Ask::Timeout, turn, out),
-                None => self.doom(id, Cause::Timeout, out),
+                Some(xid) => self.run_request(xid, BranchRequest::Timeout, turn, out),
+                None => self.mark_rollback_only(id, Cause::Timeout, out),
             }
         }
     }
 
     /// Allocates the next transaction id.
-    fn draw(&mut self) -> TxnId {
+    fn next_txn_id(&mut self) -> TxnId {
         self.last += 1;
         TxnId { run: self.config.run, number: self.last, home: self.config.shard }
     }
 
     /// Checks that `connection` may open one more transaction.
-    fn room_for(&self, connection: ConnectionId) -> Result<(), Reply> {
+    fn check_open_limit(&self, connection: ConnectionId) -> Result<(), Reply> {
         let value = u64::from(self.config.open_per_connection_max);
         let wanted = of_connection(&self.owners, connection).count() as u64 + 1;
         let limit = Limit::OpenPerConnection;
@@ -266,11 +271,11 @@ impl<P> Home<P> {
     #[must_use]
     pub fn takes(&mut self, work: &Work, mono_us: u64) -> bool {
         let due = self.deadlines.first().is_some_and(|(at, _)| *at <= mono_us);
-        !due && !self.failed && self.took(work)
+        !due && !self.failed && self.try_count_work(work)
     }
 
     #[inline]
-    fn took(&mut self, work: &Work) -> bool {
+    fn try_count_work(&mut self, work: &Work) -> bool {
         let Some(txn) = self.txns.get_mut(&work.txn) else { return false };
         let wanted = txn.staged_bytes.saturating_add(work.part.bytes);
         let may = txn.state == State::Associated && txn.controls.contains(&(work.control, true));
@@ -286,7 +291,7 @@ impl<P> Home<P> {
     }
 
     fn work(&mut self, work: Work, out: &mut Vec<Effect<P>>) {
-        if self.took(&work) {
+        if self.try_count_work(&work) {
             return;
         }
         let Work { txn: id, control, queue, part, sent } = work;
@@ -295,7 +300,7 @@ impl<P> Home<P> {
                 State::Associated => {
                     let (value, wanted) = (self.config.staged_bytes_max, txn.staged_bytes.saturating_add(part.bytes));
                     let limit = Limit::StagedBytes;
-                    self.doom(id, Cause::Limit(limit), out);
+                    self.mark_rollback_only(id, Cause::Limit(limit), out);
                     NoWork::Limit(Box::new(Refusal { limit, value, wanted, txn: Some(id) }))
                 }
                 State::RollbackOnly => NoWork::RolledBack(txn.cause.unwrap_or(Cause::OperationFailed)),
@@ -319,7 +324,7 @@ impl<P> Home<P> {
             Some(txn) => {
                 *txn.parts.entry(queue).or_default() += part;
                 let cause = *txn.cause.get_or_insert(Cause::OperationFailed);
-                self.doom(id, cause, out);
+                self.mark_rollback_only(id, cause, out);
             }
             None => out.push(Effect::Drop { txn: id, queue, operations: part.operations() }),
         }
@@ -327,14 +332,14 @@ impl<P> Home<P> {
 
     /// Records that an operation failed, so that the transaction cannot commit. Has no effect once its record is
     /// written.
-    fn poison(&mut self, id: TxnId, cause: Cause) {
+    fn record_failure(&mut self, id: TxnId, cause: Cause) {
         if let Some(txn) = self.txns.get_mut(&id).filter(|txn| txn.is_undecided()) {
             txn.cause.get_or_insert(cause);
         }
     }
 
     /// Undoes an open transaction's work immediately and makes the transaction rollback-only.
-    fn doom(&mut self, id: TxnId, cause: Cause, out: &mut Vec<Effect<P>>) {
+    fn mark_rollback_only(&mut self, id: TxnId, cause: Cause, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         if !matches!(txn.state, State::Associated | State::Suspended | State::Idle) {
             return;
@@ -343,10 +348,10 @@ impl<P> Home<P> {
         txn.cause = Some(cause);
         undo(id, txn, out);
         self.watches.resolve(id, false);
-        self.stop_clock(id);
+        self.cancel_timeout(id);
     }
 
-    fn stop_clock(&mut self, id: TxnId) {
+    fn cancel_timeout(&mut self, id: TxnId) {
         if let Some(at) = self.txns.get_mut(&id).and_then(|txn| txn.deadline.take()) {
             self.deadlines.remove(&(at, id));
         }
@@ -355,7 +360,7 @@ impl<P> Home<P> {
     /// Removes a finished transaction and all references to it.
     fn take(&mut self, id: TxnId) -> Option<Txn<P>> {
         self.watches.resolve(id, false);
-        self.stop_clock(id);
+        self.cancel_timeout(id);
         self.release(id);
         let txn = self.txns.remove(&id)?;
         if let Some(xid) = &txn.xid {
@@ -377,18 +382,18 @@ impl<P> Home<P> {
         }
     }
 
-    fn lose(&mut self, lost: Lost, turn: &Turn, out: &mut Vec<Effect<P>>) {
-        self.scans.retain(|control, _| !lost.takes(control));
-        self.turn_away(lost);
+    fn on_lost(&mut self, lost: Lost, turn: &Turn, out: &mut Vec<Effect<P>>) {
+        self.scans.retain(|control, _| !lost.covers(control));
+        self.cancel_waiting_joins(lost);
         let ids: Vec<TxnId> = of_connection(&self.owners, lost.connection()).collect();
         for id in ids {
             let Some(txn) = self.txns.get(&id) else { continue };
-            let associated = txn.controls.iter().any(|(control, _)| lost.takes(control));
+            let associated = txn.controls.iter().any(|(control, _)| lost.covers(control));
             match (&txn.xid, lost) {
                 // Losing a control whose association has ended leaves the branch intact. Losing its connection does
                 // not.
                 (Some(_), Lost::Control(_)) if !associated => {}
-                (Some(xid), _) => self.ask(xid.clone(), Ask::Lose(lost), turn, out),
+                (Some(xid), _) => self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out),
                 (None, _) if associated && txn.state != State::Committing => self.drop_local(id, out),
                 (None, _) => {}
             }
@@ -397,15 +402,19 @@ impl<P> Home<P> {
 
     /// Cancels the waiting starts, joins and resumes of a lost connection or control. A loss is reported only once, so
     /// an association made after it would never end.
-    fn turn_away(&mut self, lost: Lost) {
+    fn cancel_waiting_joins(&mut self, lost: Lost) {
         let connection = lost.connection();
-        let ids: Vec<TxnId> = of_connection(&self.knocking, connection).collect();
+        let ids: Vec<TxnId> = of_connection(&self.waiting_joins, connection).collect();
         for id in ids {
             let Some(txn) = self.txns.get_mut(&id) else { continue };
-            txn.waiting.retain(|ask| ask.comes_in().is_none_or(|control| !lost.takes(&control)));
-            let another = txn.waiting.iter().filter_map(Ask::comes_in).any(|control| control.connection == connection);
+            txn.waiting.retain(|request| request.joining_control().is_none_or(|control| !lost.covers(&control)));
+            let another = txn
+                .waiting
+                .iter()
+                .filter_map(BranchRequest::joining_control)
+                .any(|control| control.connection == connection);
             if !another {
-                self.knocking.remove(&(connection, id));
+                self.waiting_joins.remove(&(connection, id));
             }
         }
     }
@@ -417,8 +426,8 @@ impl<P> Home<P> {
         let all: Vec<TxnId> = self.txns.keys().copied().collect();
         for id in all {
             let Some(txn) = self.txns.get_mut(&id) else { continue };
-            let first = txn.going.take().and_then(|going| going.to);
-            let others = txn.waiting.drain(..).filter_map(|ask| ask.to());
+            let first = txn.completion.take().and_then(|completion| completion.to);
+            let others = txn.waiting.drain(..).filter_map(|request| request.to());
             out.extend(first.into_iter().chain(others).map(|to| Effect::Reply { to, reply: Reply::InDoubt }));
         }
     }
@@ -477,7 +486,7 @@ impl<P> Txn<P> {
             deadline: None,
             wall_ms,
             at_ms,
-            going: None,
+            completion: None,
             waiting: VecDeque::new(),
             lost: Vec::new(),
             volatile: 0,
@@ -490,7 +499,9 @@ impl<P> Txn<P> {
     fn is_undecided(&self) -> bool {
         match self.state {
             State::Starting | State::Associated | State::Suspended | State::Idle => true,
-            State::Preparing | State::Committing => self.going.as_ref().is_some_and(|going| !going.written),
+            State::Preparing | State::Committing => {
+                self.completion.as_ref().is_some_and(|completion| !completion.written)
+            }
             _ => false,
         }
     }

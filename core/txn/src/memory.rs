@@ -42,7 +42,7 @@ struct Entry {
 
 /// The eviction order and count of either the durable or the non-durable entries.
 #[derive(Debug, Default)]
-struct Kind {
+struct AgeQueue {
     /// Time, stamp and xid, oldest first. An item with an outdated stamp belongs to an entry that was removed.
     order: VecDeque<(u64, u64, Xid)>,
     count: usize,
@@ -51,8 +51,8 @@ struct Kind {
 #[derive(Debug)]
 pub(crate) struct Memory {
     entries: BTreeMap<Xid, Entry>,
-    durable: Kind,
-    passing: Kind,
+    durable: AgeQueue,
+    volatile: AgeQueue,
     stamp: u64,
     keep_ms: u64,
     /// Maximum number of durable entries, and also of non-durable entries.
@@ -61,12 +61,12 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(crate) fn new(keep_ms: u64, count_max: u32) -> Memory {
-        let (entries, durable, passing) = (BTreeMap::new(), Kind::default(), Kind::default());
-        Memory { entries, durable, passing, stamp: 0, keep_ms, count_max: count_max as usize }
+        let (entries, durable, volatile) = (BTreeMap::new(), AgeQueue::default(), AgeQueue::default());
+        Memory { entries, durable, volatile, stamp: 0, keep_ms, count_max: count_max as usize }
     }
 
-    fn kind(&mut self, durable: bool) -> &mut Kind {
-        if durable { &mut self.durable } else { &mut self.passing }
+    fn kind(&mut self, durable: bool) -> &mut AgeQueue {
+        if durable { &mut self.durable } else { &mut self.volatile }
     }
 
     /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order, starting with recovered

@@ -134,7 +134,7 @@ struct Session {
     /// Commits with a lower number are refused.
     fence: u64,
     /// Pending status queries, each with the commit number that it asks about.
-    asking: Vec<(ReplyTo, u64)>,
+    status_queries: Vec<(ReplyTo, u64)>,
     used_ms: u64,
 }
 
@@ -188,7 +188,7 @@ impl Sessions {
                     return;
                 }
                 s.fence = s.fence.max(next);
-                s.asking.push((to, token.counter));
+                s.status_queries.push((to, token.counter));
                 s.answer(out);
             }
             SessionInput::Recovered { session, floor, runs, used_ms } => {
@@ -217,7 +217,7 @@ impl Sessions {
                 break;
             }
             self.idle.remove(&(used, session));
-            if self.sessions.get(&session).is_some_and(|s| !s.in_flight.is_empty() || !s.asking.is_empty()) {
+            if self.sessions.get(&session).is_some_and(|s| !s.in_flight.is_empty() || !s.status_queries.is_empty()) {
                 busy.push((used, session));
             } else {
                 self.sessions.remove(&session);
@@ -263,7 +263,7 @@ impl Session {
         if !self.in_flight.is_empty() {
             return;
         }
-        for (to, counter) in core::mem::take(&mut self.asking) {
+        for (to, counter) in core::mem::take(&mut self.status_queries) {
             let status = if self.committed(counter) {
                 TxStatus::Committed
             } else if counter < self.floor {

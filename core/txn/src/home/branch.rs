@@ -1,6 +1,6 @@
 //! Handles requests for XA branches: looks up the transition and carries it out.
 
-use super::{Ask, Goal, Going, Home, Lost, Page, Txn, answer, undo};
+use super::{BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, undo};
 use crate::state::{Deed, Facts, Mine, State, Step, Verb, transition};
 use crate::{Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Refusal, Reply, ReplyTo, Scan, Start, Turn};
 use alloc::boxed::Box;
@@ -12,47 +12,47 @@ use packhorse_model::{TxnId, Xid};
 const START_SCAN: u32 = 0x0100_0000;
 const END_SCAN: u32 = 0x0080_0000;
 
-impl Ask {
+impl BranchRequest {
     fn verb(&self) -> Verb {
         match self {
-            Ask::Xa { verb, .. } => *verb,
-            Ask::Operate { audit, .. } => match audit.act {
+            BranchRequest::Xa { verb, .. } => *verb,
+            BranchRequest::Operate { audit, .. } => match audit.act {
                 Act::Commit => Verb::OperatorCommit,
                 Act::Rollback => Verb::OperatorRollback,
                 Act::Forget => Verb::OperatorForget,
                 Act::Force(_) => Verb::Force,
             },
-            Ask::Lose(_) => Verb::Lose,
-            Ask::Timeout => Verb::Timeout,
+            BranchRequest::Lose(_) => Verb::Lose,
+            BranchRequest::Timeout => Verb::Timeout,
         }
     }
 
     pub(super) fn to(&self) -> Option<ReplyTo> {
         match self {
-            Ask::Xa { to, .. } => *to,
-            Ask::Operate { to, .. } => Some(*to),
-            Ask::Lose(_) | Ask::Timeout => None,
+            BranchRequest::Xa { to, .. } => *to,
+            BranchRequest::Operate { to, .. } => Some(*to),
+            BranchRequest::Lose(_) | BranchRequest::Timeout => None,
         }
     }
 
     fn control(&self) -> Option<Control> {
         match self {
-            Ask::Xa { control, .. } => Some(*control),
+            BranchRequest::Xa { control, .. } => Some(*control),
             _ => None,
         }
     }
 
     /// Returns the control that this request would associate with the branch, if it is a start, join or resume.
-    pub(super) fn comes_in(&self) -> Option<Control> {
+    pub(super) fn joining_control(&self) -> Option<Control> {
         match self {
-            Ask::Xa { control, verb: Verb::Start | Verb::Join | Verb::Resume, .. } => Some(*control),
+            BranchRequest::Xa { control, verb: Verb::Start | Verb::Join | Verb::Resume, .. } => Some(*control),
             _ => None,
         }
     }
 
     fn into_audit(self) -> Option<Box<Audit>> {
         match self {
-            Ask::Operate { audit, .. } => Some(audit),
+            BranchRequest::Operate { audit, .. } => Some(audit),
             _ => None,
         }
     }
@@ -60,44 +60,44 @@ impl Ask {
 
 impl<P> Home<P> {
     /// Applies a request to a branch, or queues the request while the branch is in a transitional state.
-    pub(super) fn ask(&mut self, xid: Xid, ask: Ask, turn: &Turn, out: &mut Vec<Effect<P>>) {
+    pub(super) fn run_request(&mut self, xid: Xid, request: BranchRequest, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let id = self.names.get(&xid).copied();
         let state = id.and_then(|id| self.txns.get(&id)).map_or(State::None, |txn| txn.state);
         if !state.on_its_way() {
             // A loss that waited for one branch to end can reach the next branch with the same xid, which it must not
             // affect.
-            if let (Ask::Lose(lost), Some(id)) = (&ask, id)
-                && !self.disown(id, *lost)
+            if let (BranchRequest::Lose(lost), Some(id)) = (&request, id)
+                && !self.remove_participant(id, *lost)
             {
                 return;
             }
-            if let Err(reply) = self.may_start(id, &ask) {
-                out.extend(ask.to().map(|to| Effect::Reply { to, reply }));
+            if let Err(reply) = self.check_start(id, &request) {
+                out.extend(request.to().map(|to| Effect::Reply { to, reply }));
                 return;
             }
         }
-        let chosen = id.and_then(|id| self.association(id, &ask));
-        let facts = self.facts(id, &xid, &ask, chosen, turn);
-        match transition(state, ask.verb(), &facts) {
-            Some(step) => self.carry_out(xid, id, ask, chosen, step, turn, out),
+        let chosen = id.and_then(|id| self.association(id, &request));
+        let facts = self.facts(id, &xid, &request, chosen, turn);
+        match transition(state, request.verb(), &facts) {
+            Some(step) => self.apply_transition(xid, id, request, chosen, step, turn, out),
             None => {
                 let Some(id) = id else { return };
                 let Some(txn) = self.txns.get_mut(&id) else { return };
                 let (value, wanted) = (u64::from(self.config.waiting_max), txn.waiting.len() as u64 + 1);
-                if let (Some(to), true) = (ask.to(), wanted > value) {
+                if let (Some(to), true) = (request.to(), wanted > value) {
                     let refusal = Refusal { limit: Limit::Waiting, value, wanted, txn: Some(id) };
                     out.push(Effect::Reply { to, reply: Reply::Refused(Box::new(refusal)) });
                 } else {
-                    self.knocking.extend(ask.comes_in().map(|control| (control.connection, id)));
-                    txn.waiting.push_back(ask);
+                    self.waiting_joins.extend(request.joining_control().map(|control| (control.connection, id)));
+                    txn.waiting.push_back(request);
                 }
             }
         }
     }
 
     /// Checks the conditions for a start, join or resume that do not depend on the branch's state.
-    fn may_start(&self, id: Option<TxnId>, ask: &Ask) -> Result<(), Reply> {
-        let Ask::Xa { control, verb, start: Some(start), .. } = ask else { return Ok(()) };
+    fn check_start(&self, id: Option<TxnId>, request: &BranchRequest) -> Result<(), Reply> {
+        let BranchRequest::Xa { control, verb, start: Some(start), .. } = request else { return Ok(()) };
         if start.local_work {
             return Err(Reply::Code(Code::Outside));
         }
@@ -107,7 +107,7 @@ impl<P> Home<P> {
         let begins = id.is_none() && *verb == Verb::Start;
         let joins = id.is_some_and(|id| *verb != Verb::Start && !self.owners.contains(&(control.connection, id)));
         if begins || joins {
-            self.room_for(control.connection)?;
+            self.check_open_limit(control.connection)?;
         }
         let (value, wanted) = (u64::from(self.config.branches_max), self.names.len() as u64 + 1);
         if begins && wanted > value {
@@ -117,11 +117,11 @@ impl<P> Home<P> {
     }
 
     /// Removes a lost connection or control from the branch. Returns whether it had taken part in the branch.
-    fn disown(&mut self, id: TxnId, lost: Lost) -> bool {
+    fn remove_participant(&mut self, id: TxnId, lost: Lost) -> bool {
         let Some(txn) = self.txns.get_mut(&id) else { return false };
         let (active, before) = (&mut self.active, txn.controls.len());
         txn.controls.retain(|(control, _)| {
-            let stays = !lost.takes(control);
+            let stays = !lost.covers(control);
             if !stays && active.get(control) == Some(&id) {
                 active.remove(control);
             }
@@ -136,14 +136,21 @@ impl<P> Home<P> {
 
     /// Returns the association that a verb applies to: the caller's own or, if it has none and the branch is suspended,
     /// the first one.
-    fn association(&self, id: TxnId, ask: &Ask) -> Option<(Control, bool)> {
-        let (txn, control) = (self.txns.get(&id)?, ask.control()?);
+    fn association(&self, id: TxnId, request: &BranchRequest) -> Option<(Control, bool)> {
+        let (txn, control) = (self.txns.get(&id)?, request.control()?);
         let own = txn.controls.iter().find(|(c, _)| *c == control);
-        let anybodys = || txn.controls.first().filter(|_| txn.state == State::Suspended);
-        own.or_else(anybodys).copied()
+        let any_suspended = || txn.controls.first().filter(|_| txn.state == State::Suspended);
+        own.or_else(any_suspended).copied()
     }
 
-    fn facts(&self, id: Option<TxnId>, xid: &Xid, ask: &Ask, chosen: Option<(Control, bool)>, turn: &Turn) -> Facts {
+    fn facts(
+        &self,
+        id: Option<TxnId>,
+        xid: &Xid,
+        request: &BranchRequest,
+        chosen: Option<(Control, bool)>,
+        turn: &Turn,
+    ) -> Facts {
         let Some(txn) = id.and_then(|id| self.txns.get(&id)) else {
             let memory = self.memory.get(xid, turn.broker_ms);
             return Facts { memory, memory_durable: self.memory.is_durable(xid), ..Facts::default() };
@@ -161,26 +168,26 @@ impl<P> Home<P> {
             work: !txn.parts.is_empty(),
             cause: txn.cause,
             full: self.full,
-            has_part: matches!(ask, Ask::Operate { audit, .. }
+            has_part: matches!(request, BranchRequest::Operate { audit, .. }
                 if matches!(audit.act, Act::Force(queue) if txn.parts.contains_key(&queue))),
             ..Facts::default()
         }
     }
 
     #[expect(clippy::too_many_arguments, reason = "one caller, which has just found all of it out")]
-    fn carry_out(
+    fn apply_transition(
         &mut self,
         xid: Xid,
         id: Option<TxnId>,
-        ask: Ask,
+        request: BranchRequest,
         chosen: Option<(Control, bool)>,
         step: Step,
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
-        let (verb, to) = (ask.verb(), ask.to());
+        let (verb, to) = (request.verb(), request.to());
         let Some(id) = id else {
-            if let (Deed::Begin, Ask::Xa { control, start: Some(start), .. }) = (step.deed, ask) {
+            if let (Deed::Begin, BranchRequest::Xa { control, start: Some(start), .. }) = (step.deed, request) {
                 self.begin(xid, to, control, &start, step.to, turn, out);
             } else if let (Some(to), Some(code)) = (to, step.code) {
                 answer(to, code, out);
@@ -192,7 +199,7 @@ impl<P> Home<P> {
         match step.deed {
             Deed::Nothing | Deed::Begin => {}
             Deed::Associate => {
-                if let Some(control) = ask.control() {
+                if let Some(control) = request.control() {
                     // The new association replaces the caller's existing one or, for a resume, the suspended one.
                     let replaced = chosen.map_or(control, |(chosen, _)| chosen);
                     txn.controls.retain(|(c, _)| *c != replaced);
@@ -232,27 +239,27 @@ impl<P> Home<P> {
                     Purpose::Commit => Goal::Commit,
                     Purpose::Decide => Goal::DecideCommit,
                 };
-                txn.going = Some(Box::new(Going { by: ask.into_audit(), ..Going::new(goal, to) }));
-                self.stop_clock(id);
+                txn.completion = Some(Box::new(Completion { by: request.into_audit(), ..Completion::new(goal, to) }));
+                self.cancel_timeout(id);
                 self.gather(id, purpose, turn, out);
                 return;
             }
             Deed::Write => {
-                let goal = match (verb, &ask) {
-                    (Verb::Force, Ask::Operate { audit, .. }) if let Act::Force(queue) = audit.act => {
+                let goal = match (verb, &request) {
+                    (Verb::Force, BranchRequest::Operate { audit, .. }) if let Act::Force(queue) = audit.act => {
                         Goal::Force(queue)
                     }
                     (Verb::Forget | Verb::OperatorForget, _) => Goal::Forget,
                     _ => Goal::DecideRollback,
                 };
-                txn.going = Some(Box::new(Going { by: ask.into_audit(), ..Going::new(goal, to) }));
+                txn.completion = Some(Box::new(Completion { by: request.into_audit(), ..Completion::new(goal, to) }));
                 self.write(id, turn, out);
                 return;
             }
         }
         if step.to == State::RollbackOnly {
             self.watches.resolve(id, false);
-            self.stop_clock(id);
+            self.cancel_timeout(id);
         }
         if step.to == State::None {
             // A branch without work completes here, with no record.
@@ -279,7 +286,7 @@ impl<P> Home<P> {
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
-        let id = self.draw();
+        let id = self.next_txn_id();
         let mut txn = Txn::new(Some(xid.clone()), start.client.clone(), state, turn.now.wall_ms, turn.broker_ms);
         txn.controls.push((control, true));
         txn.connections.push(control.connection);
@@ -302,7 +309,7 @@ impl<P> Home<P> {
         self.names.insert(xid.clone(), id);
         self.memory.remove(&xid);
         if state == State::Starting {
-            txn.going = Some(Box::new(Going::new(Goal::Start, to)));
+            txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
             self.txns.insert(id, txn);
             self.write(id, turn, out);
         } else {

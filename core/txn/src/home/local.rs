@@ -1,6 +1,6 @@
 //! Declares local transactions, and discharges transactions that a client identifies by id.
 
-use super::{Ask, Going, Home, Txn, undo};
+use super::{BranchRequest, Completion, Home, Txn, undo};
 use crate::state::{State, Verb};
 use crate::{Cause, Effect, Purpose, Reply, ReplyTo, Turn};
 use alloc::boxed::Box;
@@ -10,11 +10,11 @@ use packhorse_model::{Token, TxnId};
 
 impl<P> Home<P> {
     pub(super) fn declare(&mut self, to: ReplyTo, client: Arc<str>, turn: &Turn, out: &mut Vec<Effect<P>>) {
-        if let Err(reply) = self.room_for(to.control.connection) {
+        if let Err(reply) = self.check_open_limit(to.control.connection) {
             out.push(Effect::Reply { to, reply });
             return;
         }
-        let id = self.draw();
+        let id = self.next_txn_id();
         let mut txn = Txn::new(None, client, State::Associated, turn.now.wall_ms, turn.broker_ms);
         txn.controls.push((to.control, true));
         txn.connections.push(to.control.connection);
@@ -45,7 +45,7 @@ impl<P> Home<P> {
             let verb = if fail { Verb::Rollback } else { Verb::CommitOnePhase };
             let control = to.control;
             for (to, verb) in [(None, Verb::End), (Some(to), verb)] {
-                self.ask(xid.clone(), Ask::Xa { to, control, verb, start: None }, turn, out);
+                self.run_request(xid.clone(), BranchRequest::Xa { to, control, verb, start: None }, turn, out);
             }
             return;
         }
@@ -56,14 +56,14 @@ impl<P> Home<P> {
             }
             State::Associated if txn.cause.is_none() => {
                 txn.state = State::Committing;
-                let mut going = Going::new(super::Goal::Commit, Some(to));
+                let mut completion = Completion::new(super::Goal::Commit, Some(to));
                 if let Some(Token { session, counter, .. }) = token {
-                    going.token = token;
-                    going.admission = true;
+                    completion.token = token;
+                    completion.admission = true;
                     out.push(Effect::Admit { txn: id, counter, session });
                 }
-                txn.going = Some(Box::new(going));
-                self.stop_clock(id);
+                txn.completion = Some(Box::new(completion));
+                self.cancel_timeout(id);
                 self.gather(id, Purpose::Commit, turn, out);
             }
             State::Associated | State::RollbackOnly => {

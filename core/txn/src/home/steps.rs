@@ -1,6 +1,6 @@
 //! The three steps of a decision: gather the parts, write one record, apply.
 
-use super::{Ask, Goal, Going, Home, Txn, apply, undo};
+use super::{BranchRequest, Completion, Goal, Home, Txn, apply, undo};
 use crate::parts::Parts;
 use crate::state::State;
 use crate::{
@@ -13,9 +13,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::{QueueId, Token, TxnId, Xid};
 
-impl<P> Going<P> {
-    pub(super) fn new(goal: Goal, to: Option<ReplyTo>) -> Going<P> {
-        Going {
+impl<P> Completion<P> {
+    pub(super) fn new(goal: Goal, to: Option<ReplyTo>) -> Completion<P> {
+        Completion {
             goal,
             to,
             by: None,
@@ -40,8 +40,8 @@ impl<P> Home<P> {
     /// Asks all queues for their parts.
     pub(super) fn gather(&mut self, id: TxnId, purpose: Purpose, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(going) = txn.going.as_mut() else { return };
-        going.pending = txn.parts.keys().copied().collect();
+        let Some(completion) = txn.completion.as_mut() else { return };
+        completion.pending = txn.parts.keys().copied().collect();
         out.extend(txn.parts.iter().map(|(queue, part)| Effect::Gather {
             txn: id,
             queue: *queue,
@@ -60,18 +60,18 @@ impl<P> Home<P> {
         out: &mut Vec<Effect<P>>,
     ) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(going) = txn.going.as_mut() else { return };
-        if !going.pending.remove(&queue) {
+        let Some(completion) = txn.completion.as_mut() else { return };
+        if !completion.pending.remove(&queue) {
             return;
         }
         match answer {
             Gathered::Ready { part, persistent, volatile } => {
-                going.parts.push((queue, part));
-                going.persistent |= persistent;
-                going.volatile += volatile;
+                completion.parts.push((queue, part));
+                completion.persistent |= persistent;
+                completion.volatile += volatile;
             }
             Gathered::Failed(cause) => drop(txn.cause.get_or_insert(cause)),
-            Gathered::Gone if going.goal == Goal::DecideCommit => {
+            Gathered::Gone if completion.goal == Goal::DecideCommit => {
                 txn.parts.remove(&queue);
                 let reason = String::from("the queue was deleted together with the branch's work in it");
                 txn.lost.push(LostPart { queue, who: String::from("broker"), reason, wall_ms: turn.now.wall_ms });
@@ -86,10 +86,10 @@ impl<P> Home<P> {
 
     pub(super) fn admitted(&mut self, id: TxnId, granted: bool, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(going) = txn.going.as_mut().filter(|going| going.admission) else { return };
-        going.admission = false;
+        let Some(completion) = txn.completion.as_mut().filter(|completion| completion.admission) else { return };
+        completion.admission = false;
         if !granted {
-            going.token = None;
+            completion.token = None;
             txn.cause.get_or_insert(Cause::Fenced);
         }
         self.gathered_all(id, turn, out);
@@ -98,17 +98,17 @@ impl<P> Home<P> {
     /// Once all parts and the admission have arrived, writes the record, or rolls everything back if anything failed.
     fn gathered_all(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(going) = txn.going.as_mut() else { return };
-        if !going.pending.is_empty() || going.admission || going.written {
+        let Some(completion) = txn.completion.as_mut() else { return };
+        if !completion.pending.is_empty() || completion.admission || completion.written {
             return;
         }
-        going.parts.sort_by_key(|(queue, _)| *queue);
-        if going.goal == Goal::Prepare {
-            txn.volatile = going.volatile;
+        completion.parts.sort_by_key(|(queue, _)| *queue);
+        if completion.goal == Goal::Prepare {
+            txn.volatile = completion.volatile;
         }
-        if let (Goal::Prepare | Goal::Commit, Some(cause)) = (going.goal, txn.cause) {
-            out.extend(going.ended(false));
-            let to = going.to;
+        if let (Goal::Prepare | Goal::Commit, Some(cause)) = (completion.goal, txn.cause) {
+            out.extend(completion.ended(false));
+            let to = completion.to;
             let Some(mut txn) = self.take(id) else { return };
             undo(id, &mut txn, out);
             out.extend(to.map(|to| match txn.xid {
@@ -118,12 +118,12 @@ impl<P> Home<P> {
             if let Some(xid) = &txn.xid {
                 self.memory.put(xid.clone(), Completed::RolledBack(cause), turn.broker_ms, false);
             }
-            self.ask_waiting(id, txn.xid, txn.waiting, turn, out);
+            self.run_waiting(id, txn.xid, txn.waiting, turn, out);
             return;
         }
-        let nothing_to_keep = txn.xid.is_none() && !going.persistent && going.token.is_none();
-        if going.goal == Goal::Commit && nothing_to_keep {
-            going.written = true;
+        let nothing_to_keep = txn.xid.is_none() && !completion.persistent && completion.token.is_none();
+        if completion.goal == Goal::Commit && nothing_to_keep {
+            completion.written = true;
             self.finish(id, turn, out);
         } else {
             self.write(id, turn, out);
@@ -133,10 +133,10 @@ impl<P> Home<P> {
     /// Writes the record. After this, the operation can no longer be aborted.
     pub(super) fn write(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(mut going) = txn.going.take() else { return };
-        let record = txn.record(id, &mut going, turn);
-        going.written = true;
-        txn.going = Some(going);
+        let Some(mut completion) = txn.completion.take() else { return };
+        let record = txn.record(id, &mut completion, turn);
+        completion.written = true;
+        txn.completion = Some(completion);
         self.flushing.push_back((turn.ticket, id));
         out.push(Effect::Write(Box::new(record)));
     }
@@ -144,8 +144,8 @@ impl<P> Home<P> {
     /// Completes the pending operation once its record is durable, or at once if it needs no record.
     pub(super) fn finish(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(going) = txn.going.take() else { return };
-        let Going { goal, to, by, .. } = &*going;
+        let Some(completion) = txn.completion.take() else { return };
+        let Completion { goal, to, by, .. } = &*completion;
         let mixed = !txn.lost.is_empty();
         let mut code = Code::Ok;
         match goal {
@@ -153,7 +153,7 @@ impl<P> Home<P> {
                 txn.state = State::Associated;
                 self.deadlines.extend(txn.deadline.map(|at| (at, id)));
                 out.extend(to.map(|to| Effect::Reply { to, reply: Reply::Started(id) }));
-                self.go_on(id, turn, out);
+                self.resume_waiting(id, turn, out);
                 return;
             }
             Goal::Prepare => {
@@ -164,7 +164,7 @@ impl<P> Home<P> {
             }
             Goal::Commit => {
                 apply(id, core::mem::take(&mut txn.parts), Resolution::Commit, out);
-                out.extend(going.ended(true));
+                out.extend(completion.ended(true));
                 txn.state = State::None;
             }
             Goal::DecideCommit | Goal::DecideRollback => {
@@ -195,14 +195,14 @@ impl<P> Home<P> {
             }
             Goal::Forget => txn.state = State::None,
         }
-        if let Some(audit) = going.by.clone() {
+        if let Some(audit) = completion.by.clone() {
             self.heuristics += u64::from(audit.act != Act::Forget);
             out.push(Effect::Audit(audit.clone()));
             if let Some(txn) = self.txns.get_mut(&id) {
                 txn.decided = Some(audit);
             }
         }
-        let (to, goal) = (going.to, going.goal);
+        let (to, goal) = (completion.to, completion.goal);
         let Some(txn) = self.txns.get(&id) else { return };
         let local = txn.xid.is_none();
         if txn.state != State::Prepared {
@@ -220,48 +220,48 @@ impl<P> Home<P> {
             }
             let reply = if local { Reply::Committed } else { Reply::Code(code) };
             out.extend(to.map(|to| Effect::Reply { to, reply }));
-            self.ask_waiting(id, txn.xid, txn.waiting, turn, out);
+            self.run_waiting(id, txn.xid, txn.waiting, turn, out);
         } else {
             out.extend(to.map(|to| Effect::Reply { to, reply: Reply::Code(code) }));
-            self.go_on(id, turn, out);
+            self.resume_waiting(id, turn, out);
         }
     }
 
     /// Runs the requests that waited for this transaction.
-    fn go_on(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
+    fn resume_waiting(&mut self, id: TxnId, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let (xid, waiting) = (txn.xid.clone(), core::mem::take(&mut txn.waiting));
-        self.ask_waiting(id, xid, waiting, turn, out);
+        self.run_waiting(id, xid, waiting, turn, out);
     }
 
     /// Runs the `waiting` requests in order. The transaction that they waited for may no longer exist.
-    fn ask_waiting(
+    fn run_waiting(
         &mut self,
         id: TxnId,
         xid: Option<Xid>,
-        waiting: VecDeque<Ask>,
+        waiting: VecDeque<BranchRequest>,
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
         let Some(xid) = xid else { return };
-        for control in waiting.iter().filter_map(Ask::comes_in) {
-            self.knocking.remove(&(control.connection, id));
+        for control in waiting.iter().filter_map(BranchRequest::joining_control) {
+            self.waiting_joins.remove(&(control.connection, id));
         }
-        for ask in waiting {
-            self.ask(xid.clone(), ask, turn, out);
+        for request in waiting {
+            self.run_request(xid.clone(), request, turn, out);
         }
     }
 }
 
 impl<P> Txn<P> {
     /// Builds the record for the transaction's pending operation.
-    fn record(&self, txn: TxnId, going: &mut Going<P>, turn: &Turn) -> Record<P> {
+    fn record(&self, txn: TxnId, completion: &mut Completion<P>, turn: &Turn) -> Record<P> {
         let (at_ms, wall_ms) = (turn.broker_ms, turn.now.wall_ms);
-        let parts = core::mem::take(&mut going.parts);
+        let parts = core::mem::take(&mut completion.parts);
         let Some(xid) = self.xid.clone() else {
-            return Record::Commit { txn, parts, token: going.token, xid: None, at_ms };
+            return Record::Commit { txn, parts, token: completion.token, xid: None, at_ms };
         };
-        let (decision, mut outcome) = match going.goal {
+        let (decision, mut outcome) = match completion.goal {
             Goal::Start | Goal::Forget => return Record::Forget { xid },
             Goal::Commit => return Record::Commit { txn, parts, token: None, xid: Some(xid), at_ms },
             Goal::Prepare => {
@@ -274,12 +274,12 @@ impl<P> Txn<P> {
             Goal::Force(_) if self.parts.len() == 1 => (Decision::Rollback, Heuristic::RolledBack),
             Goal::Force(queue) => (Decision::Rollback, Heuristic::PartRolledBack(queue)),
         };
-        let (who, reason) = match (&going.by, self.lost.last()) {
+        let (who, reason) = match (&completion.by, self.lost.last()) {
             (Some(audit), _) => (audit.who.clone(), audit.reason.clone()),
             (None, Some(lost)) => (lost.who.clone(), lost.reason.clone()),
             (None, None) => return Record::Decide { xid, decision, parts, at_ms },
         };
-        if !self.lost.is_empty() && matches!(going.goal, Goal::DecideCommit | Goal::DecideRollback) {
+        if !self.lost.is_empty() && matches!(completion.goal, Goal::DecideCommit | Goal::DecideRollback) {
             outcome = Heuristic::Mixed;
         }
         Record::Heuristic { xid, outcome, decision, parts, who, reason, wall_ms, at_ms }

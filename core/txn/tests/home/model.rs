@@ -63,7 +63,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Returns one of four controls, spread over two connections.
-fn who(n: u8) -> Control {
+fn client(n: u8) -> Control {
     control(u64::from(n / 2) + 1, u32::from(n))
 }
 
@@ -81,7 +81,7 @@ const MEMORY_MS: u64 = 60_000;
 
 /// The model's state of one branch.
 #[derive(Clone, Debug, Default)]
-struct Note {
+struct ModelBranch {
     works: BTreeSet<Control>,
     rests: BTreeSet<Control>,
     /// Controls in the order of their last association or suspension. An unassociated caller that ends or resumes a
@@ -99,15 +99,15 @@ struct Note {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Book {
-    branches: BTreeMap<Xid, Note>,
+struct Model {
+    branches: BTreeMap<Xid, ModelBranch>,
     /// For each completed branch: its rollback code (`None` if committed), whether that survives a crash, and the time.
     ended: BTreeMap<Xid, (Option<Code>, bool, u64)>,
     full: bool,
     ms: u64,
 }
 
-impl Book {
+impl Model {
     fn end(&mut self, x: &Xid, how: Option<Code>, durable: bool) {
         self.branches.remove(x);
         self.ended.insert(x.clone(), (how, durable, self.ms));
@@ -272,7 +272,7 @@ impl Book {
         match (verb, ended) {
             (Verb::Start, _) => {
                 self.ended.remove(x);
-                let mut note = Note { until_ms: self.ms + TIMEOUT_MS, ..Note::default() };
+                let mut note = ModelBranch { until_ms: self.ms + TIMEOUT_MS, ..ModelBranch::default() };
                 note.join(c);
                 self.branches.insert(x.clone(), note);
                 Code::Ok
@@ -314,12 +314,12 @@ impl Book {
     }
 
     fn listed(&self) -> Vec<Xid> {
-        let listed = |note: &Note| note.in_doubt || note.decided.is_some();
+        let listed = |note: &ModelBranch| note.in_doubt || note.decided.is_some();
         self.branches.iter().filter(|(_, note)| listed(note)).map(|(x, _)| x.clone()).collect()
     }
 }
 
-impl Note {
+impl ModelBranch {
     fn join(&mut self, c: Control) {
         self.leave(c);
         self.works.insert(c);
@@ -347,21 +347,21 @@ proptest! {
     /// Runs each step to completion. Every return code and every `recover` result must match the model.
     #[test]
     fn verbs_are_answered_as_the_model_says(steps in prop::collection::vec(step(), 1..120)) {
-        let (mut world, mut book) = (new_world(), Book { ms: 1_000, ..Book::default() });
+        let (mut world, mut model) = (new_world(), Model { ms: 1_000, ..Model::default() });
         for step in steps {
             match step {
                 Step::Verb(c, x, verb) => {
-                    let said = world.xa(who(c), &xid(x), verb);
-                    prop_assert_eq!(said, book.ask(who(c), &xid(x), verb), "{:?} {} {:?}", who(c), xid(x), verb);
+                    let said = world.xa(client(c), &xid(x), verb);
+                    prop_assert_eq!(said, model.ask(client(c), &xid(x), verb), "{:?} {} {:?}", client(c), xid(x), verb);
                 }
                 Step::Work(c, x, _) => {
-                    let Some(note) = book.branches.get_mut(&xid(x)) else { continue };
+                    let Some(note) = model.branches.get_mut(&xid(x)) else { continue };
                     let txn = world.txn(&xid(x));
                     let queue = u64::from(c % 2) + 1;
                     let refused = world.refused.len();
-                    world.work(who(c), txn, queue, 1);
+                    world.work(client(c), txn, queue, 1);
                     world.pump();
-                    let takes = note.works.contains(&who(c)) && note.undone.is_none();
+                    let takes = note.works.contains(&client(c)) && note.undone.is_none();
                     prop_assert_eq!(world.refused.len() == refused, takes);
                     if takes {
                         note.queues.insert(queue);
@@ -371,39 +371,39 @@ proptest! {
                     }
                 }
                 Step::Fail(x) => {
-                    let Some(note) = book.branches.get_mut(&xid(x)) else { continue };
+                    let Some(note) = model.branches.get_mut(&xid(x)) else { continue };
                     let txn = world.txn(&xid(x));
                     world.handle(Input::Failed { txn, cause: Cause::Stale });
                     note.failed = Some(Code::RolledBackIntegrity);
                 }
                 Step::LoseConnection(c) => {
-                    let connection = who(c).connection;
+                    let connection = client(c).connection;
                     world.handle(Input::ConnectionLost { connection });
-                    book.lose(|c| c.connection == connection, Some(connection));
+                    model.lose(|c| c.connection == connection, Some(connection));
                 }
                 Step::LoseControl(c) => {
-                    world.handle(Input::ControlLost { control: who(c) });
-                    book.lose(|lost| *lost == who(c), None);
+                    world.handle(Input::ControlLost { control: client(c) });
+                    model.lose(|lost| *lost == client(c), None);
                 }
                 Step::Pass(ms) => {
-                    world.pass(u64::from(ms));
-                    book.ms += u64::from(ms);
-                    book.time();
+                    world.advance_ms(u64::from(ms));
+                    model.ms += u64::from(ms);
+                    model.time();
                 }
                 Step::Operate(x, n) => {
-                    prop_assert_eq!(world.operate(&xid(x), act(n)), book.operate(&xid(x), act(n)));
+                    prop_assert_eq!(world.operate(&xid(x), act(n)), model.operate(&xid(x), act(n)));
                 }
                 Step::Space(full) => {
                     world.handle(Input::Space { full });
-                    book.full = full;
+                    model.full = full;
                 }
                 Step::Crash => {
                     world.crash();
-                    book.crash();
+                    model.crash();
                 }
                 _ => continue,
             }
-            prop_assert_eq!(world.recover(2), book.listed());
+            prop_assert_eq!(world.recover(2), model.listed());
         }
     }
 
@@ -419,11 +419,11 @@ proptest! {
         let mut counter = 0;
         for step in steps {
             match step {
-                Step::Verb(c, x, verb) => drop(world.ask(who(c), &xid(x), verb, 0)),
+                Step::Verb(c, x, verb) => drop(world.ask(client(c), &xid(x), verb, 0)),
                 Step::Work(c, x, volatile) => {
                     let queue = u64::from(x) + 1;
                     if let Some(view) = world.home.branch(&xid(x), world.ms) {
-                        world.work_with(who(c), view.txn, queue, 2, volatile);
+                        world.work_with(client(c), view.txn, queue, 2, volatile);
                     }
                     if let Some((control, txn, ops)) = locals.get_mut(usize::from(c)) {
                         let refused = world.refused.len();
@@ -438,13 +438,13 @@ proptest! {
                         world.handle(Input::Failed { txn: view.txn, cause: Cause::Full });
                     }
                 }
-                Step::LoseConnection(c) => world.handle(Input::ConnectionLost { connection: who(c).connection }),
-                Step::LoseControl(c) => world.handle(Input::ControlLost { control: who(c) }),
-                Step::Pass(ms) => world.pass(u64::from(ms)),
+                Step::LoseConnection(c) => world.handle(Input::ConnectionLost { connection: client(c).connection }),
+                Step::LoseControl(c) => world.handle(Input::ControlLost { control: client(c) }),
+                Step::Pass(ms) => world.advance_ms(u64::from(ms)),
                 Step::Operate(x, n) => drop(world.operate_later(&xid(x), act(n))),
                 Step::Declare(c) => {
-                    let txn = world.declare(who(c));
-                    locals.push((who(c), txn, Vec::new()));
+                    let txn = world.declare(client(c));
+                    locals.push((client(c), txn, Vec::new()));
                 }
                 Step::Discharge(n, fail, token) if !locals.is_empty() => {
                     let (control, txn, ops) = locals.remove(usize::from(n) % locals.len());

@@ -40,7 +40,7 @@ pub(crate) fn xid(n: u8) -> Xid {
 
 /// A message in transit to a queue or to the session table.
 #[derive(Clone, Debug)]
-pub(crate) enum Flight {
+pub(crate) enum InFlight {
     Operations { txn: TxnId, queue: QueueId, ops: Ops },
     Gather { txn: TxnId, queue: QueueId, operations: u64 },
     Admit { txn: TxnId, session: ClientSession, counter: u64 },
@@ -72,7 +72,7 @@ pub(crate) struct World {
     pub(crate) log: Vec<(u64, Record<Ops>)>,
     pub(crate) written: u64,
     pub(crate) durable: u64,
-    pub(crate) flights: Vec<Flight>,
+    pub(crate) flights: Vec<InFlight>,
     pub(crate) parts: BTreeMap<(TxnId, QueueId), Staged>,
     /// Operations that the home ordered dropped or undone, minus those that have arrived and been discarded. Mirrors
     /// `core/queue`.
@@ -139,16 +139,16 @@ impl World {
     fn take(&mut self, effect: Effect<Ops>) {
         match effect {
             Effect::Reply { to, reply } => {
-                self.judge(to.question, &reply);
+                self.check_reply(to.question, &reply);
                 assert!(self.replies.insert(to.question, reply).is_none(), "one answer to a question");
             }
             Effect::Refused { why, .. } => self.refused.push(why),
             Effect::Gather { txn, queue, operations, purpose } => {
                 let there = purpose != Purpose::Decide || self.parts.contains_key(&(txn, queue));
                 assert!(there, "numbers are asked for of a queue that has no part of {txn}");
-                self.flights.push(Flight::Gather { txn, queue, operations });
+                self.flights.push(InFlight::Gather { txn, queue, operations });
             }
-            Effect::Admit { txn, counter, session } => self.flights.push(Flight::Admit { txn, session, counter }),
+            Effect::Admit { txn, counter, session } => self.flights.push(InFlight::Admit { txn, session, counter }),
             Effect::Ended { counter, session, committed } => {
                 self.session(SessionInput::Ended { session, counter, committed });
             }
@@ -226,7 +226,7 @@ impl World {
     }
 
     /// Asserts that a reply claims nothing that the durable log does not show.
-    fn judge(&self, question: u32, reply: &Reply) {
+    fn check_reply(&self, question: u32, reply: &Reply) {
         let Some((xid, verb)) = self.asked.get(&question) else { return };
         let stored = self.stored(self.durable);
         let completed = |how| stored.completed.iter().any(|(x, d, _)| x == xid && *d == how);
@@ -274,7 +274,7 @@ impl World {
     /// Delivers the in-transit message at index `at`. Returns false if it must wait for another one.
     pub(crate) fn arrive(&mut self, at: usize) -> bool {
         match self.flights[at].clone() {
-            Flight::Operations { txn, queue, ops } => {
+            InFlight::Operations { txn, queue, ops } => {
                 self.flights.remove(at);
                 for op in ops {
                     let closed = self.parts.get(&(txn, queue)).is_some_and(|staged| staged.closed);
@@ -285,7 +285,7 @@ impl World {
                     }
                 }
             }
-            Flight::Gather { txn, queue, operations } => {
+            InFlight::Gather { txn, queue, operations } => {
                 let staged = self.parts.entry((txn, queue)).or_default();
                 if (staged.ops.len() as u64) < operations {
                     return false;
@@ -303,7 +303,7 @@ impl World {
                 };
                 self.handle(Input::Gathered { txn, queue, answer });
             }
-            Flight::Admit { txn, session, counter } => {
+            InFlight::Admit { txn, session, counter } => {
                 self.flights.remove(at);
                 self.session(SessionInput::Admit { txn, session, counter });
             }
@@ -384,7 +384,7 @@ impl World {
         let ops: Ops = (0..count).map(|n| (self.ops + n) * 2 + u64::from(volatile)).collect();
         self.ops += count;
         let part = Part { adds: count, removes: 0, bytes: count * 10 };
-        self.flights.push(Flight::Operations { txn, queue, ops: ops.clone() });
+        self.flights.push(InFlight::Operations { txn, queue, ops: ops.clone() });
         let refused = self.refused.len();
         self.handle(Input::Work(Work { txn, control, queue, part, sent: true }));
         if self.refused.len() > refused {
@@ -469,7 +469,7 @@ impl World {
         outcomes.next() == Some(Resolution::Rollback) && outcomes.all(|outcome| outcome == Resolution::Rollback)
     }
 
-    pub(crate) fn pass(&mut self, ms: u64) {
+    pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.ms += ms;
         self.handle(Input::Tick);
     }

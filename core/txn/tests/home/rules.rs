@@ -1,7 +1,7 @@
 //! Rules that the fault scenarios do not cover: limits, remembered outcomes, timeouts, local transactions, disk and
 //! store failures, and operator views.
 
-use crate::rig::{A, B, Flight, World, control, lose, world, xid};
+use crate::rig::{A, B, InFlight, World, control, lose, world, xid};
 use packhorse_model::{QueueId, ShardId, TxnId};
 use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Act, Cause, Code, Input, Limit, NoWork, Part, Record, Reply, Resolution, Scan, Work};
@@ -16,12 +16,12 @@ fn a_timeout_never_touches_what_is_prepared_or_on_its_way() {
     let prepare = world.ask(a, &y, Verb::Prepare, 0);
     world.settle();
     assert_eq!(world.home.next_deadline(), None);
-    world.pass(10_000_000);
+    world.advance_ms(10_000_000);
     world.pump();
     assert_eq!(world.code(prepare), Code::Ok);
     world.crash();
     assert_eq!(world.home.next_deadline(), None);
-    world.pass(10_000_000);
+    world.advance_ms(10_000_000);
     assert_eq!(world.recover(1), [x.clone(), y.clone()]);
     assert_eq!(world.xa(control(9, 0), &x, Verb::Commit), Code::Ok);
     assert_eq!(world.xa(control(9, 0), &y, Verb::Rollback), Code::Ok);
@@ -121,7 +121,7 @@ fn a_queue_is_deleted_in_between() {
             world.work(a, txn, 2, 1);
         }
         let question = if prepare { world.ask(a, &x, Verb::Prepare, 0) } else { world.discharge(a, txn, false, None) };
-        world.flights.retain(|flight| !matches!(flight, Flight::Gather { queue: QueueId(1), .. }));
+        world.flights.retain(|flight| !matches!(flight, InFlight::Gather { queue: QueueId(1), .. }));
         world.parts.remove(&(txn, QueueId(1)));
         world.settle();
         assert!(world.log.is_empty());
@@ -138,7 +138,7 @@ fn a_queue_is_gone_when_a_prepared_branch_is_committed() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let (txn, ops) = world.prepared(a, &x);
     let question = world.ask(a, &x, Verb::Commit, 0);
-    world.flights.retain(|flight| !matches!(flight, Flight::Gather { queue: QueueId(2), .. }));
+    world.flights.retain(|flight| !matches!(flight, InFlight::Gather { queue: QueueId(2), .. }));
     world.handle(Input::Gathered { txn, queue: QueueId(2), answer: packhorse_txn::Gathered::Gone });
     world.settle();
     // The log still has the part, because no record removed it. So check the record here instead of through the rig's
@@ -186,7 +186,7 @@ fn a_name_used_again_is_forgotten_durably_before_it_begins() {
     // An outcome that is too old to report may still be in the store.
     world.prepared(a, &xid(2));
     world.xa(a, &xid(2), Verb::Commit);
-    world.pass(700_000);
+    world.advance_ms(700_000);
     assert_eq!(world.xa(a, &xid(2), Verb::Commit), Code::NotThere);
     let records = world.log.len();
     assert_eq!(world.xa(a, &xid(2), Verb::Start), Code::Ok);
@@ -386,7 +386,7 @@ fn operators_see_names_ages_and_parts() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let (txn, _) = world.prepared(a, &x);
     world.declare(a);
-    world.pass(5_000);
+    world.advance_ms(5_000);
     let view = &world.home.branches(None, 10, world.ms)[0];
     assert_eq!((view.txn, view.xid.as_ref(), view.state.word(), view.age_ms), (txn, Some(&x), "prepared", 5_000));
     let part = |adds| Part { adds, removes: 0, bytes: adds * 10 };

@@ -27,9 +27,9 @@ fn fs_37_a_timeout_unlocks_at_once_and_is_told_from_then_on() {
     world.work(a, txn, 1, 1);
     world.settle();
     assert_eq!(world.home.next_deadline(), Some((world.ms + 1_000) * 1000));
-    world.pass(999);
+    world.advance_ms(999);
     assert!(world.applied.is_empty());
-    world.pass(1);
+    world.advance_ms(1);
     assert!(world.rolled_back(txn));
     assert_eq!(world.home.next_deadline(), None);
     world.work(a, txn, 1, 1);
@@ -73,7 +73,7 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
             let survives = ["prepared", "committed", "h-committed", "h-rolled-back", "h-mixed"].contains(&row[0]);
             for crash in [false, true].into_iter().take(1 + usize::from(survives)) {
                 let mut world = world();
-                bring(&mut world, row[0]);
+                drive_to_state(&mut world, row[0]);
                 if crash {
                     world.crash();
                 }
@@ -88,7 +88,7 @@ h-mixed           DUPID PROTO      PROTO      PROTO      PROTO      PROTO      P
 }
 
 /// Puts branch 1 into the state `case`, using verbs from connection 1.
-fn bring(world: &mut World, case: &str) {
+fn drive_to_state(world: &mut World, case: &str) {
     let (a, x) = (control(A.0, A.1), xid(1));
     let asked: &[Verb] = match case {
         "none" => &[],
@@ -305,7 +305,7 @@ fn fs_30_the_connection_goes_before_during_and_after_the_prepare() {
     lose(&mut world, A.0);
     assert!(world.rolled_back(txn));
     assert_eq!(world.xa(b, &x, Verb::Prepare), Code::RolledBackCommunication);
-    world.pass(600_000);
+    world.advance_ms(600_000);
     assert_eq!(world.xa(b, &x, Verb::Prepare), Code::NotThere, "after some minutes it is forgotten");
 }
 
@@ -439,7 +439,7 @@ fn fs_44_a_lost_commit_reply_is_resolved() {
     world.crash();
     world.status(6);
     assert_eq!(world.statuses[3..], [TxStatus::RolledBack]);
-    world.pass(600_000);
+    world.advance_ms(600_000);
     world.status(3);
     assert_eq!(world.statuses[4..], [TxStatus::Expired]);
 }
