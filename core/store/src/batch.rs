@@ -109,7 +109,7 @@ impl Batch {
     /// Appends an operation. The settings, producers and lanes of transient queues are left out.
     #[inline]
     pub fn push(&mut self, op: Op) {
-        if op.is_needless() {
+        if op.is_for_unrecovered_queue() {
             return;
         }
         self.urgent |= op.urgent();

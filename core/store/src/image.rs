@@ -27,7 +27,7 @@ use remembered::Remembered;
 #[derive(Clone, Debug)]
 struct Entry {
     head: Head,
-    content: Stuff,
+    content: Payload,
     volatile: bool,
     deliveries: u32,
     attempts: u32,
@@ -48,7 +48,7 @@ struct Suspect {
 }
 
 #[derive(Clone, Debug)]
-enum Stuff {
+enum Payload {
     Bytes(Bytes),
     Large { id: LargeId, length: u64 },
 }
@@ -86,18 +86,18 @@ pub(crate) struct Image {
     meta: BTreeMap<(u8, Bytes), Meta>,
 }
 
-impl Stuff {
+impl Payload {
     /// Returns the content as recovery reports it, without the body in memory.
     fn recovered(&self) -> Content {
         match self {
-            Stuff::Bytes(bytes) => Content::Body(Resident { buffer: 0, offset: 0, length: bytes.len() as u32 }),
-            Stuff::Large { id, length } => Content::Large { id: *id, length: *length },
+            Payload::Bytes(bytes) => Content::Body(Resident { buffer: 0, offset: 0, length: bytes.len() as u32 }),
+            Payload::Large { id, length } => Content::Large { id: *id, length: *length },
         }
     }
 }
 
 impl Entry {
-    fn new(head: Head, content: Stuff, volatile: bool) -> Entry {
+    fn new(head: Head, content: Payload, volatile: bool) -> Entry {
         Entry {
             head,
             content,
@@ -125,7 +125,7 @@ impl Entry {
 
     /// Updates the entry for a restart. `marked` is whether a dispatch mark covers it, and `crashed_ms` is `None` after
     /// a graceful shutdown.
-    fn survive(&mut self, marked: bool, crashed_ms: Option<u64>) {
+    fn on_restart(&mut self, marked: bool, crashed_ms: Option<u64>) {
         // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
         if self.held || self.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
             return;
@@ -163,7 +163,7 @@ impl Image {
     fn apply_one(&mut self, op: &Op, pieces: &[Bytes]) {
         match op {
             Op::Enqueue { queue, sequence, head, content, volatile } => {
-                let entry = Entry::new(*head, self.stuff(*content, pieces), *volatile);
+                let entry = Entry::new(*head, self.payload(*content, pieces), *volatile);
                 self.insert(*queue, *sequence, entry);
             }
             Op::Acknowledge { queue, first, last } => {
@@ -241,10 +241,10 @@ impl Image {
             Op::QueueDelete { id } => {
                 let entries = self.queues.remove(id).map(|q| q.entries);
                 entries.into_iter().flatten().for_each(|(_, entry)| self.drop_content(&entry.content));
-                self.parts_gone(*id);
+                self.drop_queue_parts(*id);
                 self.end_handovers(*id);
-                self.producers.queue_gone(*id);
-                self.ids.queue_gone(*id);
+                self.producers.on_queue_deleted(*id);
+                self.ids.on_queue_deleted(*id);
             }
             Op::Reserve { queue, up_to } => {
                 if let Some(q) = self.queues.get_mut(queue) {
@@ -271,7 +271,7 @@ impl Image {
             Op::Heuristic(heuristic) => self.heuristic(heuristic),
             Op::Forget { xid } => self.forget(xid),
             Op::Reinsert { entry, head, content } => {
-                let content = self.stuff(*content, pieces);
+                let content = self.payload(*content, pieces);
                 self.insert(entry.queue, entry.sequence, Entry::new(*head, content, false));
             }
             Op::Lane(op) => self.apply_lane(op.0, &op.1),
@@ -280,16 +280,16 @@ impl Image {
     }
 
     /// Returns an operation's content, and counts the reference to its file.
-    fn stuff(&mut self, content: Stored, pieces: &[Bytes]) -> Stuff {
+    fn payload(&mut self, content: Stored, pieces: &[Bytes]) -> Payload {
         match content {
             Stored::Body(b) => {
                 let (from, to) = (b.offset as usize, (b.offset + b.length) as usize);
-                Stuff::Bytes(pieces[b.piece as usize].slice(from..to))
+                Payload::Bytes(pieces[b.piece as usize].slice(from..to))
             }
             Stored::Large { id, length } => {
                 let file = self.files.get_mut(&id).filter(|f| f.synced && f.bytes.len() as u64 == length);
                 file.expect("an Enqueue refers to a file that is whole and synced").references += 1;
-                Stuff::Large { id, length }
+                Payload::Large { id, length }
             }
         }
     }
@@ -305,8 +305,8 @@ impl Image {
     }
 
     /// Releases a removed message's content. A file is deleted with its last reference.
-    fn drop_content(&mut self, content: &Stuff) {
-        if let Stuff::Large { id, .. } = content
+    fn drop_content(&mut self, content: &Payload) {
+        if let Payload::Large { id, .. } = content
             && let Some(file) = self.files.get_mut(id)
         {
             file.references -= 1;
@@ -375,7 +375,7 @@ impl Image {
                     continue;
                 }
                 let marked = marks.iter().any(|(first, last)| (*first..=*last).contains(sequence));
-                entry.survive(marked, crashed_ms);
+                entry.on_restart(marked, crashed_ms);
             }
             queue.next = queue.reserved;
             queue.reserved += RESERVE;
@@ -386,8 +386,8 @@ impl Image {
         self.ids.expire(started_ms);
         let entries = self.queues.values().flat_map(|q| q.entries.values());
         let entries = entries.filter_map(|e| match e.content {
-            Stuff::Large { id, .. } => Some(id),
-            Stuff::Bytes(_) => None,
+            Payload::Large { id, .. } => Some(id),
+            Payload::Bytes(_) => None,
         });
         self.files.values_mut().for_each(|file| file.references = 0);
         for id in entries.chain(self.branches.files()) {
@@ -449,7 +449,7 @@ impl Image {
             if entry.head.level() != load.level || entry.held {
                 continue;
             }
-            let Stuff::Bytes(bytes) = &entry.content else { continue };
+            let Payload::Bytes(bytes) = &entry.content else { continue };
             let full = !bodies.is_empty() && buffer.len() + bytes.len() > load.bytes as usize;
             if bodies.len() as u32 == load.count || full {
                 break;

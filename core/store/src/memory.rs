@@ -20,7 +20,7 @@ use packhorse_model::{BrokerId, EntryKey, ShardId};
 
 /// A submitted batch that is not yet durable.
 #[derive(Debug)]
-struct Waiting {
+struct PendingBatch {
     /// The position in the submission order of all shards.
     number: u64,
     ops: Vec<Op>,
@@ -32,7 +32,7 @@ struct Waiting {
 struct Shard {
     submitted: Ticket,
     durable: Ticket,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingBatch>,
     events: Vec<Event>,
     /// `LargeSynced` events to report with the next flush.
     syncing: Vec<Event>,
@@ -40,7 +40,7 @@ struct Shard {
     parts: Vec<Event>,
     recovered: Option<Cursor>,
     /// Recovered transaction and lane state that has not been returned yet.
-    doubt: VecDeque<Recovered>,
+    unreported: VecDeque<Recovered>,
 }
 
 /// The progress of a shard's recovery.
@@ -48,7 +48,7 @@ struct Shard {
 enum Cursor {
     Queues(usize),
     Entries(Option<EntryKey>),
-    /// Returning the items in the shard's `doubt` list.
+    /// Returning the items in the shard's `unreported` list.
     Transactions,
 }
 
@@ -94,10 +94,10 @@ impl Memory {
     pub fn remembering(shards: u16, auto: bool, remember: Remember) -> Memory {
         let mut image = Image::new(remember);
         image.start(None, 0);
-        Memory::over(image, shards, auto, 1, 0)
+        Memory::from_image(image, shards, auto, 1, 0)
     }
 
-    fn over(image: Image, shards: u16, auto: bool, run: u64, started_at_ms: u64) -> Memory {
+    fn from_image(image: Image, shards: u16, auto: bool, run: u64, started_at_ms: u64) -> Memory {
         let shards = (0..shards).map(|_| Shard::default()).collect();
         let world = World {
             image,
@@ -233,7 +233,7 @@ impl Memory {
     fn end(&self, shards: u16, seed: u64, crashed_ms: Option<u64>) -> Memory {
         let world = self.world.borrow();
         let mut image = world.image.clone();
-        let mut kept: Vec<&Waiting> = Vec::new();
+        let mut kept: Vec<&PendingBatch> = Vec::new();
         for (index, shard) in world.shards.iter().enumerate() {
             let draw = mix(seed.wrapping_add(index as u64)) as usize % (shard.waiting.len() + 1);
             kept.extend(shard.waiting.iter().take(draw));
@@ -243,7 +243,7 @@ impl Memory {
             image.apply(&waiting.ops, &waiting.pieces);
         }
         image.start(crashed_ms, world.now_ms);
-        let next = Memory::over(image, shards, world.auto, world.run + 1, world.now_ms);
+        let next = Memory::from_image(image, shards, world.auto, world.run + 1, world.now_ms);
         next.set_broker(world.broker);
         next.world.borrow_mut().page_entries = world.page_entries;
         next
@@ -308,7 +308,7 @@ impl Store for MemoryStore {
         let number = world.submitted;
         let shard = &mut world.shards[self.shard];
         shard.submitted = shard.submitted.next();
-        shard.waiting.push_back(Waiting { number, ops, pieces, bytes });
+        shard.waiting.push_back(PendingBatch { number, ops, pieces, bytes });
         let ticket = shard.submitted;
         if world.auto {
             world.flush(self.shard, usize::MAX);
@@ -391,15 +391,15 @@ impl Store for MemoryStore {
                         Cursor::Entries(Some(key))
                     }
                     None => {
-                        world.shards[self.shard].doubt = world.image.recover_transactions(owned, self.shard == 0);
-                        world.shards[self.shard].doubt.extend(world.image.recover_lanes(owned));
+                        world.shards[self.shard].unreported = world.image.recover_transactions(owned, self.shard == 0);
+                        world.shards[self.shard].unreported.extend(world.image.recover_lanes(owned));
                         Cursor::Transactions
                     }
                 },
                 Cursor::Transactions => {
-                    let thing = world.shards[self.shard].doubt.pop_front();
-                    more = thing.is_some();
-                    out.extend(thing);
+                    let item = world.shards[self.shard].unreported.pop_front();
+                    more = item.is_some();
+                    out.extend(item);
                     cursor
                 }
             };

@@ -211,7 +211,7 @@ pub enum Op {
 impl Op {
     /// Returns whether this operation serves only the recovery of a queue that is never recovered.
     #[inline]
-    pub(crate) fn is_needless(&self) -> bool {
+    pub(crate) fn is_for_unrecovered_queue(&self) -> bool {
         match self {
             Op::Producer { queue, .. } | Op::QueueChange { id: queue, .. } => queue.is_transient(),
             Op::Lane(op) => op.0.queue.is_transient(),

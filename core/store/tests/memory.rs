@@ -12,7 +12,7 @@ struct UnderTest {
 }
 
 impl UnderTest {
-    fn over(memory: Memory, shards: u16) -> UnderTest {
+    fn new(memory: Memory, shards: u16) -> UnderTest {
         let now_ms = memory.handle(ShardId(0)).started_at_ms();
         let handles = (0..shards).map(|shard| memory.handle(ShardId(shard))).collect();
         UnderTest { memory, now_ms, handles }
@@ -29,11 +29,11 @@ impl StoreUnderTest for UnderTest {
     }
 
     fn restart(self, shards: u16) -> UnderTest {
-        UnderTest::over(self.memory.restart(shards), shards)
+        UnderTest::new(self.memory.restart(shards), shards)
     }
 
     fn crash(self, shards: u16, seed: u64) -> UnderTest {
-        UnderTest::over(self.memory.crash(shards, seed), shards)
+        UnderTest::new(self.memory.crash(shards, seed), shards)
     }
 
     fn pass(&mut self, ms: u64) -> bool {
@@ -49,12 +49,12 @@ impl StoreUnderTest for UnderTest {
 
 mod durable_when_settled {
     use super::*;
-    packhorse_store::contract_tests!(|shards| UnderTest::over(Memory::remembering(shards, false, FEW), shards));
+    packhorse_store::contract_tests!(|shards| UnderTest::new(Memory::remembering(shards, false, FEW), shards));
 }
 
 mod durable_at_once {
     use super::*;
-    packhorse_store::contract_tests!(|shards| UnderTest::over(Memory::remembering(shards, true, FEW), shards));
+    packhorse_store::contract_tests!(|shards| UnderTest::new(Memory::remembering(shards, true, FEW), shards));
 }
 
 mod paged {
@@ -62,17 +62,17 @@ mod paged {
     packhorse_store::contract_tests!(|shards| {
         let memory = Memory::remembering(shards, false, FEW);
         memory.set_paged(3);
-        UnderTest::over(memory, shards)
+        UnderTest::new(memory, shards)
     });
 }
 
 /// Runs the contract with the default limits on remembered state.
-mod with_the_usual_memory {
+mod with_default_retention {
     use super::*;
 
-    struct Usual(UnderTest);
+    struct DefaultRetention(UnderTest);
 
-    impl StoreUnderTest for Usual {
+    impl StoreUnderTest for DefaultRetention {
         fn handle(&mut self, shard: ShardId) -> &mut dyn Store {
             self.0.handle(shard)
         }
@@ -81,12 +81,12 @@ mod with_the_usual_memory {
             self.0.settle();
         }
 
-        fn restart(self, shards: u16) -> Usual {
-            Usual(self.0.restart(shards))
+        fn restart(self, shards: u16) -> DefaultRetention {
+            DefaultRetention(self.0.restart(shards))
         }
 
-        fn crash(self, shards: u16, seed: u64) -> Usual {
-            Usual(self.0.crash(shards, seed))
+        fn crash(self, shards: u16, seed: u64) -> DefaultRetention {
+            DefaultRetention(self.0.crash(shards, seed))
         }
 
         fn pass(&mut self, ms: u64) -> bool {
@@ -94,5 +94,5 @@ mod with_the_usual_memory {
         }
     }
 
-    packhorse_store::contract_tests!(|shards| Usual(UnderTest::over(Memory::new(shards, false), shards)));
+    packhorse_store::contract_tests!(|shards| DefaultRetention(UnderTest::new(Memory::new(shards, false), shards)));
 }

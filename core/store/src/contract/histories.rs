@@ -22,9 +22,9 @@ const SHARDS: u16 = 2;
 const QUEUES: [[QueueId; 3]; 2] = [[QueueId(2), QueueId(4), QueueId(6)], [QueueId(3), QueueId(5), QueueId(7)]];
 
 /// The test's seeded random number generator.
-struct Dice(u64);
+struct Random(u64);
 
-impl Dice {
+impl Random {
     fn below(&mut self, n: u64) -> u64 {
         self.0 = mix(self.0);
         self.0 % n
@@ -65,7 +65,7 @@ impl State {
 
 /// A copy of a submitted batch.
 #[derive(Clone)]
-struct Said {
+struct Submitted {
     shard: u16,
     ops: Vec<Op>,
     pieces: Vec<Bytes>,
@@ -74,31 +74,31 @@ struct Said {
 /// Submits random batches on two shards, with crashes and restarts in between. After each startup, the store must match
 /// the reference replay of the surviving batches.
 pub fn any_history_folds_to_the_same_facts<S: StoreUnderTest>(make: Make<'_, S>) {
-    let mut met = [0usize; 9];
+    let mut coverage = [0usize; 9];
     for seed in 0..24 {
-        history(make, seed, &mut met);
+        history(make, seed, &mut coverage);
     }
-    assert!(!met.contains(&0), "histories meet all that there is of transactions and producers: {met:?}");
+    assert!(!coverage.contains(&0), "histories meet all that there is of transactions and producers: {coverage:?}");
 }
 
 /// Counts the kinds of transaction and producer state that were recovered, to check the test's coverage.
-fn meet(found: &Found, met: &mut [usize; 9]) {
+fn count_coverage(found: &Found, coverage: &mut [usize; 9]) {
     let branches = found.branches.values();
-    let doubt = branches.clone().filter(|b| b.decided.is_none());
+    let in_doubt = branches.clone().filter(|b| b.decided.is_none());
     let (over, parts) = (branches.clone().filter(|b| b.decided.is_some()).count(), |b: &RecoveredBranch| b.parts.len());
-    let lost = doubt.clone().filter(|b| !b.lost.is_empty() && parts(b) > 0).count();
-    let both = doubt.filter(|b| b.parts.iter().any(|(queue, _)| QUEUES[1].contains(queue)) && parts(b) > 1).count();
+    let lost = in_doubt.clone().filter(|b| !b.lost.is_empty() && parts(b) > 0).count();
+    let both = in_doubt.filter(|b| b.parts.iter().any(|(queue, _)| QUEUES[1].contains(queue)) && parts(b) > 1).count();
     let volatile = branches.filter(|b| b.volatile > 0).count();
     let runs = found.producers.values().filter(|producer| producer.runs.len() > 1).count();
     let work = found.parts.values().flatten();
     let staged = work.filter(|work| matches!(work, RecoveredWork::Number { .. })).count();
     let counts =
         [over, lost, both, volatile, found.completed.len(), found.sessions.len(), runs, staged, found.ids.len()];
-    met.iter_mut().zip(counts).for_each(|(met, count)| *met += count);
+    coverage.iter_mut().zip(counts).for_each(|(coverage, count)| *coverage += count);
 }
 
-fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]) {
-    let mut dice = Dice(seed);
+fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, coverage: &mut [usize; 9]) {
+    let mut random = Random(seed);
     let mut store = make(SHARDS);
     recover(&mut store, SHARDS);
     let mut image = Image::new(store.remember());
@@ -114,39 +114,39 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]
     store.settle();
     let mut state = State::default();
     for run in 0..4u64 {
-        state.begin(&facts(&image), store.handle(ShardId(0)).run(), store.handle(ShardId(0)).started_at_ms());
+        state.begin(&expected_state(&image), store.handle(ShardId(0)).run(), store.handle(ShardId(0)).started_at_ms());
         if run == 0 {
             state.next = [[0; 3]; 2];
         }
         let first_line = state.next;
-        let mut said: Vec<Said> = Vec::new();
+        let mut batches: Vec<Submitted> = Vec::new();
         let mut settled = [0u64; 2];
         for n in 0..16 {
-            let shard = dice.below(2) as usize;
-            let build = batch(&mut dice, shard, &mut state);
+            let shard = random.below(2) as usize;
+            let build = batch(&mut random, shard, &mut state);
             let (ops, pieces) = build.0.clone().into_parts();
-            said.push(Said { shard: shard as u16, ops, pieces });
+            batches.push(Submitted { shard: shard as u16, ops, pieces });
             let ticket = build.submit(&mut store, shard as u16);
             assert!(ticket > Ticket(0));
-            if dice.below(5) == 0 || n == 3 {
+            if random.below(5) == 0 || n == 3 {
                 store.settle();
                 state.settled();
-                settled = [0, 1].map(|shard| said.iter().filter(|s| s.shard == shard).count() as u64);
+                settled = [0, 1].map(|shard| batches.iter().filter(|s| s.shard == shard).count() as u64);
             }
         }
-        let orderly = dice.below(4) == 0;
-        store = if orderly { store.restart(SHARDS) } else { store.crash(SHARDS, dice.below(1 << 40)) };
+        let orderly = random.below(4) == 0;
+        store = if orderly { store.restart(SHARDS) } else { store.crash(SHARDS, random.below(1 << 40)) };
         let found = recover(&mut store, SHARDS);
         let mut kept = [0u64; 2];
         for shard in 0..2 {
             let lines = found.sequences(QUEUES[shard][2]);
             kept[shard] = lines.iter().filter(|s| **s >= first_line[shard][2]).count() as u64;
-            let submitted = said.iter().filter(|s| usize::from(s.shard) == shard).count() as u64;
+            let submitted = batches.iter().filter(|s| usize::from(s.shard) == shard).count() as u64;
             let least = if orderly { submitted } else { settled[shard] };
             assert!((least..=submitted).contains(&kept[shard]), "seed {seed} run {run}: {kept:?} of {submitted}");
         }
         let mut seen = [0u64; 2];
-        for batch in &said {
+        for batch in &batches {
             let shard = usize::from(batch.shard);
             seen[shard] += 1;
             if seen[shard] <= kept[shard] {
@@ -155,8 +155,8 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]
         }
         // The exact marks have times in the far future, so they count as recent for any crash time.
         image.start((!orderly).then_some(0), store.handle(ShardId(0)).started_at_ms());
-        let expected = facts(&image);
-        meet(&found, met);
+        let expected = expected_state(&image);
+        count_coverage(&found, coverage);
         assert_eq!(found, expected, "seed {seed} run {run}, kept {kept:?}");
         for id in QUEUES.iter().flatten() {
             for level in [0, 4, 9] {
@@ -177,25 +177,25 @@ fn history<S: StoreUnderTest>(make: Make<'_, S>, seed: u64, met: &mut [usize; 9]
 
 /// Generates a random batch: enqueues, acknowledgements, redeliveries, moves within the shard, marks and transactions,
 /// plus the entry that counts the batch.
-fn batch(dice: &mut Dice, shard: usize, state: &mut State) -> Build {
+fn batch(random: &mut Random, shard: usize, state: &mut State) -> Build {
     let mut build = Build::default();
     let draw = |state: &mut State, queue: usize| {
         state.next[shard][queue] += 1;
         state.next[shard][queue] - 1
     };
-    for _ in 0..dice.below(6) {
-        let queue = dice.below(2) as usize;
+    for _ in 0..random.below(6) {
+        let queue = random.below(2) as usize;
         let id = QUEUES[shard][queue];
         let pick = match state.alive[shard][queue].len() as u64 {
             0 => None,
-            n => Some(dice.below(n) as usize),
+            n => Some(random.below(n) as usize),
         };
-        match (dice.below(13), pick) {
+        match (random.below(13), pick) {
             (0 | 1, Some(at)) => build = build.acknowledge(id, state.alive[shard][queue].remove(at)),
             (2, Some(at)) => {
                 let entry = EntryKey { queue: id, sequence: state.alive[shard][queue][at] };
-                let overlay = (dice.below(2) == 0).then(|| overlay("some"));
-                let deliveries = dice.below(9) as u32;
+                let overlay = (random.below(2) == 0).then(|| overlay("some"));
+                let deliveries = random.below(9) as u32;
                 build = build.op(Op::Redeliver { entry, deliveries, attempts: deliveries / 2, overlay });
                 state.fresh.insert(entry);
             }
@@ -213,23 +213,23 @@ fn batch(dice: &mut Dice, shard: usize, state: &mut State) -> Build {
             }
             (5, Some(at)) => {
                 let (first, at_ms) = (state.alive[shard][queue][at], u64::MAX / 2);
-                build = build.op(Op::ExactMark { queue: id, first, last: first + dice.below(3), at_ms });
+                build = build.op(Op::ExactMark { queue: id, first, last: first + random.below(3), at_ms });
             }
-            (6..=8, _) => build = transact(dice, state, shard, build),
+            (6..=8, _) => build = transact(random, state, shard, build),
             (9, _) => {
-                let floor = dice.below(8);
-                let (stored, at_ms) = ((dice.below(4) > 0).then(|| dice.below(24)), state.transactor.now_ms());
-                let producer = producer(dice.below(3));
+                let floor = random.below(8);
+                let (stored, at_ms) = ((random.below(4) > 0).then(|| random.below(24)), state.transactor.now_ms());
+                let producer = producer(random.below(3));
                 build = build.op(Op::Producer { queue: id, producer, floor, stored, at_ms });
-                if dice.below(2) == 0 {
-                    build = build.op(Op::DuplicateId { queue: id, id: duplicate(dice.below(40)), at_ms });
+                if random.below(2) == 0 {
+                    build = build.op(Op::DuplicateId { queue: id, id: duplicate(random.below(40)), at_ms });
                 }
             }
             _ => {
                 let sequence = draw(state, queue);
-                let body = vec![sequence as u8; [0, 10, 900][dice.below(3) as usize]];
-                let volatile = dice.below(6) == 0;
-                build = build.enqueue_at(id, sequence, head([0, 4, 9][dice.below(3) as usize]), &body, volatile);
+                let body = vec![sequence as u8; [0, 10, 900][random.below(3) as usize]];
+                let volatile = random.below(6) == 0;
+                build = build.enqueue_at(id, sequence, head([0, 4, 9][random.below(3) as usize]), &body, volatile);
                 state.alive[shard][queue].push(sequence);
                 state.fresh.insert(EntryKey { queue: id, sequence });
             }
@@ -240,10 +240,10 @@ fn batch(dice: &mut Dice, shard: usize, state: &mut State) -> Build {
 }
 
 /// Returns the state that recovery would report for `image`.
-fn facts(image: &Image) -> Found {
+fn expected_state(image: &Image) -> Found {
     let mut found = Found::default();
-    let things = image.recover_queues().into_iter().chain(image.recover_transactions(|_| true, true));
-    things.for_each(|thing| found.add(thing));
+    let items = image.recover_queues().into_iter().chain(image.recover_transactions(|_| true, true));
+    items.for_each(|item| found.add(item));
     let mut after = None;
     while let Some(entry) = image.recover_after(after, |id| id.owner(SHARDS) <= ShardId(SHARDS)) {
         after = Some(entry.key);

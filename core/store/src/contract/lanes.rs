@@ -37,7 +37,7 @@ impl Build {
 
 /// Makes a batch durable, then checks the recovered state after a crash and after a graceful restart, each with a
 /// different number of shards.
-fn survive<S: StoreUnderTest>(mut store: S, build: Build, check: impl Fn(&Found)) -> S {
+fn check_after_restarts<S: StoreUnderTest>(mut store: S, build: Build, check: impl Fn(&Found)) -> S {
     build.submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(3, 0);
@@ -60,13 +60,16 @@ pub fn floors_outlive_messages_and_queues<S: StoreUnderTest>(make: Make<'_, S>) 
         assert!(found.entries.is_empty() && found.origins.is_empty());
         assert_eq!(floors(found, IN), [(1, 3), (2, 9)]);
     };
-    let store = survive(with_queues(make, 1), consumed, both_open);
-    let store = survive(store, Build::default().op(Op::QueueDelete { id: A }), both_open);
+    let store = check_after_restarts(with_queues(make, 1), consumed, both_open);
+    let store = check_after_restarts(store, Build::default().op(Op::QueueDelete { id: A }), both_open);
     let close = |up_to| Build::default().op(Op::lane(IN, LaneOp::Close { up_to }));
-    let store = survive(store, close(1).open(IN, 3), |found| assert_eq!(floors(found, IN), [(2, 9), (3, 0)]));
+    let store =
+        check_after_restarts(store, close(1).open(IN, 3), |found| assert_eq!(floors(found, IN), [(2, 9), (3, 0)]));
     let closed = RecoveredLane { id: IN, epoch: 3, label: LABEL, open: Vec::new() };
-    let store = survive(store, close(3), |found| assert_eq!(found.lanes[&IN], closed));
-    survive(store, Build::default().op(Op::lane(IN, LaneOp::Forget)), |found| assert!(found.lanes.is_empty()));
+    let store = check_after_restarts(store, close(3), |found| assert_eq!(found.lanes[&IN], closed));
+    check_after_restarts(store, Build::default().op(Op::lane(IN, LaneOp::Forget)), |found| {
+        assert!(found.lanes.is_empty())
+    });
 }
 
 /// After any crash, the floor covers exactly the messages that are stored.
@@ -91,7 +94,7 @@ pub fn an_origin_lasts_as_long_as_its_entry<S: StoreUnderTest>(make: Make<'_, S>
     let relocate = Op::Relocate { from, to, head: head(4), deliveries: 0, attempts: 0, overlay: Box::default() };
     let build = (0..6).fold(Build::default().open(IN, 1), Build::arrive);
     let build = build.acknowledge(A, 0).reinsert(0, b"again").op(relocate).op(Op::lane(IN, LaneOp::Forget));
-    survive(with_queues(make, 1), build, |found| {
+    check_after_restarts(with_queues(make, 1), build, |found| {
         assert_eq!(found.origins, [1, 4].map(|first| (A, Run { first, count: 2, value: 100 + first, tag: ROUTE })));
     });
 }
@@ -104,13 +107,13 @@ pub fn handovers_last_until_they_are_released<S: StoreUnderTest>(make: Make<'_, 
     let build =
         build.op(Op::DispatchMark { queue: A, first: 0, count: 256 }).leave(1, moving(0, 1)).leave(8, moving(1, 5));
     let build = build.op(Op::lane(OUT, LaneOp::Release { epoch: 1, numbers: 2..4 })).acknowledge(A, 12);
-    let store = survive(with_queues(make, 1), build.leave(0, in_doubt.clone()), |found| {
+    let store = check_after_restarts(with_queues(make, 1), build.leave(0, in_doubt.clone()), |found| {
         let handovers = vec![moving(0, 2), moving(4, 1), in_doubt.clone()];
         assert_eq!(found.lanes[&OUT].open, [RecoveredEpoch { epoch: 1, floor: 8, handovers }]);
         let deliveries: Vec<_> = found.entries.values().map(|entry| (entry.key.sequence, entry.deliveries)).collect();
         assert_eq!(deliveries, [(10, 0), (11, 0), (13, 1), (14, 0), (15, 1)]);
     });
-    survive(store, Build::default().op(Op::QueueDelete { id: A }), |found| {
+    check_after_restarts(store, Build::default().op(Op::QueueDelete { id: A }), |found| {
         assert_eq!(found.lanes[&OUT].open, [RecoveredEpoch { epoch: 1, floor: 8, handovers: Vec::new() }]);
     });
 }
@@ -131,7 +134,7 @@ pub fn a_message_comes_home_to_its_sequence_number<S: StoreUnderTest>(make: Make
     store.settle();
     let expected = [(0, b"old".to_vec()), (1, b"home".to_vec()), (3, b"old".to_vec())];
     assert_eq!(bodies(&mut store, 1, A, 4), expected);
-    let mut store = survive(store, Build::default().open(IN, 1), |found| {
+    let mut store = check_after_restarts(store, Build::default().open(IN, 1), |found| {
         assert_eq!((found.entry(A, 1).deliveries, found.entry(A, 2).content), (0, Content::Large { id, length: 5 }));
     });
     assert_eq!(bodies(&mut store, 1, A, 4), expected);
@@ -152,5 +155,5 @@ pub fn keyed_values_are_set_and_deleted<S: StoreUnderTest>(make: Make<'_, S>) {
         [meta(1, "a", Some("old")), meta(1, "b", Some("deleted")), meta(1, "b", None), meta(9, "never set", None)];
     let changes = replaced.iter().chain(kept.iter().rev());
     let build = changes.fold(Build::default(), |build, meta| build.op(Op::Meta(Box::new(meta.clone()))));
-    survive(with_queues(make, 1), build, |found| assert_eq!(found.meta, kept));
+    check_after_restarts(with_queues(make, 1), build, |found| assert_eq!(found.meta, kept));
 }

@@ -1,6 +1,6 @@
 //! Rules for producers that number their messages: what a store remembers, and for how long ([`crate::Remember`]).
 
-use super::remembered::{later, now_ms};
+use super::remembered::{crash_after, now_ms};
 use super::transactions::{
     Do, Part, add, ahead, figures, force, from, numbered, operator, part, told, txn, unnamed, xid,
 };
@@ -149,7 +149,7 @@ pub fn producers_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut all = alloc::vec![known(A, 1, 3, &[(4, 4)], t + keep), known(B, 3, 0, &[(4, 4)], t + keep),];
     for ms in [keep, keep - 1_000, 2_000] {
         let passed;
-        (store, passed) = later(store, ms);
+        (store, passed) = crash_after(store, ms);
         let now = now_ms(&mut store);
         all.retain(|p| p.used_ms + keep > now);
         assert_eq!(producers(&recover(&mut store, 1)), all);

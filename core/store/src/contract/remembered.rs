@@ -37,7 +37,7 @@ pub(super) fn now_ms<S: StoreUnderTest>(store: &mut S) -> u64 {
 }
 
 /// Advances time by `ms`, writes a record and crashes. The flag is false if the store's clock cannot be moved.
-pub(super) fn later<S: StoreUnderTest>(mut store: S, ms: u64) -> (S, bool) {
+pub(super) fn crash_after<S: StoreUnderTest>(mut store: S, ms: u64) -> (S, bool) {
     let before = now_ms(&mut store);
     let passed = store.pass(ms);
     Build::default().op(Op::Reserve { queue: A, up_to: 1 }).submit(&mut store, 0);
@@ -115,7 +115,7 @@ pub fn outcomes_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = store.crash(1, 1);
     for ms in [0, keep - 1_000, 2_000, keep] {
         let passed;
-        (store, passed) = later(store, ms);
+        (store, passed) = crash_after(store, ms);
         let now = now_ms(&mut store);
         all.retain(|(_, at_ms)| at_ms + keep > now);
         assert_eq!(completed(&recover(&mut store, 1)), all);
@@ -231,7 +231,7 @@ pub fn sessions_are_forgotten_in_time<S: StoreUnderTest>(make: Make<'_, S>) {
     ];
     for ms in [keep, keep - 1_000, 2_000] {
         let passed;
-        (store, passed) = later(store, ms);
+        (store, passed) = crash_after(store, ms);
         let now = now_ms(&mut store);
         all.retain(|s| s.used_ms + keep > now);
         assert_eq!(sessions(&recover(&mut store, 1)), all);

@@ -222,7 +222,7 @@ pub fn operations_ahead_of_nothing_are_dropped_at_a_start<S: StoreUnderTest>(mak
 
 /// Creates a store with an in-doubt branch in both queues, partly written ahead. Also returns the operations that
 /// recovery should report for each part.
-fn with_doubt<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 2]) {
+fn with_in_doubt_branch<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 2]) {
     let mut store = with_queues(make, 2);
     enqueued(&mut store, 2, A, &[0, 1, 2, 3]);
     enqueued(&mut store, 2, B, &[0, 1]);
@@ -241,7 +241,7 @@ fn with_doubt<S: StoreUnderTest>(make: Make<'_, S>) -> (S, [Vec<RecoveredWork>; 
 /// A prepared branch survives any number of crashes and restarts, with its operations in order. The messages that it
 /// adds are invisible. The entries that it removes are recovered but cannot be loaded.
 pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
-    let (mut store, [a, b]) = with_doubt(make);
+    let (mut store, [a, b]) = with_in_doubt_branch(make);
     for start in 0..5u64 {
         assert_eq!(bodies(&mut store, 2, A, 4), with_bodies(&[0, 2]), "start {start}");
         assert_eq!(bodies(&mut store, 2, A, 9), [], "start {start}");
@@ -263,7 +263,7 @@ pub fn a_prepared_branch_survives<S: StoreUnderTest>(make: Make<'_, S>) {
 
 /// The number of shards may change while a branch is in doubt. Each part is recovered by its queue's new owner.
 pub fn a_prepared_branch_follows_its_queues_to_other_shards<S: StoreUnderTest>(make: Make<'_, S>) {
-    let (mut store, [a, b]) = with_doubt(make);
+    let (mut store, [a, b]) = with_in_doubt_branch(make);
     for shards in [1, 3, 2] {
         store = store.restart(shards);
         let found = recover(&mut store, shards);
@@ -276,7 +276,7 @@ pub fn a_prepared_branch_follows_its_queues_to_other_shards<S: StoreUnderTest>(m
 /// acknowledged entries. Only the outcome is remembered.
 pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>) {
     for starts in 0..3u64 {
-        let (mut store, _) = with_doubt(make);
+        let (mut store, _) = with_in_doubt_branch(make);
         for n in 0..starts {
             churn(&mut store, 2, 100 + n * RESERVE);
             store = store.crash(2, n);
@@ -312,7 +312,7 @@ pub fn a_decision_commits_what_was_prepared<S: StoreUnderTest>(make: Make<'_, S>
 /// with the operation's delivery and attempt counts.
 pub fn what_was_removed_comes_back_under_its_number<S: StoreUnderTest>(make: Make<'_, S>) {
     for starts in 0..3u64 {
-        let (mut store, _) = with_doubt(make);
+        let (mut store, _) = with_in_doubt_branch(make);
         for n in 0..starts {
             store = store.crash(2, n);
             let found = recover(&mut store, 2);
@@ -431,7 +431,7 @@ pub fn branches_are_apart<S: StoreUnderTest>(make: Make<'_, S>) {
 /// records the operator. The other part is decided later.
 pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
     for commit in [true, false] {
-        let (mut store, [_, b]) = with_doubt(make);
+        let (mut store, [_, b]) = with_in_doubt_branch(make);
         Build::default().heuristic(&force(1, A)).submit(&mut store, 0);
         store.settle();
         for crash in 0..2 {
@@ -465,7 +465,7 @@ pub fn a_part_is_rolled_back_by_force<S: StoreUnderTest>(make: Make<'_, S>) {
 
 /// A branch whose parts are all rolled back by force stays in doubt, without parts.
 pub fn a_branch_without_parts_stays_in_doubt<S: StoreUnderTest>(make: Make<'_, S>) {
-    let (mut store, _) = with_doubt(make);
+    let (mut store, _) = with_in_doubt_branch(make);
     Build::default().heuristic(&force(1, A)).heuristic(&force(1, B)).submit(&mut store, 0);
     store.settle();
     let mut store = store.crash(2, 1);
@@ -479,7 +479,7 @@ pub fn a_branch_without_parts_stays_in_doubt<S: StoreUnderTest>(make: Make<'_, S
 /// they are forgotten. It is not listed among the remembered outcomes, which expire.
 pub fn a_heuristic_outcome_stays_until_it_is_forgotten<S: StoreUnderTest>(make: Make<'_, S>) {
     for outcome in [HeuristicOutcome::Committed, HeuristicOutcome::RolledBack] {
-        let (mut store, _) = with_doubt(make);
+        let (mut store, _) = with_in_doubt_branch(make);
         let commit = outcome == HeuristicOutcome::Committed;
         let drawn = if commit { vec![(A, from(70, 2)), (B, from(80, 1))] } else { vec![] };
         let heuristic = operator(1, outcome, &drawn);
@@ -707,7 +707,7 @@ pub fn large_files_of_a_branch_stay_until_its_end<S: StoreUnderTest>(make: Make<
 /// and its other parts stay in doubt.
 pub fn a_deleted_queue_takes_its_part_of_a_branch<S: StoreUnderTest>(make: Make<'_, S>) {
     for forced in [true, false] {
-        let (mut store, [_, b]) = with_doubt(make);
+        let (mut store, [_, b]) = with_in_doubt_branch(make);
         if forced {
             Build::default().heuristic(&force(1, A)).submit(&mut store, 0);
             store.settle();

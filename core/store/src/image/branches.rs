@@ -2,7 +2,7 @@
 //!
 //! This module must not know how long outcomes are remembered.
 
-use super::{Entry, Image, Stuff};
+use super::{Entry, Image, Payload};
 use crate::{
     Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare, Recovered, RecoveredBranch,
     RecoveredOp, RecoveredWork, Redelivery, Stored, TxOps, TxnOp, TxnPart,
@@ -17,7 +17,7 @@ use packhorse_model::{DuplicateId, EntryKey, Head, LargeId, ProducerId, QueueId,
 /// One operation of a transaction, with its content.
 #[derive(Clone, Debug)]
 enum Work {
-    Enqueue { index: u32, head: Head, content: Stuff },
+    Enqueue { index: u32, head: Head, content: Payload },
     Acknowledge { sequence: Sequence, deliveries: u32, attempts: u32, redelivery: Option<Arc<Redelivery>> },
     Number { producer: ProducerId, number: u64, floor: u64 },
     DuplicateId(DuplicateId),
@@ -80,7 +80,7 @@ impl Image {
 
     /// Discards all parts in a deleted queue. An in-doubt branch remains without that part. The broker rolls such a
     /// part back by force before it deletes the queue.
-    pub(super) fn parts_gone(&mut self, queue: QueueId) {
+    pub(super) fn drop_queue_parts(&mut self, queue: QueueId) {
         let ahead = self.branches.ahead.extract_if(.., |(_, id), _| *id == queue).map(|(_, ahead)| ahead.work);
         let parts = self.branches.branches.values_mut().filter_map(|branch| branch.parts.remove(&queue));
         let gone: Vec<Work> = ahead.chain(parts).flatten().collect();
@@ -97,7 +97,7 @@ impl Image {
     }
 
     /// Discards what a transaction wrote ahead in queues that its commit or prepare record does not list.
-    fn give_up(&mut self, txn: TxnId) {
+    fn drop_unlisted_parts(&mut self, txn: TxnId) {
         let left: Vec<QueueId> =
             self.branches.ahead.keys().filter(|(t, _)| *t == txn).map(|(_, queue)| *queue).collect();
         left.into_iter().for_each(|queue| self.tx_drop(txn, queue));
@@ -105,11 +105,11 @@ impl Image {
 
     pub(super) fn commit(&mut self, commit: &Commit, pieces: &[Bytes]) {
         for (queue, part) in &commit.parts {
-            if let Some(work) = self.whole(commit.txn, *queue, part, pieces) {
-                self.happen(*queue, work, part.numbers, commit.at_ms);
+            if let Some(work) = self.take_all_ops(commit.txn, *queue, part, pieces) {
+                self.commit_part(*queue, work, part.numbers, commit.at_ms);
             }
         }
-        self.give_up(commit.txn);
+        self.drop_unlisted_parts(commit.txn);
         if let Some(xid) = &commit.xid {
             self.remembered.complete(xid, true, commit.at_ms);
         }
@@ -124,7 +124,7 @@ impl Image {
         let mut parts = BTreeMap::new();
         let mut volatile = 0;
         for (queue, part, figures) in &prepare.parts {
-            let Some(work) = self.whole(prepare.txn, *queue, part, pieces) else { continue };
+            let Some(work) = self.take_all_ops(prepare.txn, *queue, part, pieces) else { continue };
             let all = figures.adds + figures.removes;
             volatile += all.checked_sub(messages(&work)).expect("a part's figures count all of its operations");
             for work in &work {
@@ -138,7 +138,7 @@ impl Image {
             }
             parts.insert(*queue, work);
         }
-        self.give_up(prepare.txn);
+        self.drop_unlisted_parts(prepare.txn);
         let Prepare { txn, client, wall_ms, at_ms, .. } = prepare.clone();
         let branch = Branch { txn, client, wall_ms, at_ms, parts, lost: Vec::new(), volatile, decided: None };
         let before = self.branches.branches.insert(prepare.xid.clone(), branch);
@@ -175,7 +175,7 @@ impl Image {
 
     /// Returns all operations of a part: those written ahead, then those in the record. Returns `None` if the queue
     /// does not exist.
-    fn whole(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Option<Vec<Work>> {
+    fn take_all_ops(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Option<Vec<Work>> {
         if !self.queues.contains_key(&queue) {
             let work = self.work(&part.ops, pieces).0;
             self.drop_work(&work);
@@ -196,7 +196,7 @@ impl Image {
                 if let Stored::Body(body) = content {
                     bytes += u64::from(body.length);
                 }
-                Work::Enqueue { index, head, content: self.stuff(content, pieces) }
+                Work::Enqueue { index, head, content: self.payload(content, pieces) }
             }
             TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery } => {
                 Work::Acknowledge { sequence, deliveries, attempts, redelivery }
@@ -212,7 +212,7 @@ impl Image {
         for (queue, work) in parts {
             if commit {
                 let numbers = numbers.iter().find(|(q, _)| *q == queue).map(|(_, numbers)| *numbers);
-                self.happen(queue, work, numbers, at_ms);
+                self.commit_part(queue, work, numbers, at_ms);
             } else {
                 self.undo(queue, work);
             }
@@ -221,7 +221,7 @@ impl Image {
 
     /// Commits a part: enqueues the added messages, removes or returns the settled entries, and records producer
     /// numbers and duplicate ids.
-    fn happen(&mut self, queue: QueueId, work: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
+    fn commit_part(&mut self, queue: QueueId, work: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
         for work in work {
             match work {
                 Work::Enqueue { index, head, content } => {
@@ -337,7 +337,7 @@ impl Branches {
     pub(super) fn files(&self) -> impl Iterator<Item = LargeId> {
         let work = self.branches.values().flat_map(|b| b.parts.values().flatten());
         work.filter_map(|work| match work {
-            Work::Enqueue { content: Stuff::Large { id, .. }, .. } => Some(*id),
+            Work::Enqueue { content: Payload::Large { id, .. }, .. } => Some(*id),
             Work::Enqueue { .. } | Work::Acknowledge { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
         })
     }

@@ -33,7 +33,7 @@ impl Ids {
         }
     }
 
-    pub(super) fn queue_gone(&mut self, queue: QueueId) {
+    pub(super) fn on_queue_deleted(&mut self, queue: QueueId) {
         self.known.retain(|(id, _), _| *id != queue);
         self.by_age.retain(|(_, (id, _))| *id != queue);
     }

@@ -44,10 +44,10 @@ impl Producers {
         self.by_use.insert((producer.used_ms, key));
         producer.floor = producer.floor.max(floor);
         producer.stored.extend(stored);
-        producer.tidy();
+        producer.drop_below_floor();
         while producer.runs().len() > self.bounds.gaps_max as usize + 1 {
             producer.floor = producer.runs()[0].1.saturating_add(1);
-            producer.tidy();
+            producer.drop_below_floor();
         }
         while self.known.len() > self.bounds.producers_max as usize {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
@@ -55,7 +55,7 @@ impl Producers {
         }
     }
 
-    pub(super) fn queue_gone(&mut self, queue: QueueId) {
+    pub(super) fn on_queue_deleted(&mut self, queue: QueueId) {
         self.known.retain(|(id, _), _| *id != queue);
         self.by_use.retain(|(_, (id, _))| *id != queue);
     }
@@ -80,7 +80,7 @@ impl Producers {
 }
 
 impl Producer {
-    fn tidy(&mut self) {
+    fn drop_below_floor(&mut self) {
         self.stored = self.stored.split_off(&self.floor);
     }
 

@@ -8,7 +8,7 @@ use super::super::producers::producer;
 use super::super::remembered::session;
 use super::super::transactions::{Do, Part, ahead, figures, messages, unnamed, xid};
 use super::super::{Build, Found, dead_letter, overlay};
-use super::{Dice, QUEUES, State};
+use super::{QUEUES, Random, State};
 use crate::{Ahead, Commit, Figures, Heuristic, HeuristicOutcome, Numbers, Op, RecoveredWork, Redelivery};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -19,7 +19,7 @@ use packhorse_model::{BrokerId, EntryKey, QueueId, Sequence, ShardId, Token, Txn
 
 /// A transaction's part in a queue.
 #[derive(Clone, Debug, Default)]
-struct Share {
+struct QueuePart {
     ahead: Ahead,
     figures: Figures,
     /// The number of indexes used. `stored` lists those of persistent messages.
@@ -33,7 +33,7 @@ struct Share {
 #[derive(Debug)]
 struct Open {
     txn: TxnId,
-    shares: BTreeMap<QueueId, Share>,
+    shares: BTreeMap<QueueId, QueuePart>,
     /// Shards whose writes ahead may not be durable yet.
     unsettled: BTreeSet<usize>,
 }
@@ -45,9 +45,9 @@ pub(super) struct Transactor {
     drawn: u64,
     now_ms: u64,
     open: Vec<Open>,
-    doubt: Vec<(Xid, BTreeMap<QueueId, Share>, bool)>,
+    in_doubt: Vec<(Xid, BTreeMap<QueueId, QueuePart>, bool)>,
     /// Xids of branches that are completed or heuristically decided.
-    over: Vec<Xid>,
+    ended_xids: Vec<Xid>,
     /// Xids that were forgotten and can be reused.
     free: Vec<Xid>,
     /// Rolled-back parts whose writes ahead the queue's shard has not dropped yet.
@@ -72,7 +72,7 @@ impl State {
         &mut self.alive[shard][at]
     }
 
-    fn draw(&mut self, queue: QueueId, count: u32) -> Sequence {
+    fn assign_sequences(&mut self, queue: QueueId, count: u32) -> Sequence {
         let shard = shard_of(queue);
         let at = QUEUES[shard].iter().position(|id| *id == queue).expect("it is one of these");
         self.next[shard][at] += u64::from(count);
@@ -102,8 +102,8 @@ impl State {
 
 /// Returns a random commit outcome for a returned entry: unchanged, with a new overlay, or leaving for the dead-letter
 /// queue.
-fn redelivery(dice: &mut Dice, deliveries: u32) -> Arc<Redelivery> {
-    let overlay = match dice.below(3) {
+fn redelivery(random: &mut Random, deliveries: u32) -> Arc<Redelivery> {
+    let overlay = match random.below(3) {
         0 => None,
         1 => Some(overlay("returned")),
         _ => {
@@ -116,22 +116,22 @@ fn redelivery(dice: &mut Dice, deliveries: u32) -> Arc<Redelivery> {
 }
 
 /// Generates random operations in one queue, for a record that `shard` writes.
-fn stage(dice: &mut Dice, state: &mut State, shard: usize, queue: QueueId, share: &mut Share) -> Vec<Do> {
+fn stage(random: &mut Random, state: &mut State, shard: usize, queue: QueueId, share: &mut QueuePart) -> Vec<Do> {
     let mut work = Vec::new();
-    for _ in 0..dice.below(4) {
-        if dice.below(2) == 0 {
-            let body = vec![dice.below(256) as u8; [0, 10, 900][dice.below(3) as usize]];
-            let add = Do::Add(share.adds, [0, 4, 9][dice.below(3) as usize], body);
+    for _ in 0..random.below(4) {
+        if random.below(2) == 0 {
+            let body = vec![random.below(256) as u8; [0, 10, 900][random.below(3) as usize]];
+            let add = Do::Add(share.adds, [0, 4, 9][random.below(3) as usize], body);
             share.adds += 1;
-            if dice.below(6) == 0 {
+            if random.below(6) == 0 {
                 share.figures.adds += 1;
             } else {
                 share.stored.push(share.adds - 1);
                 work.push(add);
-                if dice.below(3) == 0 {
-                    work.push(Do::Number(producer(dice.below(3)), dice.below(24), dice.below(8)));
-                } else if dice.below(3) == 0 {
-                    work.push(Do::Id(duplicate(dice.below(40))));
+                if random.below(3) == 0 {
+                    work.push(Do::Number(producer(random.below(3)), random.below(24), random.below(8)));
+                } else if random.below(3) == 0 {
+                    work.push(Do::Id(duplicate(random.below(40))));
                 }
             }
         } else {
@@ -141,13 +141,13 @@ fn stage(dice: &mut Dice, state: &mut State, shard: usize, queue: QueueId, share
             let may = |sequence: &Sequence| own || !fresh.contains(&EntryKey { queue, sequence: *sequence });
             let candidates: Vec<usize> = (0..alive.len()).filter(|at| may(&alive[*at])).collect();
             if !candidates.is_empty() {
-                let sequence = alive.remove(candidates[dice.below(candidates.len() as u64) as usize]);
-                let deliveries = 1 + dice.below(5) as u32;
-                let returns = dice.below(3) == 0;
+                let sequence = alive.remove(candidates[random.below(candidates.len() as u64) as usize]);
+                let deliveries = 1 + random.below(5) as u32;
+                let returns = random.below(3) == 0;
                 share.removes.push((sequence, returns));
                 work.push(match returns {
                     false => Do::Remove(sequence, deliveries, deliveries / 2),
-                    true => Do::Return(sequence, deliveries, deliveries / 2, redelivery(dice, deliveries)),
+                    true => Do::Return(sequence, deliveries, deliveries / 2, redelivery(random, deliveries)),
                 });
             }
         }
@@ -165,10 +165,10 @@ impl Transactor {
             Transactor { run, drawn: before.drawn, now_ms: now_ms.max(before.now_ms), ..Transactor::default() };
         for (xid, branch) in &found.branches {
             if branch.decided.is_some() {
-                this.over.push(xid.clone());
+                this.ended_xids.push(xid.clone());
                 continue;
             }
-            let mut shares: BTreeMap<QueueId, Share> = BTreeMap::new();
+            let mut shares: BTreeMap<QueueId, QueuePart> = BTreeMap::new();
             for (queue, _) in &branch.parts {
                 let share = shares.entry(*queue).or_default();
                 for work in &found.parts[&(branch.txn, *queue)] {
@@ -184,9 +184,9 @@ impl Transactor {
                     }
                 }
             }
-            this.doubt.push((xid.clone(), shares, !branch.lost.is_empty()));
+            this.in_doubt.push((xid.clone(), shares, !branch.lost.is_empty()));
         }
-        this.over.extend(found.completed.iter().map(|(xid, ..)| xid.clone()));
+        this.ended_xids.extend(found.completed.iter().map(|(xid, ..)| xid.clone()));
         this
     }
 
@@ -199,34 +199,34 @@ impl Transactor {
         self.free.pop().unwrap_or_else(|| xid(self.number()))
     }
 
-    fn now(&mut self, dice: &mut Dice) -> u64 {
-        self.now_ms += if dice.below(20) == 0 { 200_000 } else { dice.below(3) };
+    fn now(&mut self, random: &mut Random) -> u64 {
+        self.now_ms += if random.below(20) == 0 { 200_000 } else { random.below(3) };
         self.now_ms
     }
 }
 
 /// Adds a random transaction step to a batch of `shard`. Only shard 0 handles branches.
-pub(super) fn transact(dice: &mut Dice, state: &mut State, shard: usize, mut build: Build) -> Build {
-    if dice.below(3) > 0 {
+pub(super) fn transact(random: &mut Random, state: &mut State, shard: usize, mut build: Build) -> Build {
+    if random.below(3) > 0 {
         let own = state.transactor.dropping.extract_if(.., |(_, queue)| shard_of(*queue) == shard);
         build = own.fold(build, |build, (txn, queue)| build.drop_ahead(txn, queue));
     }
-    match dice.below(if shard == 0 { 9 } else { 5 }) {
-        0 => write_ahead(dice, state, shard, build),
-        1..=3 => write_record(dice, state, shard, build),
-        4 => roll_back(dice, state, shard, build),
-        5 | 6 => decide(dice, state, build),
-        7 => operate(dice, state, build),
-        _ => forget(dice, state, build),
+    match random.below(if shard == 0 { 9 } else { 5 }) {
+        0 => write_ahead(random, state, shard, build),
+        1..=3 => write_record(random, state, shard, build),
+        4 => roll_back(random, state, shard, build),
+        5 | 6 => decide(random, state, build),
+        7 => operate(random, state, build),
+        _ => forget(random, state, build),
     }
 }
 
 /// Takes an open transaction that `shard` may write a record for, or begins a new one.
-fn take_open(dice: &mut Dice, state: &mut State, shard: usize) -> Open {
+fn take_open(random: &mut Random, state: &mut State, shard: usize) -> Open {
     let open = &mut state.transactor.open;
     let may: Vec<usize> = (0..open.len()).filter(|at| open[*at].unsettled.iter().all(|s| *s == shard)).collect();
     match may.len() as u64 {
-        n if n > 0 && dice.below(4) > 0 => open.remove(may[dice.below(n) as usize]),
+        n if n > 0 && random.below(4) > 0 => open.remove(may[random.below(n) as usize]),
         _ => {
             let number = state.transactor.number();
             let txn = TxnId { run: state.transactor.run, number, home: ShardId(shard as u16) };
@@ -235,12 +235,12 @@ fn take_open(dice: &mut Dice, state: &mut State, shard: usize) -> Open {
     }
 }
 
-fn write_ahead(dice: &mut Dice, state: &mut State, shard: usize, mut build: Build) -> Build {
-    let mut open = take_open(dice, state, shard);
-    for _ in 0..=dice.below(2) {
-        let queue = QUEUES[shard][dice.below(2) as usize];
+fn write_ahead(random: &mut Random, state: &mut State, shard: usize, mut build: Build) -> Build {
+    let mut open = take_open(random, state, shard);
+    for _ in 0..=random.below(2) {
+        let queue = QUEUES[shard][random.below(2) as usize];
         let share = open.shares.entry(queue).or_default();
-        let work = stage(dice, state, shard, queue, share);
+        let work = stage(random, state, shard, queue, share);
         build = build.ahead(open.txn, queue, share.ahead.records, &work);
         share.ahead.records += 1;
         share.ahead.ops += messages(&work);
@@ -252,43 +252,43 @@ fn write_ahead(dice: &mut Dice, state: &mut State, shard: usize, mut build: Buil
 }
 
 /// Writes a commit or, on shard 0, possibly a prepare.
-fn write_record(dice: &mut Dice, state: &mut State, shard: usize, build: Build) -> Build {
-    let Open { txn, mut shares, .. } = take_open(dice, state, shard);
+fn write_record(random: &mut Random, state: &mut State, shard: usize, build: Build) -> Build {
+    let Open { txn, mut shares, .. } = take_open(random, state, shard);
     let mut parts: BTreeMap<QueueId, Vec<Do>> = shares.keys().map(|queue| (*queue, Vec::new())).collect();
     for queue in QUEUES.iter().flat_map(|ids| &ids[..2]) {
-        if dice.below(2) == 0 {
+        if random.below(2) == 0 {
             let share = shares.entry(*queue).or_default();
-            parts.insert(*queue, stage(dice, state, shard, *queue, share));
+            parts.insert(*queue, stage(random, state, shard, *queue, share));
         }
     }
-    let prepares = shard == 0 && dice.below(2) == 0;
-    let numbers = if prepares { BTreeMap::new() } else { draw(state, &shares) };
+    let prepares = shard == 0 && random.below(2) == 0;
+    let numbers = if prepares { BTreeMap::new() } else { assign_sequences(state, &shares) };
     let parts: Vec<(QueueId, Part)> = parts
         .into_iter()
         .map(|(queue, work)| {
-            let Share { ahead, figures, .. } = shares[&queue];
+            let QueuePart { ahead, figures, .. } = shares[&queue];
             (queue, Part { ahead, work, numbers: numbers.get(&queue).copied(), figures })
         })
         .collect();
-    let at_ms = state.transactor.now(dice);
+    let at_ms = state.transactor.now(random);
     if prepares {
         let xid = state.transactor.name();
-        state.transactor.doubt.push((xid.clone(), shares, false));
+        state.transactor.in_doubt.push((xid.clone(), shares, false));
         return build.prepare(txn, xid, &parts, at_ms);
     }
-    happen(state, shard, &shares, &numbers);
+    commit_parts(state, shard, &shares, &numbers);
     let mut commit = unnamed(at_ms);
-    match dice.below(3) {
+    match random.below(3) {
         0 if shard == 0 => {
             let xid = state.transactor.name();
-            state.transactor.over.push(xid.clone());
+            state.transactor.ended_xids.push(xid.clone());
             commit.xid = Some(xid);
         }
         1 if shard == 0 => {
             // Mix a few sessions that have many commits with many sessions that have few.
-            let many = dice.below(2) == 0;
-            let session = session(dice.below(if many { 60 } else { 2 }));
-            let counter = (state.transactor.drawn + 3).saturating_sub(dice.below(9));
+            let many = random.below(2) == 0;
+            let session = session(random.below(if many { 60 } else { 2 }));
+            let counter = (state.transactor.drawn + 3).saturating_sub(random.below(9));
             commit.token = Some(Token { broker: BrokerId([3; 16]), session, counter });
         }
         _ => {}
@@ -297,12 +297,19 @@ fn write_record(dice: &mut Dice, state: &mut State, shard: usize, build: Build) 
 }
 
 /// Assigns sequence numbers to the added messages.
-fn draw(state: &mut State, shares: &BTreeMap<QueueId, Share>) -> BTreeMap<QueueId, Numbers> {
+fn assign_sequences(state: &mut State, shares: &BTreeMap<QueueId, QueuePart>) -> BTreeMap<QueueId, Numbers> {
     let with_adds = shares.iter().filter(|(_, share)| share.adds > 0);
-    with_adds.map(|(queue, s)| (*queue, Numbers { first: state.draw(*queue, s.adds), count: s.adds })).collect()
+    with_adds
+        .map(|(queue, s)| (*queue, Numbers { first: state.assign_sequences(*queue, s.adds), count: s.adds }))
+        .collect()
 }
 
-fn happen(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, Share>, numbers: &BTreeMap<QueueId, Numbers>) {
+fn commit_parts(
+    state: &mut State,
+    shard: usize,
+    shares: &BTreeMap<QueueId, QueuePart>,
+    numbers: &BTreeMap<QueueId, Numbers>,
+) {
     for (queue, share) in shares {
         for index in &share.stored {
             state.place(shard, *queue, numbers[queue].first + u64::from(*index));
@@ -313,7 +320,7 @@ fn happen(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, Share>, nu
     }
 }
 
-fn undo(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, Share>) {
+fn undo(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, QueuePart>) {
     for (queue, share) in shares {
         for (sequence, _) in &share.removes {
             state.place(shard, *queue, *sequence);
@@ -323,12 +330,12 @@ fn undo(state: &mut State, shard: usize, shares: &BTreeMap<QueueId, Share>) {
 
 /// Rolls back an open transaction. Each shard drops the writes ahead in its own queues, now or later. The transaction
 /// may then start over.
-fn roll_back(dice: &mut Dice, state: &mut State, shard: usize, mut build: Build) -> Build {
+fn roll_back(random: &mut Random, state: &mut State, shard: usize, mut build: Build) -> Build {
     let count = state.transactor.open.len() as u64;
     if count == 0 {
         return build;
     }
-    let mut open = state.transactor.open.remove(dice.below(count) as usize);
+    let mut open = state.transactor.open.remove(random.below(count) as usize);
     let mut later = false;
     for (queue, share) in core::mem::take(&mut open.shares) {
         state.slot(queue).extend(share.removes.iter().map(|(sequence, _)| sequence));
@@ -339,53 +346,53 @@ fn roll_back(dice: &mut Dice, state: &mut State, shard: usize, mut build: Build)
             state.transactor.dropping.push((open.txn, queue));
         }
     }
-    if !later && dice.below(2) == 0 {
+    if !later && random.below(2) == 0 {
         open.unsettled.insert(shard);
         state.transactor.open.push(open);
     }
     build
 }
 
-fn decide(dice: &mut Dice, state: &mut State, build: Build) -> Build {
-    let may: Vec<usize> = (0..state.transactor.doubt.len()).filter(|at| !state.transactor.doubt[*at].2).collect();
+fn decide(random: &mut Random, state: &mut State, build: Build) -> Build {
+    let may: Vec<usize> = (0..state.transactor.in_doubt.len()).filter(|at| !state.transactor.in_doubt[*at].2).collect();
     if may.is_empty() {
         return build;
     }
-    let (xid, shares, _) = state.transactor.doubt.remove(may[dice.below(may.len() as u64) as usize]);
-    let at_ms = state.transactor.now(dice);
-    let commit = dice.below(2) == 0;
+    let (xid, shares, _) = state.transactor.in_doubt.remove(may[random.below(may.len() as u64) as usize]);
+    let at_ms = state.transactor.now(random);
+    let commit = random.below(2) == 0;
     let numbers = end(state, &shares, commit);
-    state.transactor.over.push(xid.clone());
+    state.transactor.ended_xids.push(xid.clone());
     build.decide(xid, commit, &numbers, at_ms)
 }
 
 /// Commits or rolls back all parts of a branch, as a record of shard 0 does.
-fn end(state: &mut State, shares: &BTreeMap<QueueId, Share>, commit: bool) -> Vec<(QueueId, Numbers)> {
+fn end(state: &mut State, shares: &BTreeMap<QueueId, QueuePart>, commit: bool) -> Vec<(QueueId, Numbers)> {
     if !commit {
         undo(state, 0, shares);
         return Vec::new();
     }
-    let numbers = draw(state, shares);
-    happen(state, 0, shares, &numbers);
+    let numbers = assign_sequences(state, shares);
+    commit_parts(state, 0, shares, &numbers);
     numbers.into_iter().collect()
 }
 
 /// Generates an operator's decision for one part or for a whole branch.
-fn operate(dice: &mut Dice, state: &mut State, build: Build) -> Build {
-    let count = state.transactor.doubt.len() as u64;
+fn operate(random: &mut Random, state: &mut State, build: Build) -> Build {
+    let count = state.transactor.in_doubt.len() as u64;
     if count == 0 {
         return build;
     }
-    let at = dice.below(count) as usize;
-    let at_ms = state.transactor.now(dice);
+    let at = random.below(count) as usize;
+    let at_ms = state.transactor.now(random);
     let (who, reason, wall_ms) = (String::from("op"), String::new(), at_ms as i64);
-    let (xid, mut shares, lost) = state.transactor.doubt.remove(at);
+    let (xid, mut shares, lost) = state.transactor.in_doubt.remove(at);
     let queues: Vec<QueueId> = shares.keys().copied().collect();
-    if !queues.is_empty() && dice.below(2) == 0 {
-        let queue = queues[dice.below(queues.len() as u64) as usize];
+    if !queues.is_empty() && random.below(2) == 0 {
+        let queue = queues[random.below(queues.len() as u64) as usize];
         let gone = shares.remove(&queue).unwrap_or_default();
         undo(state, 0, &BTreeMap::from([(queue, gone)]));
-        state.transactor.doubt.push((xid.clone(), shares, true));
+        state.transactor.in_doubt.push((xid.clone(), shares, true));
         let outcome = HeuristicOutcome::PartRolledBack(queue);
         return build.heuristic(&Heuristic {
             xid,
@@ -398,23 +405,23 @@ fn operate(dice: &mut Dice, state: &mut State, build: Build) -> Build {
             at_ms,
         });
     }
-    let commit = dice.below(2) == 0;
+    let commit = random.below(2) == 0;
     let numbers = end(state, &shares, commit);
     let outcome = match (lost, commit) {
         (true, _) => HeuristicOutcome::Mixed,
         (false, true) => HeuristicOutcome::Committed,
         (false, false) => HeuristicOutcome::RolledBack,
     };
-    state.transactor.over.push(xid.clone());
+    state.transactor.ended_xids.push(xid.clone());
     build.heuristic(&Heuristic { xid, outcome, commit, numbers, who, reason, wall_ms, at_ms })
 }
 
-fn forget(dice: &mut Dice, state: &mut State, build: Build) -> Build {
-    let count = state.transactor.over.len() as u64;
+fn forget(random: &mut Random, state: &mut State, build: Build) -> Build {
+    let count = state.transactor.ended_xids.len() as u64;
     if count == 0 {
         return build;
     }
-    let xid = state.transactor.over.remove(dice.below(count) as usize);
+    let xid = state.transactor.ended_xids.remove(random.below(count) as usize);
     state.transactor.free.push(xid.clone());
     build.op(Op::Forget { xid })
 }

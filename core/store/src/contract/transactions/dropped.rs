@@ -54,14 +54,14 @@ pub fn what_went_ahead_is_dropped_in_one_queue<S: StoreUnderTest>(make: Make<'_,
         let found = recover(&mut store, 2);
         assert_eq!(
             (numbers(&found, A), found.sequences(B)),
-            (vec![0, 2, 20].into_iter().map(at_first).collect(), vec![1, 300])
+            (vec![0, 2, 20].into_iter().map(undelivered).collect(), vec![1, 300])
         );
         assert_eq!((found.parts.len(), &found.parts[&(txn(2), A)]), (1, &told(&other)));
     }
 }
 
 /// Returns the expected state of an entry that was never delivered.
-fn at_first(sequence: u64) -> (u64, u32, u32, bool) {
+fn undelivered(sequence: u64) -> (u64, u32, u32, bool) {
     (sequence, 0, 0, false)
 }
 
