@@ -261,7 +261,7 @@ impl Report {
         }
     }
 
-    pub(crate) fn looked_at(&mut self, invariant: Invariant, more: u64) {
+    pub(crate) fn count_checked(&mut self, invariant: Invariant, more: u64) {
         self.judged[invariant.index()] += more;
     }
 

@@ -103,12 +103,12 @@ impl Fields {
 
     /// Returns the event's time, from the field `at`.
     pub(crate) fn at_ns(&self, line: &[u8]) -> Result<u64, String> {
-        Taker::new(self, line).number("at")
+        FieldReader::new(self, line).number("at")
     }
 
     /// Builds a header from the fields.
     pub(crate) fn header(&self, line: &[u8]) -> Result<Header, String> {
-        let mut take = Taker::new(self, line);
+        let mut take = FieldReader::new(self, line);
         let version = take
             .optional_number("packhorse_history")?
             .ok_or("not a history: its first line has no field `packhorse_history`")?;
@@ -135,7 +135,7 @@ impl Fields {
 
     /// Builds an event from the fields.
     pub(crate) fn event<'l>(&self, line: &'l [u8]) -> Result<Event<'l>, String> {
-        let mut take = Taker::new(self, line);
+        let mut take = FieldReader::new(self, line);
         take.number("at")?;
         let kind = take.text("event")?;
         let event = event(kind, &mut take)?;
@@ -144,7 +144,7 @@ impl Fields {
     }
 }
 
-fn event<'l>(kind: &str, take: &mut Taker<'_, 'l>) -> Result<Event<'l>, String> {
+fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, String> {
     Ok(match kind {
         "send" => Event::Send {
             message: take.message()?,
@@ -289,16 +289,16 @@ fn event<'l>(kind: &str, take: &mut Taker<'_, 'l>) -> Result<Event<'l>, String> 
 }
 
 /// Looks up fields by name. Writers use a fixed order, so each search starts after the previous match.
-struct Taker<'f, 'l> {
+struct FieldReader<'f, 'l> {
     fields: &'f [Field],
     line: &'l [u8],
     next: usize,
     taken: u32,
 }
 
-impl<'f, 'l> Taker<'f, 'l> {
-    fn new(fields: &'f Fields, line: &'l [u8]) -> Taker<'f, 'l> {
-        Taker { fields: &fields.fields[..fields.count], line, next: 0, taken: 0 }
+impl<'f, 'l> FieldReader<'f, 'l> {
+    fn new(fields: &'f Fields, line: &'l [u8]) -> FieldReader<'f, 'l> {
+        FieldReader { fields: &fields.fields[..fields.count], line, next: 0, taken: 0 }
     }
 
     fn optional(&mut self, key: &str) -> Value {

@@ -5,7 +5,7 @@
 
 use super::judge::{Case, evidence};
 use super::messages::{Answer, End, NONE, Receipt};
-use super::operators::{Operation, What};
+use super::operators::{Operation, OperationKind};
 use super::queues::{Queues, Reading};
 use super::record::Record;
 use super::transactions::Transaction;
@@ -34,7 +34,7 @@ pub(super) enum Certainty {
 
 /// The ranges that the history allows for one reading of a queue's counters.
 #[derive(Clone, Copy, Debug)]
-struct Sheet {
+struct Expected {
     reading: Reading,
     depth: Bounds,
     enqueued: Bounds,
@@ -43,28 +43,28 @@ struct Sheet {
 }
 
 /// Maximum number of quiet readings checked per queue. If there are more, the latest ones are checked.
-pub(super) const SHEETS_MOST: usize = 64;
+pub(super) const READINGS_MAX: usize = 64;
 
 /// The allowed counter ranges for each quiet reading, by queue.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    sheets: Vec<Vec<Sheet>>,
+    expectations: Vec<Vec<Expected>>,
 }
 
 impl Ledger {
     pub(super) fn new(queues: &Queues) -> Ledger {
-        let sheets = queues.all.iter().map(|queue| {
+        let expectations = queues.all.iter().map(|queue| {
             let quiet = queue.readings.iter().filter(|reading| reading.counters.quiet);
-            quiet.skip(queue.quiet.len().saturating_sub(SHEETS_MOST)).map(|&reading| Sheet::new(reading)).collect()
+            quiet.skip(queue.quiet.len().saturating_sub(READINGS_MAX)).map(|&reading| Expected::new(reading)).collect()
         });
-        Ledger { sheets: sheets.collect() }
+        Ledger { expectations: expectations.collect() }
     }
 
     /// Adds one message to the ranges of every reading that it may affect.
     pub(super) fn add(&mut self, record: &Record, case: &Case<'_>) {
         for reached in case.reach {
-            for sheet in &mut self.sheets[reached.queue as usize] {
-                let known = Known { record, case, at: sheet.reading.at };
+            for expected in &mut self.expectations[reached.queue as usize] {
+                let known = Known { record, case, at: expected.reading.at };
                 // A move reports only how many messages it moved, so this message may be in any queue that it can have
                 // reached.
                 let moved = case.reach.iter().any(|other| other.queue != case.sent.queue && other.at <= known.at);
@@ -77,21 +77,21 @@ impl Ledger {
                     Certainty::Yes if known.may_be_removed() => Certainty::Maybe,
                     present => present,
                 };
-                sheet.depth.add(here(present));
-                sheet.enqueued.add(if reached.queue == case.sent.queue {
+                expected.depth.add(here(present));
+                expected.enqueued.add(if reached.queue == case.sent.queue {
                     known.stored()
                 } else {
                     here(known.stored())
                 });
-                sheet.acknowledged.add(here(known.acknowledged()));
-                sheet.dead_lettered.add(here(known.dead_lettered()));
+                expected.acknowledged.add(here(known.acknowledged()));
+                expected.dead_lettered.add(here(known.dead_lettered()));
             }
         }
     }
 
     /// Compares every reading with its allowed ranges.
     pub(super) fn judge(&self, record: &Record, report: &mut Report) {
-        for (number, (queue, sheets)) in record.queues.all.iter().zip(&self.sheets).enumerate() {
+        for (number, (queue, expectations)) in record.queues.all.iter().zip(&self.expectations).enumerate() {
             for reading in &queue.readings {
                 let counters = &reading.counters;
                 let named = [
@@ -108,26 +108,26 @@ impl Ledger {
                     }
                 }
             }
-            for sheet in sheets {
+            for expected in expectations {
                 // Purges report how many messages they removed, so subtract that from the depth.
-                let at = sheet.reading.at;
+                let at = expected.reading.at;
                 let since = queue.drained_before(at).unwrap_or(0);
-                let mut sheet = *sheet;
+                let mut expected = *expected;
                 let purged = i64::try_from(record.operations.purged(number as u32, since, at)).unwrap_or(i64::MAX);
-                sheet.depth.least = sheet.depth.least.saturating_sub(purged).max(0);
-                sheet.depth.most = sheet.depth.most.saturating_sub(purged);
+                expected.depth.least = expected.depth.least.saturating_sub(purged).max(0);
+                expected.depth.most = expected.depth.most.saturating_sub(purged);
                 // A queue that was deleted and recreated restarts its totals.
-                sheet.reading.after_end |= record.operations.may_be_new(number as u32, at);
-                sheet.judge(record, &queue.name, report);
+                expected.reading.after_end |= record.operations.may_be_new(number as u32, at);
+                expected.judge(record, &queue.name, report);
             }
         }
     }
 }
 
-impl Sheet {
-    fn new(reading: Reading) -> Sheet {
+impl Expected {
+    fn new(reading: Reading) -> Expected {
         let none = Bounds::default();
-        Sheet { reading, depth: none, enqueued: none, acknowledged: none, dead_lettered: none }
+        Expected { reading, depth: none, enqueued: none, acknowledged: none, dead_lettered: none }
     }
 
     fn judge(&self, record: &Record, queue: &str, report: &mut Report) {
@@ -187,7 +187,7 @@ impl Known<'_> {
         }
         let confirmed = sent.answer == Answer::Confirmed;
         // Nothing was in flight, so a message that was observed later must already have been stored.
-        let seen = !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.astray;
+        let seen = !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted;
         if confirmed || seen { Certainty::Yes } else { Certainty::Maybe }
     }
 
@@ -200,7 +200,7 @@ impl Known<'_> {
         let told = sent.answer == Answer::Confirmed && sent.answer_at <= self.at;
         // A local transaction whose commit was requested is decided once nothing is in flight.
         let seen = match transaction.xid {
-            None => !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.astray,
+            None => !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted,
             Some(_) => self.seen_before().next().is_some(),
         };
         if told || seen { Certainty::Yes } else { Certainty::Maybe }
@@ -267,7 +267,7 @@ impl Known<'_> {
 
     /// Returns the time by which the send was certainly no longer in flight: it was answered, its connection or process
     /// was gone, or a quiet reading followed.
-    fn rested(&self) -> Option<u64> {
+    fn in_flight_until(&self) -> Option<u64> {
         let sent = self.case.sent;
         let transaction = self.record.transactions.get(sent.tx);
         let answered = sent.answer_place.is_some().then_some(sent.answer_at);
@@ -287,7 +287,7 @@ impl Known<'_> {
             return Certainty::No;
         }
         // The message is absent if its queue was seen empty after the send had completed.
-        let rested = self.rested();
+        let rested = self.in_flight_until();
         let queue = self.record.queues.get(sent.queue);
         let seen_empty = queue.drained_before(self.at).is_some_and(|drained| rested.is_some_and(|at| at <= drained));
         if seen_empty && sent.damaged_at.is_none() {
@@ -304,7 +304,7 @@ impl Known<'_> {
         let doubtful = stored == Certainty::Maybe
             || sent.ttl
             || sent.damaged_at.is_some()
-            || self.case.astray
+            || self.case.misrouted
             || !self.case.fates.is_empty()
             || self.dead_lettered() != Certainty::No
             || (!sent.persistent && self.record.ended_between(queue.broker, sent.at, self.at))
@@ -315,7 +315,7 @@ impl Known<'_> {
     /// Returns whether a delete, or a purge without a reply, may have removed the message. Purges with a known count
     /// are subtracted from the depth as a whole instead.
     fn may_be_removed(&self) -> bool {
-        self.removers().any(|operation| operation.messages.is_none() || operation.what == What::Delete)
+        self.removers().any(|operation| operation.messages.is_none() || operation.what == OperationKind::Delete)
     }
 
     fn removers(&self) -> impl Iterator<Item = &Operation> {
@@ -332,12 +332,12 @@ impl Known<'_> {
     }
 
     /// Returns whether the message must exist, either in its own queue or in a dead-letter queue.
-    pub(super) fn somewhere(&self) -> bool {
-        let Case { sent, fates, astray, .. } = self.case;
+    pub(super) fn must_exist(&self) -> bool {
+        let Case { sent, fates, misrouted, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
         sent.answer == Answer::Confirmed
             && sent.answer_at <= self.at
-            && !(sent.ttl || sent.damaged_at.is_some() || *astray || self.hidden())
+            && !(sent.ttl || sent.damaged_at.is_some() || *misrouted || self.hidden())
             && self.removers().next().is_none()
             && self.acknowledged() == Certainty::No
             && !fates.iter().any(|fate| fate.at <= self.at)

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 /// The evidence that one message gives about a transaction's outcome.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sign {
+pub(super) struct Proof {
     message: MessageId,
     /// When the evidence became certain.
     at: u64,
@@ -42,13 +42,13 @@ struct Pending {
 #[derive(Debug, Default)]
 struct Work {
     /// The earliest observation of a message that the transaction sent.
-    seen: Option<Sign>,
+    seen: Option<Proof>,
     /// The earliest proof that a message that the transaction acknowledged is permanently gone.
-    gone: Option<Sign>,
+    gone: Option<Proof>,
     /// A missing message that the transaction sent: the one whose queue was seen empty last.
-    missing: Option<Sign>,
+    missing: Option<Proof>,
     /// The earliest redelivery of a message that the transaction acknowledged.
-    back: Option<Sign>,
+    back: Option<Proof>,
     pending: Vec<Pending>,
 }
 
@@ -58,9 +58,9 @@ pub(super) struct Atomic {
     works: BTreeMap<u32, Work>,
 }
 
-impl Sign {
-    pub(super) fn new(case: &Case<'_>, at: u64, events: [(&'static str, Place); 2]) -> Sign {
-        Sign { message: case.id, at, events }
+impl Proof {
+    pub(super) fn new(case: &Case<'_>, at: u64, events: [(&'static str, Place); 2]) -> Proof {
+        Proof { message: case.id, at, events }
     }
 }
 
@@ -71,8 +71,8 @@ impl Atomic {
     }
 
     /// Notes that a message sent by the transaction was observed.
-    pub(super) fn seen(&mut self, tx: u32, sign: Sign) {
-        first(&mut self.works.entry(tx).or_default().seen, sign);
+    pub(super) fn seen(&mut self, tx: u32, proof: Proof) {
+        first(&mut self.works.entry(tx).or_default().seen, proof);
     }
 
     /// Notes that a message was delivered or browsed. If a transaction sent it, checks that it was allowed to be
@@ -80,7 +80,7 @@ impl Atomic {
     pub(super) fn shown(&mut self, record: &Record, case: &Case<'_>, at: u64, place: Place, how: &'static str) {
         let (sent, slack) = (case.sent, record.options.slack_ns);
         let Some(transaction) = record.transactions.get(sent.tx) else { return };
-        self.seen(sent.tx, Sign::new(case, at, [("sent", sent.place), (how, place)]));
+        self.seen(sent.tx, Proof::new(case, at, [("sent", sent.place), (how, place)]));
         let events = [("sent", sent.place), ("rolled back", sent.answer_place), (how, place)];
         let early = transaction.commit_from.is_none_or(|(from, _)| at.saturating_add(slack) < from);
         if transaction.undecided(at, slack) {
@@ -96,21 +96,21 @@ impl Atomic {
     }
 
     /// Notes that a message acknowledged by the transaction is permanently gone.
-    pub(super) fn gone(&mut self, tx: u32, sign: Sign) {
-        first(&mut self.works.entry(tx).or_default().gone, sign);
+    pub(super) fn gone(&mut self, tx: u32, proof: Proof) {
+        first(&mut self.works.entry(tx).or_default().gone, proof);
     }
 
     /// Notes that a message sent by the transaction is missing.
-    pub(super) fn missing(&mut self, tx: u32, sign: Sign) {
+    pub(super) fn missing(&mut self, tx: u32, proof: Proof) {
         let missing = &mut self.works.entry(tx).or_default().missing;
-        if missing.is_none_or(|known| sign.at > known.at) {
-            *missing = Some(sign);
+        if missing.is_none_or(|known| proof.at > known.at) {
+            *missing = Some(proof);
         }
     }
 
     /// Notes that a message acknowledged by the transaction was redelivered.
-    pub(super) fn back(&mut self, tx: u32, sign: Sign) {
-        first(&mut self.works.entry(tx).or_default().back, sign);
+    pub(super) fn back(&mut self, tx: u32, proof: Proof) {
+        first(&mut self.works.entry(tx).or_default().back, proof);
     }
 
     /// Defers a violation for one of the transaction's messages until I6 has been checked.
@@ -130,33 +130,34 @@ impl Atomic {
     pub(super) fn judge(&self, record: &Record, report: &mut Report) {
         for (tx, work) in &self.works {
             let Some(transaction) = record.transactions.get(*tx) else { continue };
-            report.looked_at(Invariant::Atomicity, 1);
+            report.count_checked(Invariant::Atomicity, 1);
             // A mixed outcome also suppresses the deferred violations, except those of I7.
-            let said = transaction.outcome() == Outcome::Mixed || work.half(record, transaction, report);
+            let said =
+                transaction.outcome() == Outcome::Mixed || work.check_partly_applied(record, transaction, report);
             for pending in &work.pending {
                 if !said || pending.invariant == Invariant::Prepared {
-                    pending.tell(record, report);
+                    pending.report_violation(record, report);
                 }
             }
         }
-        for transaction in record.transactions.all.iter().filter(|one| one.is_told_as_both()) {
+        for transaction in record.transactions.all.iter().filter(|one| one.has_conflicting_outcomes()) {
             let places = [("told", transaction.committed), ("told", transaction.rolled_back)];
             let what = "reported both as committed and as rolled back";
-            tell(record, transaction, None, None, &moments(&places), what, report);
+            report_violation(record, transaction, None, None, &moments(&places), what, report);
         }
     }
 }
 
 impl Work {
     /// Reports a violation of I6 if the transaction was partly applied, and returns whether it was.
-    fn half(&self, record: &Record, transaction: &Transaction, report: &mut Report) -> bool {
+    fn check_partly_applied(&self, record: &Record, transaction: &Transaction, report: &mut Report) -> bool {
         let Some(yes) = self.seen.or(self.gone) else { return false };
         // The commit happened no later than its reply, its first visible effect, or the next quiet reading.
         let told = transaction.committed.map(|(at, _)| at);
-        let signs = [self.seen, self.gone].into_iter().flatten().map(|sign| sign.at);
+        let signs = [self.seen, self.gone].into_iter().flatten().map(|proof| proof.at);
         let rest = record.quiet_after(transaction.last_asked());
         let by = signs.chain(told).chain(rest).min().unwrap_or(u64::MAX);
-        let missing = self.missing.filter(|sign| sign.at >= by);
+        let missing = self.missing.filter(|proof| proof.at >= by);
         let Some(no) = self.back.or(missing) else { return false };
         let what = match (self.seen.is_some(), self.back.is_some()) {
             (true, true) => "one of its sends is visible, but a message that it acknowledged was redelivered",
@@ -168,13 +169,13 @@ impl Work {
         events.extend(moments(&[("commit asked", transaction.commit_from)]));
         events.extend(moments(&[("committed", transaction.committed), ("rolled back", transaction.rolled_back)]));
         events.extend(yes.events.into_iter().chain(no.events));
-        tell(record, transaction, Some(no.message), None, &events, what, report);
+        report_violation(record, transaction, Some(no.message), None, &events, what, report);
         true
     }
 }
 
 impl Pending {
-    fn tell(&self, record: &Record, report: &mut Report) {
+    fn report_violation(&self, record: &Record, report: &mut Report) {
         report.add(self.invariant, || Violation {
             invariant: self.invariant,
             message: Some(self.message),
@@ -185,9 +186,9 @@ impl Pending {
     }
 }
 
-fn first(slot: &mut Option<Sign>, sign: Sign) {
-    if slot.is_none_or(|known| sign.at < known.at) {
-        *slot = Some(sign);
+fn first(slot: &mut Option<Proof>, proof: Proof) {
+    if slot.is_none_or(|known| proof.at < known.at) {
+        *slot = Some(proof);
     }
 }
 
@@ -202,7 +203,7 @@ fn places(record: &Record, events: &[(&'static str, Place)]) -> Vec<Evidence> {
 }
 
 /// Reports a violation of I6 for a transaction.
-fn tell(
+fn report_violation(
     record: &Record,
     transaction: &Transaction,
     message: Option<MessageId>,

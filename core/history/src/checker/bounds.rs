@@ -6,7 +6,7 @@ use crate::report::{Invariant, Report, Violation};
 
 /// Reports every gauge reading above its limit.
 pub(super) fn judge(record: &Record, report: &mut Report) {
-    report.looked_at(Invariant::Bounds, record.gauges);
+    report.count_checked(Invariant::Bounds, record.gauges);
     for excess in &record.excesses {
         report.add(Invariant::Bounds, || Violation {
             invariant: Invariant::Bounds,

@@ -82,12 +82,12 @@ impl Brokers {
     }
 
     /// Returns whether a broker is up and has no active fault.
-    pub(crate) fn is_well(&self, broker: u32) -> bool {
+    pub(crate) fn is_healthy(&self, broker: u32) -> bool {
         self.concerned(broker).all(|broker| broker.up && broker.faults == 0)
     }
 
     /// Returns when the broker last ended, or 0. Links attached before that time are dead.
-    pub(crate) fn born(&self, broker: u32) -> u64 {
+    pub(crate) fn last_end(&self, broker: u32) -> u64 {
         self.concerned(broker).filter_map(|broker| broker.ends.last().copied()).max().unwrap_or(0)
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct Browsed {
 
 /// Checks every message that was shown to a browser.
 pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
-    report.looked_at(Invariant::Phantom, record.browsed.len() as u64);
+    report.count_checked(Invariant::Phantom, record.browsed.len() as u64);
     let mut highest: BTreeMap<(u32, u32, u32, u8), Browsed> = BTreeMap::new();
     let (mut receipts, mut reach) = (Vec::new(), Vec::new());
     let mut by_message: BTreeMap<(u32, MessageId), Browsed> = BTreeMap::new();
@@ -55,7 +55,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             id: browsed.message,
             sent,
             receipts: &receipts,
-            astray: false,
+            misrouted: false,
             reach: &reach,
             removers: &[],
             fates: &[],

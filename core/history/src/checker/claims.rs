@@ -5,7 +5,7 @@
 use super::explain::Explanation;
 use super::judge::{Case, evidence};
 use super::messages::Place;
-use super::operators::What;
+use super::operators::OperationKind;
 use super::record::Record;
 use crate::event::MessageId;
 use crate::report::{Evidence, Invariant, Report, Violation};
@@ -32,7 +32,7 @@ pub(super) struct Claims {
 impl Claims {
     pub(super) fn new(record: &Record) -> Claims {
         let mut shown: BTreeMap<MessageId, Vec<(u32, u64, Place)>> = BTreeMap::new();
-        if record.operations.all.iter().any(|one| matches!(one.what, What::Move(_))) {
+        if record.operations.all.iter().any(|one| matches!(one.what, OperationKind::Move(_))) {
             for browsed in &record.browsed {
                 let queue = record.browsers[&browsed.consumer].queue;
                 shown.entry(browsed.message).or_default().push((queue, browsed.at, browsed.place));

@@ -61,7 +61,7 @@ impl Consumer {
     }
 
     /// Records the link's latest delivery of a priority.
-    pub(crate) fn came(&mut self, priority: u8, from: u64, index: u32) {
+    pub(crate) fn note_delivery(&mut self, priority: u8, from: u64, index: u32) {
         match self.last.iter_mut().find(|last| last.0 == priority) {
             Some(last) => *last = (priority, from, index),
             None => self.last.push((priority, from, index)),

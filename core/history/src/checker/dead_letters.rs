@@ -48,9 +48,9 @@ impl<'r> DeadLetters<'r> {
     pub(super) fn judge(&mut self, case: &Case<'_>, report: &mut Report) {
         let record = self.record;
         let (Some(policy), Some(letter)) = (&record.policy, case.fates.iter().rfind(|fate| fate.dead)) else { return };
-        report.looked_at(Invariant::DeadLetter, 1);
+        report.count_checked(Invariant::DeadLetter, 1);
         let reason = self.reasons[letter.reason as usize];
-        if case.astray || policy.allows(reason) || case.receipts.iter().any(|receipt| receipt.end == End::Rejected) {
+        if case.misrouted || policy.allows(reason) || case.receipts.iter().any(|receipt| receipt.end == End::Rejected) {
             return;
         }
         let failures = case.receipts.iter().filter(|receipt| self.may_have_failed(receipt)).count() as u32;

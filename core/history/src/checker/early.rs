@@ -44,7 +44,7 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         if ends > 0 && record.clock_faults.0.iter().any(|fault| fault.from <= at && sent.at <= fault.to) {
             return;
         }
-        report.looked_at(Invariant::Early, 1);
+        report.count_checked(Invariant::Early, 1);
         let elapsed_ns = at.saturating_sub(sent.at);
         if elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends < limit_ms {
             case.violates(record, report, Invariant::Early, &[("sent", sent.place), (what, place)], || {

@@ -6,34 +6,34 @@
 #[derive(Debug)]
 pub(super) struct Explanation {
     /// The capacity of each operation, or `None` if unlimited.
-    room: Vec<Option<u64>>,
+    capacity: Vec<Option<u64>>,
     /// The messages assigned to each operation.
     taken: Vec<Vec<u32>>,
     /// The candidate operations of each message.
-    can: Vec<Vec<u32>>,
+    candidates: Vec<Vec<u32>>,
 }
 
 impl Explanation {
-    pub(super) fn new(room: impl Iterator<Item = Option<u64>>) -> Explanation {
-        let room: Vec<_> = room.collect();
-        Explanation { taken: vec![Vec::new(); room.len()], room, can: Vec::new() }
+    pub(super) fn new(capacity: impl Iterator<Item = Option<u64>>) -> Explanation {
+        let capacity: Vec<_> = capacity.collect();
+        Explanation { taken: vec![Vec::new(); capacity.len()], capacity, candidates: Vec::new() }
     }
 
     /// Adds a message that one of `operations` must explain. Returns false if none can take it.
     pub(super) fn find(&mut self, operations: Vec<u32>) -> bool {
-        let message = self.can.len() as u32;
-        self.can.push(operations);
-        let mut visited = vec![false; self.room.len()];
+        let message = self.candidates.len() as u32;
+        self.candidates.push(operations);
+        let mut visited = vec![false; self.capacity.len()];
         self.place(message, &mut visited)
     }
 
     fn place(&mut self, message: u32, visited: &mut [bool]) -> bool {
-        for at in 0..self.can[message as usize].len() {
-            let operation = self.can[message as usize][at] as usize;
+        for at in 0..self.candidates[message as usize].len() {
+            let operation = self.candidates[message as usize][at] as usize;
             if std::mem::replace(&mut visited[operation], true) {
                 continue;
             }
-            if self.room[operation].is_none_or(|room| (self.taken[operation].len() as u64) < room) {
+            if self.capacity[operation].is_none_or(|capacity| (self.taken[operation].len() as u64) < capacity) {
                 self.taken[operation].push(message);
                 return true;
             }

@@ -9,7 +9,7 @@
 
 use super::Spread;
 use super::accounting::Ledger;
-use super::atomic::{Atomic, Sign};
+use super::atomic::{Atomic, Proof};
 use super::claims::Claims;
 use super::dead_letters::DeadLetters;
 use super::messages::{Answer, End, Fate, NONE, Place, Receipt, Sent};
@@ -28,7 +28,7 @@ pub(super) struct Case<'r> {
     /// The deliveries from queues that the message can have reached, in the order in which they were observed.
     pub(super) receipts: &'r [Receipt],
     /// Whether the message was also delivered from a queue that it cannot have reached.
-    pub(super) astray: bool,
+    pub(super) misrouted: bool,
     /// The queues that the message can have reached: its destination, then the targets of operator moves.
     pub(super) reach: &'r [Reached],
     /// Indexes of the purges and deletes that could explain the message's absence.
@@ -90,15 +90,15 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 id: MessageId::new(producer.id, sent.sequence),
                 sent,
                 receipts: &receipts,
-                astray: all.len() != receipts.len(),
+                misrouted: all.len() != receipts.len(),
                 reach: &reach,
                 removers: &removers,
                 fates: &fates,
             };
             let judge = Judge { record, case: &case };
-            report.looked_at(Invariant::Order, u64::from(!receipts.is_empty()));
+            report.count_checked(Invariant::Order, u64::from(!receipts.is_empty()));
             for twice in [Invariant::SilentDuplicate, Invariant::Counts] {
-                report.looked_at(twice, u64::from(receipts.len() > 1));
+                report.count_checked(twice, u64::from(receipts.len() > 1));
             }
             judge.phantom(&all, &mut atomic, report);
             claims.arrive(record, &case);
@@ -106,7 +106,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             judge.unseen(&mut atomic);
             judge.drained_in_doubt(&mut atomic);
             if !judge.back(&mut atomic) {
-                judge.twice(report);
+                judge.check_duplicates(report);
             }
             super::place::judge(record, &case, report);
             dead_letters.judge(&case, report);
@@ -118,10 +118,11 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         }
     }
     let answered = record.totals.acknowledged_confirmed;
-    report.looked_at(Invariant::Phantom, record.totals.received);
-    report.looked_at(Invariant::Duplicate, answered);
-    report.looked_at(Invariant::Stuck, record.files.iter().filter(|file| file.consumes).map(|file| file.ticks).sum());
-    report.looked_at(Invariant::Accounting, record.queues.all.iter().map(|queue| queue.quiet.len() as u64).sum());
+    report.count_checked(Invariant::Phantom, record.totals.received);
+    report.count_checked(Invariant::Duplicate, answered);
+    report
+        .count_checked(Invariant::Stuck, record.files.iter().filter(|file| file.consumes).map(|file| file.ticks).sum());
+    report.count_checked(Invariant::Accounting, record.queues.all.iter().map(|queue| queue.quiet.len() as u64).sum());
     never_sent(record, report);
     claims.judge(record, report);
     super::browse::judge(record, &mut atomic, report);
@@ -191,7 +192,7 @@ fn never_sent(record: &Record, report: &mut Report) {
 }
 
 /// Whether a message that nobody acknowledged is provably gone.
-enum Nowhere {
+enum Absence {
     /// Every queue that could hold it was seen empty. `empty_at` is the earliest such observation, and `drained` the
     /// latest.
     Gone { empty_at: u64, drained: Place },
@@ -273,7 +274,7 @@ impl Judge<'_, '_> {
     ///
     /// Returns true if the message is or may be lost.
     fn lost(&self, claims: &mut Claims, atomic: &mut Atomic, report: &mut Report) -> bool {
-        let Case { sent, receipts, astray, fates, .. } = self.case;
+        let Case { sent, receipts, misrouted, fates, .. } = self.case;
         let safe_at = match (sent.answer, receipts.first()) {
             (Answer::Confirmed, _) => sent.answer_at,
             (Answer::Unknown, Some(first)) if sent.persistent => first.at,
@@ -283,23 +284,23 @@ impl Judge<'_, '_> {
             return true;
         }
         let acknowledged = |receipt: &Receipt| receipt.end == End::Acknowledged;
-        if *astray || !fates.is_empty() || receipts.iter().any(acknowledged) {
-            report.looked_at(Invariant::Lost, u64::from(sent.persistent));
+        if *misrouted || !fates.is_empty() || receipts.iter().any(acknowledged) {
+            report.count_checked(Invariant::Lost, u64::from(sent.persistent));
             return false;
         }
-        let (empty_at, drained) = match self.nowhere(safe_at) {
-            Nowhere::Gone { empty_at, drained } => (empty_at, drained),
-            Nowhere::Excused => return false,
-            Nowhere::NotLooked => {
+        let (empty_at, drained) = match self.absence(safe_at) {
+            Absence::Gone { empty_at, drained } => (empty_at, drained),
+            Absence::Excused => return false,
+            Absence::NotLooked => {
                 report.totals.not_judged_for_loss += 1;
                 return false;
             }
-            Nowhere::MayBeElsewhere => {
+            Absence::MayBeElsewhere => {
                 report.totals.not_judged_for_loss += 1;
                 return true;
             }
         };
-        report.looked_at(Invariant::Lost, u64::from(sent.persistent));
+        report.count_checked(Invariant::Lost, u64::from(sent.persistent));
         let last = receipts.last().map_or(Place::default(), |receipt| receipt.place);
         let ended = receipts.last().map_or(Place::default(), |receipt| receipt.end_place);
         let events = [
@@ -315,7 +316,7 @@ impl Judge<'_, '_> {
         if let Some(first) = in_doubt.next() {
             if in_doubt.next().is_none() && self.case.removers.is_empty() {
                 let signs = [("acknowledged", first.end_place), ("seen empty", drained)];
-                atomic.gone(first.tx, Sign::new(self.case, empty_at, signs));
+                atomic.gone(first.tx, Proof::new(self.case, empty_at, signs));
             }
             return false;
         }
@@ -327,14 +328,14 @@ impl Judge<'_, '_> {
         }
         if let Some(undone) = receipts.iter().rev().find(|receipt| receipt.end == End::RolledBack) {
             let signs = [("acknowledged", undone.end_place), ("seen empty", drained)];
-            atomic.gone(undone.tx, Sign::new(self.case, empty_at, signs));
+            atomic.gone(undone.tx, Proof::new(self.case, empty_at, signs));
             let what =
                 "acknowledged in a transaction that did not commit and never redelivered, but its queue is empty";
             atomic.pending(undone.tx, Invariant::Lost, self.case, &events, what);
             return true;
         }
         if sent.in_tx() && receipts.is_empty() {
-            atomic.missing(sent.tx, Sign::new(self.case, empty_at, [("sent", sent.place), ("seen empty", drained)]));
+            atomic.missing(sent.tx, Proof::new(self.case, empty_at, [("sent", sent.place), ("seen empty", drained)]));
             let what = "sent in a committed transaction and never received, but its queue is empty";
             atomic.pending(sent.tx, Invariant::Lost, self.case, &events, what);
             return true;
@@ -352,7 +353,7 @@ impl Judge<'_, '_> {
     }
 
     /// Determines whether the message is provably gone, given that it was stored at `safe_at` and never acknowledged.
-    fn nowhere(&self, safe_at: u64) -> Nowhere {
+    fn absence(&self, safe_at: u64) -> Absence {
         let Case { sent, receipts, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
         // Every queue that could hold the message must have been seen empty.
@@ -361,40 +362,40 @@ impl Judge<'_, '_> {
             self.record.queues.get(reached.queue).drained.last().copied().filter(|(at, _)| *at >= since)
         };
         let empty: Option<Vec<(u64, Place)>> = self.case.reach.iter().map(seen_empty).collect();
-        let Some(empty) = empty else { return Nowhere::NotLooked };
+        let Some(empty) = empty else { return Absence::NotLooked };
         let empty_at = empty.iter().map(|(at, _)| *at).min();
         let (Some(empty_at), Some((drained_at, drained))) = (empty_at, empty.into_iter().max()) else {
-            return Nowhere::NotLooked;
+            return Absence::NotLooked;
         };
         if !sent.persistent && self.record.ended_between(queue.broker, sent.at, u64::MAX) {
-            return Nowhere::Excused;
+            return Absence::Excused;
         }
         let presettled = |reached: &Reached| {
             self.record.queues.get(reached.queue).lost_presettled(sent.at.saturating_sub(self.slack()), u64::MAX)
         };
         if self.case.reach.iter().any(presettled) {
-            return Nowhere::Excused;
+            return Absence::Excused;
         }
         // The message may be in an expiry or dead-letter queue that was not seen empty.
         let options = &self.record.options;
         let elsewhere = (sent.ttl && !self.record.was_drained(&options.expiry_queues, drained_at))
             || (!receipts.is_empty() && !self.record.was_drained(&options.dead_letter_queues, drained_at));
-        if elsewhere { Nowhere::MayBeElsewhere } else { Nowhere::Gone { empty_at, drained } }
+        if elsewhere { Absence::MayBeElsewhere } else { Absence::Gone { empty_at, drained } }
     }
 
     /// Collects evidence for I6: if a message from a transaction with an unknown outcome is provably gone, the
     /// transaction did not commit.
     fn unseen(&self, atomic: &mut Atomic) {
-        let Case { sent, receipts, astray, fates, .. } = self.case;
+        let Case { sent, receipts, misrouted, fates, .. } = self.case;
         let Some(transaction) = self.record.transactions.get(sent.tx) else { return };
         atomic.worked(sent.tx);
-        let nobody = receipts.is_empty() && fates.is_empty() && !astray && self.case.removers.is_empty();
+        let nobody = receipts.is_empty() && fates.is_empty() && !misrouted && self.case.removers.is_empty();
         if sent.answer != Answer::Unknown || sent.damaged_at.is_some() || !nobody {
             return;
         }
         let since = transaction.commit_from.map_or(0, |(at, _)| at);
-        if let Nowhere::Gone { empty_at, drained } = self.nowhere(since) {
-            atomic.missing(sent.tx, Sign::new(self.case, empty_at, [("sent", sent.place), ("seen empty", drained)]));
+        if let Absence::Gone { empty_at, drained } = self.absence(since) {
+            atomic.missing(sent.tx, Proof::new(self.case, empty_at, [("sent", sent.place), ("seen empty", drained)]));
         }
     }
 
@@ -415,7 +416,7 @@ impl Judge<'_, '_> {
             if self.record.forced(transaction, (first.queue, first.end_at), at) {
                 continue;
             }
-            atomic.back(first.tx, Sign::new(self.case, at, [("acknowledged", first.end_place), ("again", place)]));
+            atomic.back(first.tx, Proof::new(self.case, at, [("acknowledged", first.end_place), ("again", place)]));
             let events = [("received", first.place), ("acknowledged", first.end_place), ("again", place)];
             wrong |= transaction.undecided(at, self.slack()) || first.is_confirmed();
             if transaction.undecided(at, self.slack()) {
@@ -457,7 +458,7 @@ impl Judge<'_, '_> {
     }
 
     /// Checks I3, I4 and I10 by comparing the message's deliveries with each other.
-    fn twice(&self, report: &mut Report) {
+    fn check_duplicates(&self, report: &mut Report) {
         let receipts = self.case.receipts;
         let confirmed =
             |receipt: &&Receipt| receipt.is_confirmed() && receipt.end == End::Acknowledged && receipt.tx == NONE;
@@ -480,8 +481,8 @@ impl Judge<'_, '_> {
                 return;
             }
         }
-        if !self.silent(report) {
-            self.went_down(report);
+        if !self.check_unflagged_duplicates(report) {
+            self.check_counts(report);
         }
     }
 
@@ -523,7 +524,7 @@ impl Judge<'_, '_> {
 
     /// Checks I4: two unflagged deliveries are a violation unless one was released before the other. Returns whether it
     /// reported one.
-    fn silent(&self, report: &mut Report) -> bool {
+    fn check_unflagged_duplicates(&self, report: &mut Report) -> bool {
         let mut before: Option<&Receipt> = None;
         for receipt in self.case.receipts.iter().filter(|receipt| receipt.is_unflagged()) {
             if let Some(first) = before
@@ -555,7 +556,7 @@ impl Judge<'_, '_> {
     }
 
     /// Checks I10: a delivery that was certainly sent later must not have a lower count or lose the redelivered flag.
-    fn went_down(&self, report: &mut Report) {
+    fn check_counts(&self, report: &mut Report) {
         let receipts = self.case.receipts;
         for (index, later) in receipts.iter().enumerate() {
             for first in receipts[index.saturating_sub(NEIGHBORS)..index].iter().rev() {
@@ -580,14 +581,14 @@ impl Judge<'_, '_> {
 
     /// Checks I9: the message must not have been ready throughout one of its queue's delivery gaps.
     fn stuck(&self, used: &mut [bool], report: &mut Report) {
-        let Case { sent, receipts, astray, fates, .. } = self.case;
+        let Case { sent, receipts, misrouted, fates, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
         // Consider a moved message only while it was in its original queue.
         let receipts = &receipts[..receipts.iter().position(|one| one.queue != sent.queue).unwrap_or(receipts.len())];
         if queue.gaps.is_empty() || sent.answer != Answer::Confirmed || sent.ttl || sent.delayed {
             return;
         }
-        if *astray || !fates.is_empty() || !queue.presettled_lost.is_empty() {
+        if *misrouted || !fates.is_empty() || !queue.presettled_lost.is_empty() {
             return;
         }
         // The time since which the message is certainly ready, and the earliest time at which an operator can have

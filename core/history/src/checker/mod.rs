@@ -107,7 +107,7 @@ pub fn check_network<R: BufRead>(
             report.note(format!("{name}: skipped, because the file ends before the end of its header"));
             continue;
         };
-        fits(&sources, &source)?;
+        check_same_run(&sources, &source)?;
         let index = record.add_file(source.name(), source.header());
         merge.push(Reverse((source.header().mono_ns, index, true)));
         sources.push(source);
@@ -148,7 +148,7 @@ fn take<R: BufRead>(record: &mut Record, index: usize, source: &Source<R>) -> Re
 }
 
 /// Checks that a file has the same run and clock as the files before it.
-fn fits<R: BufRead>(sources: &[Source<R>], source: &Source<R>) -> Result<(), HistoryError> {
+fn check_same_run<R: BufRead>(sources: &[Source<R>], source: &Source<R>) -> Result<(), HistoryError> {
     let Some(first) = sources.first() else { return Ok(()) };
     let (one, other) = (first.header(), source.header());
     let differs = |what: &str| {
@@ -179,11 +179,11 @@ fn notes<R: BufRead>(record: &Record, sources: &[Source<R>], report: &mut Report
     if silent > 0 {
         report.note(format!("{silent} consuming processes recorded no `tick`: I9 is not checked for their queues"));
     }
-    let many = record.queues.all.iter().filter(|queue| queue.quiet.len() > accounting::SHEETS_MOST).count();
+    let many = record.queues.all.iter().filter(|queue| queue.quiet.len() > accounting::READINGS_MAX).count();
     if many > 0 {
         report.note(format!(
             "{many} queues have more than {} quiet readings: I12 checked only the most recent ones",
-            accounting::SHEETS_MOST
+            accounting::READINGS_MAX
         ));
     }
     if report.totals.not_judged_for_loss > 0 {

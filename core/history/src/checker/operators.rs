@@ -12,7 +12,7 @@ use super::transactions::Transaction;
 
 /// The kind of an operator's action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum OperationKind {
     /// All messages that no consumer held were removed.
     Purge,
     /// The queue was deleted with all its messages.
@@ -25,7 +25,7 @@ pub(crate) enum What {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
     pub(crate) id: u64,
-    pub(crate) what: What,
+    pub(crate) what: OperationKind,
     pub(crate) queue: u32,
     /// The earliest time at which the operation can have taken effect.
     pub(crate) at: u64,
@@ -52,7 +52,14 @@ pub(crate) struct Operations {
 
 impl Operations {
     /// Records the request for an operation. Fails if its number is already in use.
-    pub(crate) fn begin(&mut self, id: u64, what: What, queue: u32, at: u64, place: Place) -> Result<(), String> {
+    pub(crate) fn begin(
+        &mut self,
+        id: u64,
+        what: OperationKind,
+        queue: u32,
+        at: u64,
+        place: Place,
+    ) -> Result<(), String> {
         if self.all.iter().any(|operation| operation.id == id) {
             return Err(format!("operation {id} begins again; operation numbers must be unique"));
         }
@@ -61,7 +68,14 @@ impl Operations {
     }
 
     /// Records the reply to an operation. Fails if there is no matching request, or if it was already answered.
-    pub(crate) fn answer(&mut self, id: u64, what: What, queue: u32, at: u64, messages: u64) -> Result<(), String> {
+    pub(crate) fn answer(
+        &mut self,
+        id: u64,
+        what: OperationKind,
+        queue: u32,
+        at: u64,
+        messages: u64,
+    ) -> Result<(), String> {
         let same = |operation: &&mut Operation| (operation.id, operation.what, operation.queue) == (id, what, queue);
         match self.all.iter_mut().find(same) {
             Some(operation) if operation.messages.is_none() => {
@@ -90,7 +104,7 @@ impl Operations {
         loop {
             let mut changed = false;
             for operation in &self.all {
-                let What::Move(target) = operation.what else { continue };
+                let OperationKind::Move(target) = operation.what else { continue };
                 let from = into.iter().find(|reached| reached.queue == operation.queue).map(|reached| reached.at);
                 let Some(from) = from.filter(|from| *from <= operation.until.saturating_add(slack)) else { continue };
                 let at = from.max(operation.at);
@@ -113,7 +127,7 @@ impl Operations {
     /// queues that it can have reached.
     pub(crate) fn movers(&self, reach: &[Reached], queue: u32, at: u64, slack: u64) -> Vec<u32> {
         let can = |operation: &Operation| {
-            operation.what == What::Move(queue)
+            operation.what == OperationKind::Move(queue)
                 && operation.at <= at.saturating_add(slack)
                 && was_there(reach, operation, slack)
         };
@@ -140,9 +154,9 @@ impl Operations {
             }
             let there = was_there(reach, operation, slack) || dead.contains(&operation.queue);
             match operation.what {
-                What::Move(_) => false,
-                What::Delete => there,
-                What::Purge => {
+                OperationKind::Move(_) => false,
+                OperationKind::Delete => there,
+                OperationKind::Purge => {
                     let held = |receipt: &Receipt| {
                         let settled = receipt.end_place.is_some();
                         receipt.queue == operation.queue
@@ -172,34 +186,34 @@ impl Operations {
     /// and they cannot arrive by two routes.
     pub(crate) fn keeps_order(&self, queue: u32, home: u32) -> bool {
         self.all.iter().all(|operation| match operation.what {
-            What::Move(target) if target == queue => home != queue && operation.queue == home,
+            OperationKind::Move(target) if target == queue => home != queue && operation.queue == home,
             // After a move into `home`, a message may pass through `queue` a second time.
-            What::Move(target) => target != home,
+            OperationKind::Move(target) => target != home,
             _ => true,
         })
     }
 
     /// Returns whether an operator acted on `queue` or moved messages into it.
     pub(crate) fn touched(&self, queue: u32) -> bool {
-        self.all.iter().any(|one| one.queue == queue || one.what == What::Move(queue))
+        self.all.iter().any(|one| one.queue == queue || one.what == OperationKind::Move(queue))
     }
 
     /// Returns the purges and deletes of `queue` that can have taken effect between two times. If forced, they also
     /// removed in-doubt work.
     pub(crate) fn emptied(&self, queue: u32, from: u64, until: u64) -> impl Iterator<Item = &Operation> {
-        let here = self.all.iter().filter(move |one| one.queue == queue && !matches!(one.what, What::Move(_)));
+        let here = self.all.iter().filter(move |one| one.queue == queue && !matches!(one.what, OperationKind::Move(_)));
         here.filter(move |one| one.at <= until && one.until >= from)
     }
 
     /// Returns a lower bound for the number of messages purged from `queue` between two times.
     pub(crate) fn purged(&self, queue: u32, after: u64, until: u64) -> u64 {
-        let here = self.all.iter().filter(|one| one.queue == queue && one.what == What::Purge);
+        let here = self.all.iter().filter(|one| one.queue == queue && one.what == OperationKind::Purge);
         here.filter(|one| one.at >= after && one.until <= until).filter_map(|one| one.messages).sum()
     }
 
     /// Returns whether `queue` may have been deleted before `at`.
     pub(crate) fn may_be_new(&self, queue: u32, at: u64) -> bool {
-        self.all.iter().any(|one| one.queue == queue && one.what == What::Delete && one.at <= at)
+        self.all.iter().any(|one| one.queue == queue && one.what == OperationKind::Delete && one.at <= at)
     }
 }
 

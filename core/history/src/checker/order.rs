@@ -28,7 +28,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         on_one_link(record, disorder, &mut scratch, report);
     }
     for inversion in &record.inversions {
-        upside_down(record, inversion, &mut scratch, report);
+        check_priority_inversion(record, inversion, &mut scratch, report);
     }
     for producer in &record.messages.producers {
         if producer.sent.iter().any(Sent::in_tx) {
@@ -55,7 +55,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             let overtaken = seen.at + record.options.slack_ns < first.from
                 && seen.consumer != first.consumer
                 && first.is_unflagged()
-                && !maybe_away(record, sent, &first, seen);
+                && !may_be_unavailable(record, sent, &first, seen);
             if overtaken {
                 let message = MessageId::new(producer.id, sent.sequence);
                 let events = [("sent", sent.place), ("overtaken by", seen.place), ("first received", first.place)];
@@ -148,15 +148,15 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
     for queue in all.chunk_by(|one, other| one.0 == other.0) {
         let mut later: Vec<&Entered> = queue.iter().map(|(_, entered, _)| entered).collect();
         later.sort_by_key(|entered| entered.from);
-        // `seen` is the earliest observed plain or transactional message that certainly entered later. `of_same` is the
-        // earliest observed later message of each transaction.
+        // `seen` is the earliest observed plain or transactional message that certainly entered later. `seen_by_tx` is
+        // the earliest observed later message of each transaction.
         let mut seen: [Option<&Entered>; 2] = [None; 2];
-        let mut of_same: Map<u32, &Entered> = Seed::fixed(12).map();
+        let mut seen_by_tx: Map<u32, &Entered> = Seed::fixed(12).map();
         for (_, entered, _) in queue {
             while let Some(other) = later.pop_if(|other| other.from > entered.by) {
                 earliest(&mut seen[usize::from(other.tx != NONE)], other);
             }
-            let overtakers = [of_same.get(&entered.tx).copied(), seen[0], seen[1]].into_iter().flatten();
+            let overtakers = [seen_by_tx.get(&entered.tx).copied(), seen[0], seen[1]].into_iter().flatten();
             let overtaker = overtakers.into_iter().find(|other| {
                 let (seen, first) = (&other.receipt.1, &entered.receipt.1);
                 seen.at.saturating_add(slack) < first.from
@@ -166,9 +166,9 @@ fn of_transactions(record: &Record, producer: &Producer, scratch: &mut Vec<Recei
             if let Some(overtaker) = overtaker {
                 overtaken(record, entered, overtaker, report);
             }
-            let mut same = of_same.get(&entered.tx).copied();
+            let mut same = seen_by_tx.get(&entered.tx).copied();
             earliest(&mut same, entered);
-            of_same.extend(same.map(|same| (entered.tx, same)));
+            seen_by_tx.extend(same.map(|same| (entered.tx, same)));
         }
     }
 }
@@ -183,7 +183,7 @@ fn earliest<'e>(slot: &mut Option<&'e Entered>, entered: &'e Entered) {
 fn overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &mut Report) {
     let (first, seen) = (&entered.receipt.1, &overtaker.receipt.1);
     let Some(sent) = record.messages.sent(entered.message) else { return };
-    if first.is_unflagged() && !maybe_away(record, sent, first, seen) {
+    if first.is_unflagged() && !may_be_unavailable(record, sent, first, seen) {
         let events = [("sent", sent.place), ("overtaken by", seen.place), ("first received", first.place)];
         let what = "dispatched after a message that entered the queue later had been received";
         add(record, entered.message, sent, &events, what, report);
@@ -209,7 +209,7 @@ fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>,
                 other.at <= receipt.at + record.options.slack_ns
             })
     });
-    if !came_back && sent.answer != Answer::Refused && !maybe_away(record, sent, &receipt, &earlier) {
+    if !came_back && sent.answer != Answer::Refused && !may_be_unavailable(record, sent, &receipt, &earlier) {
         let events = [("sent", sent.place), ("overtaken by", earlier.place), ("first received", receipt.place)];
         let what = "delivered after a later message of the same producer on the same link";
         add(record, message, sent, &events, what, report);
@@ -219,7 +219,7 @@ fn on_one_link(record: &Record, disorder: &Disorder, scratch: &mut Vec<Receipt>,
 /// Checks a priority inversion: a message followed one of lower priority on the same link, although it was confirmed
 /// before the credit for that one existed. This is a violation only if it was the message's first delivery, no other
 /// consumer can have held it meanwhile, and no operator acted on the queue.
-fn upside_down(record: &Record, inversion: &Disorder, scratch: &mut Vec<Receipt>, report: &mut Report) {
+fn check_priority_inversion(record: &Record, inversion: &Disorder, scratch: &mut Vec<Receipt>, report: &mut Report) {
     let message = inversion.message;
     let of = |index: u32| record.messages.receipts[index as usize];
     let (receipt, lower) = (of(inversion.receipt), of(inversion.earlier));
@@ -228,7 +228,7 @@ fn upside_down(record: &Record, inversion: &Disorder, scratch: &mut Vec<Receipt>
         || record.queues.get(sent.queue).spread.is_some()
         || record.queues.get(sent.queue).filtered
         || record.operations.touched(sent.queue)
-        || maybe_away(record, sent, &receipt, &lower)
+        || may_be_unavailable(record, sent, &receipt, &lower)
     {
         return;
     }
@@ -269,7 +269,7 @@ pub(super) fn maybe_late(record: &Record, sent: &Sent) -> bool {
 /// Either its body was unreadable, in which case later messages proceed. Or `first` was not really its first delivery:
 /// another consumer was attached when `overtaker` was dispatched and then closed its link, which released its in-flight
 /// deliveries unrecorded.
-fn maybe_away(record: &Record, sent: &Sent, first: &Receipt, overtaker: &Receipt) -> bool {
+fn may_be_unavailable(record: &Record, sent: &Sent, first: &Receipt, overtaker: &Receipt) -> bool {
     let slack = record.options.slack_ns;
     if maybe_late(record, sent) || sent.damaged_at.is_some_and(|at| at <= overtaker.at + slack) {
         return true;

@@ -18,10 +18,10 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     for (index, survey) in record.surveys.iter().enumerate().filter(|(_, survey)| survey.complete) {
         let here = found.iter().filter(|found| found.survey as usize == index);
         let count = here.clone().count();
-        let wanted = (Known { record, case, at: survey.at }).somewhere();
-        report.looked_at(Invariant::Place, u64::from(wanted || count > 0));
-        let astray = here.clone().find(|found| !may_be_in(record, case, found));
-        if (count == 1 && astray.is_none()) || (count == 0 && !wanted) {
+        let wanted = (Known { record, case, at: survey.at }).must_exist();
+        report.count_checked(Invariant::Place, u64::from(wanted || count > 0));
+        let misrouted = here.clone().find(|found| !may_be_in(record, case, found));
+        if (count == 1 && misrouted.is_none()) || (count == 0 && !wanted) {
             continue;
         }
         report.add(Invariant::Place, || {

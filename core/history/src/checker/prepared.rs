@@ -7,18 +7,18 @@ use super::atomic::moments;
 use super::brokers::Brokers;
 use super::judge::evidence;
 use super::messages::Place;
-use super::operators::What;
+use super::operators::OperationKind;
 use super::record::Record;
-use super::transactions::{Asked, List, Transaction, Wish, code};
+use super::transactions::{List, Request, RequestKind, Transaction, code};
 use crate::report::{Invariant, Report, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks every `recover` list and every reply to an XA verb.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let branches = || record.transactions.all.iter().filter(|one| one.xid.is_some());
-    report.looked_at(Invariant::Prepared, branches().filter(|branch| branch.prepared.is_some()).count() as u64);
+    report.count_checked(Invariant::Prepared, branches().filter(|branch| branch.prepared.is_some()).count() as u64);
     for list in &record.transactions.lists {
-        report.looked_at(Invariant::Prepared, 1);
+        report.count_checked(Invariant::Prepared, 1);
         let mut listed: BTreeSet<&str> = BTreeSet::new();
         for xid in &list.xids {
             let branch = record.transactions.find(xid);
@@ -29,13 +29,20 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                     .map_or(Some("listed by recover, but never started"), |branch| wrongly_listed(record, branch, list))
             };
             if let Some(what) = what {
-                tell(record, xid, branch, ("listed", list.place), what, report);
+                report_violation(record, xid, branch, ("listed", list.place), what, report);
             }
         }
         for branch in branches() {
             let xid = branch.xid.as_deref().unwrap_or_default();
             if !listed.contains(xid) && must_be_listed(record, branch, list) {
-                tell(record, xid, Some(branch), ("listed", list.place), "in doubt, but not listed by recover", report);
+                report_violation(
+                    record,
+                    xid,
+                    Some(branch),
+                    ("listed", list.place),
+                    "in doubt, but not listed by recover",
+                    report,
+                );
             }
         }
     }
@@ -45,7 +52,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         for asked in &branch.asked {
             if let Some(what) = wrongly_answered(record, branch, asked, parts) {
                 let answered = asked.answer.map_or(Place::default(), |(_, place, _)| place);
-                tell(
+                report_violation(
                     record,
                     branch.xid.as_deref().unwrap_or_default(),
                     Some(branch),
@@ -65,7 +72,7 @@ type Parts = BTreeMap<u32, u64>;
 /// is not needed then.
 fn parts(record: &Record) -> BTreeMap<u32, Parts> {
     let mut all: BTreeMap<u32, Parts> = BTreeMap::new();
-    if record.operations.all.iter().all(|operation| matches!(operation.what, What::Move(_))) {
+    if record.operations.all.iter().all(|operation| matches!(operation.what, OperationKind::Move(_))) {
         return all;
     }
     let sent = record.messages.producers.iter().flat_map(|producer| &producer.sent);
@@ -84,22 +91,22 @@ fn parts(record: &Record) -> BTreeMap<u32, Parts> {
 fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<&'static str> {
     let slack = record.options.slack_ns;
     let latest = list.at.saturating_add(slack);
-    let prepared = |asked: &Asked| asked.wish == Wish::Prepare && asked.at <= latest;
+    let prepared = |asked: &Request| asked.kind == RequestKind::Prepare && asked.at <= latest;
     if !branch.asked.iter().any(prepared) {
         return Some("listed by recover before any prepare request");
     }
-    let over = |asked: &Asked| match (asked.wish, asked.answer) {
-        (Wish::Commit | Wish::Rollback | Wish::Forget, Some((at, _, code::OK))) => {
+    let over = |asked: &Request| match (asked.kind, asked.answer) {
+        (RequestKind::Commit | RequestKind::Rollback | RequestKind::Forget, Some((at, _, code::OK))) => {
             at.saturating_add(slack) < list.asked_at
         }
-        (Wish::Prepare, Some((at, _, code))) => {
+        (RequestKind::Prepare, Some((at, _, code))) => {
             (code == code::READ_ONLY || code::rolled_back(code)) && at.saturating_add(slack) < list.asked_at
         }
         _ => false,
     };
-    let decided = |asked: &Asked| asked.may_decide_for_others() && asked.at <= latest;
-    let operated =
-        branch.asked.iter().any(decided) && !branch.asked.iter().any(|asked| asked.wish == Wish::Forget && over(asked));
+    let decided = |asked: &Request| asked.may_be_heuristic_decision() && asked.at <= latest;
+    let operated = branch.asked.iter().any(decided)
+        && !branch.asked.iter().any(|asked| asked.kind == RequestKind::Forget && over(asked));
     (branch.asked.iter().any(over) && !operated).then_some("listed by recover after it had completed")
 }
 
@@ -112,7 +119,7 @@ fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
         return false;
     }
     let known = |at: u64| at.saturating_add(slack) <= list.asked_at;
-    let forgotten = |asked: &Asked| asked.may_forget() && asked.at <= list.at.saturating_add(slack);
+    let forgotten = |asked: &Request| asked.may_forget() && asked.at <= list.at.saturating_add(slack);
     if branch.asked.iter().any(forgotten) {
         return false;
     }
@@ -124,12 +131,12 @@ fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
 fn wrongly_answered(
     record: &Record,
     branch: &Transaction,
-    asked: &Asked,
+    asked: &Request,
     parts: Option<&Parts>,
 ) -> Option<&'static str> {
     let slack = record.options.slack_ns;
     let (at, _, code) = asked.answer?;
-    if !matches!(asked.wish, Wish::Prepare | Wish::Commit | Wish::Rollback) {
+    if !matches!(asked.kind, RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback) {
         return None;
     }
     let latest = at.saturating_add(slack);
@@ -141,7 +148,7 @@ fn wrongly_answered(
             record.operations.emptied(*queue, since.saturating_sub(slack), latest).next().is_some()
         })
     };
-    let operated = || forced() || others().any(Asked::may_decide_for_others);
+    let operated = || forced() || others().any(Request::may_be_heuristic_decision);
     let prepared = branch.prepared.is_some_and(|(since, place)| {
         place != asked.answer.map_or(Place::default(), |(_, place, _)| place) && since.saturating_add(slack) <= asked.at
     });
@@ -153,15 +160,15 @@ fn wrongly_answered(
             let decided = others().any(|other| other.may_commit() || other.may_roll_back() || other.may_forget());
             (!decided && !forced()).then_some("prepared and undecided, but unknown to the broker")
         }
-        code if code::rolled_back(code) && prepared && asked.wish != Wish::Rollback => {
-            let decided = others().any(Asked::may_roll_back);
+        code if code::rolled_back(code) && prepared && asked.kind != RequestKind::Rollback => {
+            let decided = others().any(Request::may_roll_back);
             (!decided && !forced()).then_some("prepared, then rolled back without a request")
         }
         _ => None,
     }
 }
 
-fn tell(
+fn report_violation(
     record: &Record,
     xid: &str,
     branch: Option<&Transaction>,

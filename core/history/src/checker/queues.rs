@@ -87,8 +87,8 @@ impl Queue {
     /// Ends the current period without deliveries, because an event at `now` ends or explains it. Records the period as
     /// a gap if it was long enough.
     ///
-    /// `alive` has the time of each file's last tick. `born` is when the broker last ended: links attached before that
-    /// died with its previous process.
+    /// `alive` has the time of each file's last tick. `last_end` is when the broker last ended: links attached before
+    /// that died with its previous process.
     pub(crate) fn interrupt(
         &mut self,
         now: u64,
@@ -96,7 +96,7 @@ impl Queue {
         consumers: &Consumers,
         alive: &[u64],
         up: bool,
-        born: u64,
+        last_end: u64,
     ) {
         let since = std::mem::replace(&mut self.since, now);
         if !up || now.saturating_sub(since) < stuck_ns {
@@ -105,7 +105,7 @@ impl Queue {
         let (mut to, mut with_credit) = (now, None);
         for &index in &self.attached {
             let consumer = consumers.get(index);
-            if consumer.attached_at < born {
+            if consumer.attached_at < last_end {
                 continue;
             }
             if consumer.may_get_more() {

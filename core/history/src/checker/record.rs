@@ -10,10 +10,10 @@ use super::consumers::{Consumers, Detached};
 use super::dead_letters::Policy;
 use super::early::ClockFaults;
 use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Sent, unseen};
-use super::operators::{Operations, What};
+use super::operators::{OperationKind, Operations};
 use super::queues::{Queues, Reading, Unread};
 use super::subscriptions::Subscriptions;
-use super::transactions::{Transactions, Wish};
+use super::transactions::{RequestKind, Transactions};
 use crate::event::{BrokerChange, Event, Header, MessageId};
 use crate::report::Totals;
 use packhorse_model::{Map, Seed};
@@ -414,13 +414,13 @@ impl Record {
                 Ok(())
             }
             Event::Purge { operation, queue, deletes, messages } => {
-                let what = if deletes { What::Delete } else { What::Purge };
+                let what = if deletes { OperationKind::Delete } else { OperationKind::Purge };
                 self.operation(operation, what, queue, messages, at, place)
             }
             Event::Move { operation, queue, target, messages } => {
                 let target = self.queues.index(target, at);
                 self.interrupt(target, at);
-                self.operation(operation, What::Move(target), queue, messages, at, place)
+                self.operation(operation, OperationKind::Move(target), queue, messages, at, place)
             }
             Event::Browser { consumer, queue } => {
                 let queue = self.queues.index(queue, at);
@@ -465,13 +465,13 @@ impl Record {
             Event::CommitOk { tx } => self.transactions.answered(tx, Some(true), (at, place)),
             Event::CommitUnknown { tx } => self.transactions.answered(tx, None, (at, place)),
             Event::RollbackOk { tx } => self.transactions.answered(tx, Some(false), (at, place)),
-            Event::Xa { verb, xid, code } => self.transactions.xa(xid, Wish::from(verb), code, (at, place)),
+            Event::Xa { verb, xid, code } => self.transactions.xa(xid, RequestKind::from(verb), code, (at, place)),
             Event::RecoverList { xids, broker } => {
                 let broker = broker.map_or(Brokers::ALL, |broker| self.brokers.index(broker));
                 self.transactions.list(xids, broker, (at, place))
             }
             Event::Decide { xid, commit, code } => {
-                self.transactions.xa(xid, Wish::Decide { commit }, code, (at, place))
+                self.transactions.xa(xid, RequestKind::Decide { commit }, code, (at, place))
             }
         }
     }
@@ -489,7 +489,7 @@ impl Record {
     fn operation(
         &mut self,
         id: u64,
-        what: What,
+        what: OperationKind,
         queue: &str,
         messages: Option<u64>,
         at: u64,
@@ -506,11 +506,11 @@ impl Record {
     /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not yet sent. A client
     /// may have lost its link before the broker noticed. A requested shutdown is recorded before it begins.
     fn note_orderly_stop(&mut self, broker: u32, at: u64, is_requested: bool) {
-        let (born, unaware_ns) = (self.brokers.born(broker), self.options.unaware_ns);
+        let (last_end, unaware_ns) = (self.brokers.last_end(broker), self.options.unaware_ns);
         for (index, link) in self.consumers.all.iter().enumerate() {
             let queue = self.queues.get_mut(link.queue);
             let may_exist = link.detached.is_none_or(|end| !end.answered && end.at.saturating_add(unaware_ns) >= at);
-            let is_current = link.attached_at >= born || queue.spread.is_some();
+            let is_current = link.attached_at >= last_end || queue.spread.is_some();
             if Brokers::concerns(broker, queue.broker) && is_current && may_exist && link.may_get_more() {
                 let over_at = if is_requested { at.saturating_add(unaware_ns) } else { at };
                 queue.unread.push(Unread {
@@ -624,7 +624,7 @@ impl Record {
                 self.inversions.push(Disorder { message, receipt: index, earlier });
             }
         }
-        link.came(priority, receipt.from, index);
+        link.note_delivery(priority, receipt.from, index);
         let key = (receipt.consumer, message.producer, sent.queue, sent.priority);
         let highest = self.highest.entry(key).or_insert((message.sequence, index));
         if message.sequence > highest.0 {
@@ -710,9 +710,9 @@ impl Record {
 
     fn interrupt(&mut self, queue: u32, now: u64) {
         let queue = self.queues.get_mut(queue);
-        let up = self.brokers.is_well(queue.broker);
-        let born = self.brokers.born(queue.broker);
-        queue.interrupt(now, self.options.stuck_ns, &self.consumers, &self.alive, up, born);
+        let up = self.brokers.is_healthy(queue.broker);
+        let last_end = self.brokers.last_end(queue.broker);
+        queue.interrupt(now, self.options.stuck_ns, &self.consumers, &self.alive, up, last_end);
     }
 
     /// Ends the current delivery gap of every queue of a broker.

@@ -92,7 +92,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 && precedes(subscription.acknowledged, publication.sent);
             let drained = record.queues.get(queue).drained.last();
             let Some(drained) = drained.filter(|drained| is_owed && precedes(confirmed, **drained)) else { continue };
-            report.looked_at(Invariant::Subscription, 1);
+            report.count_checked(Invariant::Subscription, 1);
             if copies.contains(&(message, queue)) {
                 continue;
             }

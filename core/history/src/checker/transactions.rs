@@ -33,7 +33,7 @@ pub(crate) mod code {
 
 /// The kind of a request for a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum RequestKind {
     Prepare,
     Commit,
     Rollback,
@@ -46,65 +46,65 @@ pub(crate) enum Wish {
     Other(XaVerb),
 }
 
-impl From<XaVerb> for Wish {
-    fn from(verb: XaVerb) -> Wish {
+impl From<XaVerb> for RequestKind {
+    fn from(verb: XaVerb) -> RequestKind {
         match verb {
-            XaVerb::Prepare => Wish::Prepare,
-            XaVerb::Commit => Wish::Commit,
-            XaVerb::Rollback => Wish::Rollback,
-            XaVerb::Forget => Wish::Forget,
-            XaVerb::Start | XaVerb::End => Wish::Other(verb),
+            XaVerb::Prepare => RequestKind::Prepare,
+            XaVerb::Commit => RequestKind::Commit,
+            XaVerb::Rollback => RequestKind::Rollback,
+            XaVerb::Forget => RequestKind::Forget,
+            XaVerb::Start | XaVerb::End => RequestKind::Other(verb),
         }
     }
 }
 
 /// A request for a branch, with its reply.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
-    pub(crate) wish: Wish,
+pub(crate) struct Request {
+    pub(crate) kind: RequestKind,
     pub(crate) at: u64,
     pub(crate) place: Place,
     /// The time, location and code of the reply.
     pub(crate) answer: Option<(u64, Place, i32)>,
 }
 
-impl Asked {
+impl Request {
     /// Returns whether this request may have committed the branch.
     pub(crate) fn may_commit(&self) -> bool {
-        match (self.wish, self.answer) {
-            (Wish::Commit | Wish::Decide { commit: true }, None) => true,
-            (Wish::Prepare, Some((_, _, code))) => code == code::READ_ONLY,
-            (Wish::Commit, Some((_, _, code))) => may_have_acted(code) && !code::rolled_back(code),
-            (Wish::Decide { commit: true }, Some((_, _, code))) => code == code::OK,
+        match (self.kind, self.answer) {
+            (RequestKind::Commit | RequestKind::Decide { commit: true }, None) => true,
+            (RequestKind::Prepare, Some((_, _, code))) => code == code::READ_ONLY,
+            (RequestKind::Commit, Some((_, _, code))) => may_have_acted(code) && !code::rolled_back(code),
+            (RequestKind::Decide { commit: true }, Some((_, _, code))) => code == code::OK,
             _ => false,
         }
     }
 
     /// Returns whether this request may have rolled back the prepared branch.
     pub(crate) fn may_roll_back(&self) -> bool {
-        match (self.wish, self.answer) {
-            (Wish::Rollback | Wish::Decide { commit: false }, None) => true,
-            (Wish::Rollback, Some((_, _, code))) => may_have_acted(code),
-            (Wish::Decide { commit: false }, Some((_, _, code))) => code == code::OK,
+        match (self.kind, self.answer) {
+            (RequestKind::Rollback | RequestKind::Decide { commit: false }, None) => true,
+            (RequestKind::Rollback, Some((_, _, code))) => may_have_acted(code),
+            (RequestKind::Decide { commit: false }, Some((_, _, code))) => code == code::OK,
             _ => false,
         }
     }
 
     /// Returns whether this request may be an operator's decision that took effect.
-    pub(crate) fn may_decide_for_others(&self) -> bool {
-        matches!(self.wish, Wish::Decide { .. }) && (self.may_commit() || self.may_roll_back())
+    pub(crate) fn may_be_heuristic_decision(&self) -> bool {
+        matches!(self.kind, RequestKind::Decide { .. }) && (self.may_commit() || self.may_roll_back())
     }
 
     /// Returns whether this request may have made the broker forget the branch.
     pub(crate) fn may_forget(&self) -> bool {
-        self.wish == Wish::Forget && self.answer.is_none_or(|(_, _, code)| code == code::OK)
+        self.kind == RequestKind::Forget && self.answer.is_none_or(|(_, _, code)| code == code::OK)
     }
 }
 
 /// Returns whether a commit or rollback with this reply may have taken effect. For a mixed outcome, that refers to the
 /// remaining parts.
 fn may_have_acted(code: i32) -> bool {
-    let in_vain = matches!(
+    let had_no_effect = matches!(
         code,
         code::RETRY
             | code::HEURISTIC_ROLLED_BACK
@@ -113,7 +113,7 @@ fn may_have_acted(code: i32) -> bool {
             | code::INVALID
             | code::PROTOCOL
     );
-    !in_vain
+    !had_no_effect
 }
 
 /// A transaction's outcome, as far as the clients know.
@@ -138,7 +138,7 @@ pub(crate) struct Transaction {
     pub(crate) xid: Option<Box<str>>,
     pub(crate) broker: u32,
     pub(crate) begun: Option<Moment>,
-    pub(crate) asked: Vec<Asked>,
+    pub(crate) asked: Vec<Request>,
     /// The first request that may have committed the transaction. It was not committed before that.
     pub(crate) commit_from: Option<Moment>,
     /// The time of the first request that may have rolled the branch back.
@@ -181,7 +181,7 @@ impl Transaction {
         }
     }
 
-    pub(crate) fn is_told_as_both(&self) -> bool {
+    pub(crate) fn has_conflicting_outcomes(&self) -> bool {
         self.committed.is_some() && self.rolled_back.is_some()
     }
 
@@ -240,19 +240,24 @@ impl Transaction {
             }
             let Some((at, place, code)) = asked.answer else { continue };
             let moment = (at, place);
-            match (asked.wish, code) {
-                (Wish::Prepare, code::OK) => first(&mut self.prepared, moment),
-                (Wish::Prepare, code::READ_ONLY)
-                | (Wish::Commit, code::OK)
-                | (Wish::Commit | Wish::Rollback, code::HEURISTIC_COMMITTED) => first(&mut self.committed, moment),
-                (Wish::Rollback, code::OK) | (Wish::Commit | Wish::Rollback, code::HEURISTIC_ROLLED_BACK) => {
+            match (asked.kind, code) {
+                (RequestKind::Prepare, code::OK) => first(&mut self.prepared, moment),
+                (RequestKind::Prepare, code::READ_ONLY)
+                | (RequestKind::Commit, code::OK)
+                | (RequestKind::Commit | RequestKind::Rollback, code::HEURISTIC_COMMITTED) => {
+                    first(&mut self.committed, moment)
+                }
+                (RequestKind::Rollback, code::OK)
+                | (RequestKind::Commit | RequestKind::Rollback, code::HEURISTIC_ROLLED_BACK) => {
                     first(&mut self.rolled_back, moment);
                 }
-                (Wish::Prepare | Wish::Commit | Wish::Rollback, code) if code::rolled_back(code) => {
+                (RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback, code)
+                    if code::rolled_back(code) =>
+                {
                     first(&mut self.rolled_back, moment);
                 }
-                (Wish::Commit | Wish::Rollback, code::MIXED | code::HAZARD) => self.mixed = true,
-                (Wish::Decide { commit }, code::OK) => {
+                (RequestKind::Commit | RequestKind::Rollback, code::MIXED | code::HAZARD) => self.mixed = true,
+                (RequestKind::Decide { commit }, code::OK) => {
                     first(if commit { &mut self.committed } else { &mut self.rolled_back }, moment);
                     self.decided = Some(self.decided.unwrap_or(u64::MAX).min(at));
                 }
@@ -391,15 +396,15 @@ impl Transactions {
     }
 
     /// Records a request for a branch or, with `code`, its reply in the same file. Fails on a reply without a request.
-    pub(crate) fn xa(&mut self, xid: &str, wish: Wish, code: Option<i32>, moment: Moment) -> Result<(), String> {
+    pub(crate) fn xa(&mut self, xid: &str, kind: RequestKind, code: Option<i32>, moment: Moment) -> Result<(), String> {
         let (at, place) = moment;
         let branch = self.branch(xid);
         let Some(code) = code else {
-            branch.asked.push(Asked { wish, at, place, answer: None });
+            branch.asked.push(Request { kind, at, place, answer: None });
             return Ok(());
         };
         let mut open = branch.asked.iter_mut().rev().filter(|asked| asked.answer.is_none());
-        let asked = open.find(|asked| asked.wish == wish && asked.place.file() == place.file());
+        let asked = open.find(|asked| asked.kind == kind && asked.place.file() == place.file());
         let Some(asked) = asked else {
             return Err(format!("an answer for branch {xid}, which has no matching request"));
         };

@@ -375,7 +375,7 @@ fn a_history_that_contradicts_itself_is_refused() {
 fn a_successor_may_learn_the_outcome_of_a_commit_again() {
     for outcome in [commit_ok, rollback_ok] {
         let story = Story::of(2).at(1, 0, begin(1)).at(2, 0, commit(1)).at(3, 0, outcome(1));
-        assert_eq!(story.at(4, 1, commit_unknown(1)).at(5, 1, outcome(1)).broken(), []);
+        assert_eq!(story.at(4, 1, commit_unknown(1)).at(5, 1, outcome(1)).violations(), []);
     }
 }
 

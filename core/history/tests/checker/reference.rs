@@ -207,7 +207,7 @@ impl Broker {
                 self.queues[queue][index].state = State::Ready;
             }
             Outcome::Fail => self.failed(queue, index),
-            Outcome::Reject => self.bury(queue, index),
+            Outcome::Reject => self.dead_letter(queue, index),
         }
     }
 
@@ -216,14 +216,14 @@ impl Broker {
         entry.deliveries += 1;
         entry.attempts += 1;
         if entry.attempts >= ATTEMPTS {
-            return self.bury(queue, index);
+            return self.dead_letter(queue, index);
         }
         // Do not redeliver the entry before its new count is durable.
         entry.state = State::Staged;
         self.pending.push(Op::Count(queue, entry.id, entry.deliveries, entry.attempts));
     }
 
-    fn bury(&mut self, queue: usize, index: usize) {
+    fn dead_letter(&mut self, queue: usize, index: usize) {
         let entry = self.queues[queue].remove(index);
         self.dead.push(entry.id);
         if entry.persistent {

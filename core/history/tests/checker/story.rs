@@ -214,7 +214,7 @@ impl Story {
     }
 
     /// Checks the history, and returns the code and count of each violated invariant.
-    pub(crate) fn broken(self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn violations(self) -> Vec<(&'static str, u64)> {
         let report = self.check();
         let counts = packhorse_history::Invariant::ALL.iter().map(|one| (one.code(), report.count(*one)));
         counts.filter(|(_, count)| *count > 0).collect()

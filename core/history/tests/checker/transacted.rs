@@ -113,7 +113,7 @@ impl World {
             in_doubt: BTreeSet::new(),
             unknown: Vec::new(),
         };
-        world.broker.halve = (fault == Fault::Half).then_some(false);
+        world.broker.lose_half_of_commit = (fault == Fault::Half).then_some(false);
         for client in 0..=HARNESS {
             let client = world.client(client, 0);
             world.clients.push(client);
@@ -121,12 +121,12 @@ impl World {
         for _ in 0..steps {
             world.step();
         }
-        world.rest();
+        world.quiesce();
         for (index, client) in std::mem::take(&mut world.clients).into_iter().enumerate() {
             let name = format!("client-{index}-{}", client.incarnation);
             world.finished.push((name, client.writer.into_inner().expect("a vector takes everything")));
         }
-        let exercised = world.exercised || world.broker.halve == Some(true);
+        let exercised = world.exercised || world.broker.lose_half_of_commit == Some(true);
         (world.finished, exercised)
     }
 
@@ -532,7 +532,7 @@ impl World {
     // --- end of the run
 
     /// Ends the workload: completes the requests in flight, disconnects the clients, and drains the queues.
-    fn rest(&mut self) {
+    fn quiesce(&mut self) {
         if matches!(self.fault, Fault::ReleaseRemove | Fault::ShowStaged) {
             self.leave_one_in_doubt();
         }

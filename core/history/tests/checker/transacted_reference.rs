@@ -73,7 +73,7 @@ pub(crate) struct Broker {
     pub(crate) decided: BTreeMap<u64, bool>,
     /// Planted fault: if `Some(false)`, the next commit of several persistent messages loses one and sets this to
     /// `Some(true)`.
-    pub(crate) halve: Option<bool>,
+    pub(crate) lose_half_of_commit: Option<bool>,
 }
 
 impl Broker {
@@ -176,10 +176,12 @@ impl Broker {
         let Some(mut one) = self.transactions.remove(&tx) else { return };
         self.decided.insert(tx, commit);
         if commit {
-            if self.halve == Some(false) && one.sends.iter().filter(|(_, _, persistent)| *persistent).count() > 1 {
+            if self.lose_half_of_commit == Some(false)
+                && one.sends.iter().filter(|(_, _, persistent)| *persistent).count() > 1
+            {
                 let at = one.sends.iter().position(|(_, _, persistent)| *persistent).expect("there are two");
                 one.sends.remove(at);
-                self.halve = Some(true);
+                self.lose_half_of_commit = Some(true);
             }
             one.sends.into_iter().for_each(|(queue, id, persistent)| self.appear(queue, id, persistent));
             one.acks.into_iter().for_each(|(queue, id)| self.vanish(queue, id));

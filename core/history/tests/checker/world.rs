@@ -114,7 +114,7 @@ impl World {
         for _ in 0..steps {
             world.step();
         }
-        world.rest();
+        world.quiesce();
         world.drain();
         for index in 0..world.processes.len() {
             world.act(index, Event::End);
@@ -348,7 +348,7 @@ impl World {
         if self.below(3) > 0 {
             self.read(process, link, 1 + (self.random >> 40) as usize % 4);
         }
-        if self.notices_the_end(process, link) {
+        if self.remove_if_drained(process, link) {
             return;
         }
         if process < PRODUCERS { self.produce(process, link) } else { self.consume(process, link) }
@@ -383,7 +383,7 @@ impl World {
     }
 
     /// Removes a disconnected link once the client has read all its remaining input. Returns whether it did.
-    fn notices_the_end(&mut self, process: usize, link: usize) -> bool {
+    fn remove_if_drained(&mut self, process: usize, link: usize) -> bool {
         let one = &self.processes[process].links[link];
         if one.connected || !one.to_client.is_empty() {
             return false;
@@ -535,7 +535,7 @@ impl World {
     fn read_everything(&mut self, process: usize) {
         for link in (0..self.processes[process].links.len()).rev() {
             self.read(process, link, usize::MAX);
-            self.notices_the_end(process, link);
+            self.remove_if_drained(process, link);
         }
     }
 
@@ -580,7 +580,7 @@ impl World {
     // --- end of the run
 
     /// Ends the workload, delivers everything in flight, and takes a quiet counter reading.
-    fn rest(&mut self) {
+    fn quiesce(&mut self) {
         for process in 0..HARNESS {
             self.processes[process].stopped = false;
         }

@@ -8,10 +8,10 @@ fn gauge(value: u64) -> Event<'static> {
 
 #[test]
 fn more_than_settings_allow() {
-    assert_eq!(Story::of(1).at(10, 0, gauge(1_001)).broken(), [("I11", 1)]);
+    assert_eq!(Story::of(1).at(10, 0, gauge(1_001)).violations(), [("I11", 1)]);
 }
 
 #[test]
 fn just_what_settings_allow() {
-    assert_eq!(Story::of(1).at(10, 0, gauge(0)).at(11, 0, gauge(1_000)).broken(), NOTHING);
+    assert_eq!(Story::of(1).at(10, 0, gauge(0)).at(11, 0, gauge(1_000)).violations(), NOTHING);
 }

@@ -15,7 +15,7 @@ fn committed(story: Story, ms: u64, tx: u64) -> Story {
 fn orders(story: impl Fn() -> Story, first: u64, second: u64) -> [Vec<(&'static str, u64)>; 2] {
     let one = story().at(60, 1, recv(first, 1, 0)).at(61, 1, recv(second, 1, 0));
     let two = story().at(60, 1, recv(first, 1, 0)).at(70, 2, attach(3)).at(70, 2, credit(3, 5));
-    [one.broken(), two.at(75, 2, recv(second, 3, 0)).broken()]
+    [one.violations(), two.at(75, 2, recv(second, 3, 0)).violations()]
 }
 
 fn good() -> [Vec<(&'static str, u64)>; 2] {
@@ -71,5 +71,5 @@ fn a_commit_of_which_nobody_knows_has_its_place_when_it_is_seen() {
     let later = || story().at(30, 0, send(1)).at(32, 0, sent_ok(1));
     assert_eq!(orders(later, 1, 0), good());
     let seen = story().at(40, 1, recv(0, 1, 0)).at(41, 1, release(0, 1)).at(50, 0, send(1)).at(52, 0, sent_ok(1));
-    assert_eq!(seen.at(60, 1, recv(1, 1, 0)).at(61, 1, recv(0, 1, 0)).broken(), NOTHING, "it had been given out");
+    assert_eq!(seen.at(60, 1, recv(1, 1, 0)).at(61, 1, recv(0, 1, 0)).violations(), NOTHING, "it had been given out");
 }

@@ -39,9 +39,9 @@ fn crashes(story: Story, ms: u64, consumer: u32) -> Story {
 #[test]
 fn a_message_that_was_never_delivered_is_healthy() {
     for reason in ["rejected", "delivery-limit", "broker-crash"] {
-        assert_eq!(with_limits(3, 6).at(5_000, 1, dead(0, reason)).broken(), VIOLATED, "{reason}");
+        assert_eq!(with_limits(3, 6).at(5_000, 1, dead(0, reason)).violations(), VIOLATED, "{reason}");
     }
-    assert_eq!(with_limits(3, 6).at(5_000, 1, dead(0, "overflow")).broken(), NOTHING);
+    assert_eq!(with_limits(3, 6).at(5_000, 1, dead(0, "overflow")).violations(), NOTHING);
 }
 
 #[test]
@@ -56,21 +56,21 @@ fn a_rejection_is_a_cause_for_that_message_only() {
     let reject =
         |story: Story, ms, consumer| story.at(ms, 1, Event::Reject { message: message(0), consumer, tx: None });
     let story = || delivered(with_limits(3, 0), 1, reject).at(5_000, 1, dead(0, "rejected"));
-    assert_eq!(story().broken(), NOTHING);
-    assert_eq!(story().at(5_000, 1, dead(1, "rejected")).broken(), VIOLATED);
+    assert_eq!(story().violations(), NOTHING);
+    assert_eq!(story().at(5_000, 1, dead(1, "rejected")).violations(), VIOLATED);
 }
 
 #[test]
 fn the_delivery_limit_needs_as_many_failures() {
     let after = |limit, times| delivered(with_limits(limit, 0), times, fails).at(5_000, 1, dead(0, "delivery-limit"));
-    assert_eq!(after(3, 3).broken(), NOTHING);
-    assert_eq!(after(3, 2).broken(), VIOLATED);
-    assert_eq!(after(0, 9).broken(), VIOLATED);
+    assert_eq!(after(3, 3).violations(), NOTHING);
+    assert_eq!(after(3, 2).violations(), VIOLATED);
+    assert_eq!(after(0, 9).violations(), VIOLATED);
 }
 
 #[test]
 fn a_library_may_give_up_after_rollbacks_but_not_after_crashes() {
-    let poisoned = |story: Story| story.at(5_000, 1, dead(0, "rejected")).broken();
+    let poisoned = |story: Story| story.at(5_000, 1, dead(0, "rejected")).violations();
     assert_eq!(poisoned(delivered(with_limits(10, 6), 7, rolls_back)), NOTHING);
     assert_eq!(poisoned(delivered(with_limits(10, 6), 5, rolls_back)), VIOLATED);
     assert_eq!(poisoned(delivered(with_limits(10, 6), 8, crashes)), VIOLATED);
@@ -83,7 +83,7 @@ fn a_link_that_is_cut_counts_toward_the_limit_of_a_library() {
             rolls_back(story, ms, consumer).at(ms + 10, 1, detach(consumer)).at(ms + 15, 1, detached(consumer))
         };
         let either = |story, ms, n| if n < 4 { rolled_back(story, ms, n) } else { end(story, ms, n) };
-        delivered(with_limits(10, 6), 4 + cuts, either).at(5_000, 1, dead(0, "rejected")).broken()
+        delivered(with_limits(10, 6), 4 + cuts, either).at(5_000, 1, dead(0, "rejected")).violations()
     };
     let cut = |story: Story, ms, consumer| story.at(ms, 1, lost(consumer));
     assert_eq!(after(2, cut), NOTHING);
@@ -94,15 +94,15 @@ fn a_link_that_is_cut_counts_toward_the_limit_of_a_library() {
 #[test]
 fn a_duplicate_audit_is_no_cause() {
     let acknowledged = |story: Story, ms, consumer| crashes(story.at(ms, 1, ack(0, consumer)), ms + 5, consumer);
-    assert_eq!(delivered(with_limits(10, 6), 1, acknowledged).at(5_000, 1, dead(0, "rejected")).broken(), VIOLATED);
+    assert_eq!(delivered(with_limits(10, 6), 1, acknowledged).at(5_000, 1, dead(0, "rejected")).violations(), VIOLATED);
 }
 
 #[test]
 fn a_lost_link_explains_one_attempt_of_one_message() {
     let cut = |times| delivered(with_limits(2, 0), times, |story, ms, consumer| story.at(ms, 1, lost(consumer)));
     let limit = |sequence| dead(sequence, "delivery-limit");
-    assert_eq!(cut(2).at(5_000, 1, limit(0)).broken(), NOTHING);
-    assert_eq!(cut(2).at(5_000, 1, limit(1)).broken(), NOTHING, "the client need not have seen the delivery");
-    assert_eq!(cut(1).at(5_000, 1, limit(0)).broken(), VIOLATED);
-    assert_eq!(cut(2).at(5_000, 1, limit(0)).at(5_000, 1, limit(1)).broken(), VIOLATED);
+    assert_eq!(cut(2).at(5_000, 1, limit(0)).violations(), NOTHING);
+    assert_eq!(cut(2).at(5_000, 1, limit(1)).violations(), NOTHING, "the client need not have seen the delivery");
+    assert_eq!(cut(1).at(5_000, 1, limit(0)).violations(), VIOLATED);
+    assert_eq!(cut(2).at(5_000, 1, limit(0)).at(5_000, 1, limit(1)).violations(), VIOLATED);
 }

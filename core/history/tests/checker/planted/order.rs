@@ -5,16 +5,16 @@ use super::*;
 #[test]
 fn swapped_on_one_link() {
     let story = two_consumers().confirmed(10, 0..3).at(20, 1, recv(0, 1, 0)).at(21, 1, recv(2, 1, 0));
-    assert_eq!(story.at(22, 1, recv(1, 1, 0)).broken(), [("I5", 1)]);
+    assert_eq!(story.at(22, 1, recv(1, 1, 0)).violations(), [("I5", 1)]);
 }
 
 #[test]
 fn a_return_to_its_place_is_no_first_delivery() {
     let story = two_consumers().confirmed(10, 0..3).at(20, 2, recv(0, 2, 0)).at(21, 1, recv(1, 1, 0));
     let story = story.at(22, 1, recv(2, 1, 0)).at(30, 2, release(0, 2)).at(35, 1, recv(0, 1, 0));
-    assert_eq!(story.broken(), NOTHING);
+    assert_eq!(story.violations(), NOTHING);
     let story = two_consumers().confirmed(10, 0..2).at(20, 1, recv(1, 1, 0)).at(35, 1, recv(0, 1, 1));
-    assert_eq!(story.broken(), NOTHING, "one that is flagged was with somebody before");
+    assert_eq!(story.violations(), NOTHING, "one that is flagged was with somebody before");
 }
 
 #[test]
@@ -32,9 +32,9 @@ fn what_was_sent_again_may_be_late_where_messages_are_refused() {
         if browses {
             let shown = |n| Event::Browsed { message: message(n), consumer: 9, crc_ok: true };
             let browser = Event::Browser { consumer: 9, queue: QUEUE };
-            return story.at(20, 2, browser).at(21, 2, shown(1)).at(22, 2, shown(0)).broken();
+            return story.at(20, 2, browser).at(21, 2, shown(1)).at(22, 2, shown(0)).violations();
         }
-        story.at(20, 1, recv(1, 1, 0)).at(30, 1, recv(0, 1, 0)).broken()
+        story.at(20, 1, recv(1, 1, 0)).at(30, 1, recv(0, 1, 0)).violations()
     };
     for browses in [false, true] {
         assert_eq!(story(true, true, browses), NOTHING);
@@ -60,32 +60,36 @@ fn what_came_back_before_a_link_began_comes_before_what_was_sent_later() {
         }
         story.at(40, 2, recv(1, 2, 0)).at(41, 2, recv(0, 2, 0))
     };
-    assert_eq!(ended(35, true, true).broken(), [("I5", 1)]);
-    assert_eq!(ended(35, false, true).broken(), [("I5", 1)], "the end of the link gave it back");
-    assert_eq!(ended(35, true, false).broken(), NOTHING, "nobody knows when");
-    assert_eq!(ended(5, true, true).broken(), NOTHING, "the other one was on its way before");
+    assert_eq!(ended(35, true, true).violations(), [("I5", 1)]);
+    assert_eq!(ended(35, false, true).violations(), [("I5", 1)], "the end of the link gave it back");
+    assert_eq!(ended(35, true, false).violations(), NOTHING, "nobody knows when");
+    assert_eq!(ended(5, true, true).violations(), NOTHING, "the other one was on its way before");
 }
 
 #[test]
 fn what_was_on_its_way_to_a_link_that_closed_went_back_unseen() {
     let story = two_consumers().confirmed(10, 0..2).at(20, 1, recv(1, 1, 0)).at(25, 2, detach(2));
-    assert_eq!(story.at(30, 1, recv(0, 1, 0)).broken(), NOTHING);
+    assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), NOTHING);
     let over = Event::Detached { consumer: 2 };
     let story = two_consumers().at(5, 2, detach(2)).at(7, 2, over).confirmed(10, 0..2).at(20, 1, recv(1, 1, 0));
-    assert_eq!(story.at(30, 1, recv(0, 1, 0)).broken(), [("I5", 1)], "it closed before they were sent");
+    assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), [("I5", 1)], "it closed before they were sent");
     let story =
         two_consumers().confirmed(10, 0..2).at(20, 1, recv(1, 1, 0)).at(25, 2, detach(2)).at(26, 2, detached(2));
-    assert_eq!(story.at(30, 1, recv(0, 1, 0)).broken(), [("I5", 1)], "it read everything and this was not among it");
+    assert_eq!(
+        story.at(30, 1, recv(0, 1, 0)).violations(),
+        [("I5", 1)],
+        "it read everything and this was not among it"
+    );
 }
 
 #[test]
 fn a_link_that_closed_can_have_held_only_what_it_had_credit_and_time_for() {
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..2);
     let story = story.at(20, 1, recv(1, 1, 0)).at(25, 2, attach(2)).at(25, 2, credit(2, 10)).at(28, 2, detach(2));
-    assert_eq!(story.at(30, 1, recv(0, 1, 0)).broken(), [("I5", 1)], "it came too late");
+    assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), [("I5", 1)], "it came too late");
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).at(1, 2, attach(2)).at(1, 2, credit(2, 1));
     let story = story.confirmed(10, 0..3).at(20, 1, recv(1, 1, 0)).at(21, 2, recv(2, 2, 0)).at(25, 2, detach(2));
-    assert_eq!(story.at(30, 1, recv(0, 1, 0)).broken(), [("I5", 1)], "its credit was used up");
+    assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), [("I5", 1)], "its credit was used up");
 }
 
 #[test]
@@ -97,7 +101,7 @@ fn a_delayed_message_has_no_place_in_the_order() {
         other => other,
     };
     let story = two_consumers().at(10, 0, delayed).at(11, 0, send(1)).at(20, 1, recv(1, 1, 0));
-    assert_eq!(story.at(40, 1, recv(0, 1, 0)).broken(), NOTHING);
+    assert_eq!(story.at(40, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
@@ -109,7 +113,7 @@ fn priorities_producers_and_queues_have_orders_of_their_own() {
         |message, priority| Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, delay_ms, priority, tx };
     let story = two_consumers().at(10, 0, with(message(0), 1)).at(11, 0, with(message(1), 9));
     let story = story.at(20, 1, recv(1, 1, 0)).at(21, 1, recv(0, 1, 0));
-    assert_eq!(story.broken(), NOTHING);
+    assert_eq!(story.violations(), NOTHING);
     let other = MessageId::new(2, 0);
     let from_other = Event::Recv {
         message: other,
@@ -121,14 +125,14 @@ fn priorities_producers_and_queues_have_orders_of_their_own() {
         tx: None,
     };
     let story = two_consumers().at(10, 0, with(message(0), 4)).at(11, 0, with(other, 4));
-    assert_eq!(story.at(20, 1, from_other).at(21, 1, recv(0, 1, 0)).broken(), NOTHING);
+    assert_eq!(story.at(20, 1, from_other).at(21, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
 fn handed_out_after_a_later_one_had_been_seen() {
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..2);
     let story = story.at(20, 1, recv(1, 1, 0)).at(30, 2, attach(2)).at(30, 2, credit(2, 10));
-    assert_eq!(story.at(35, 2, recv(0, 2, 0)).broken(), [("I5", 1)]);
+    assert_eq!(story.at(35, 2, recv(0, 2, 0)).violations(), [("I5", 1)]);
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn the_later_one_that_was_seen_first_counts() {
     let story =
         two_consumers().confirmed(10, 0..3).at(20, 1, recv(2, 1, 0)).at(50, 1, attach(3)).at(50, 1, credit(3, 1));
     let story = story.at(60, 1, recv(0, 3, 0)).at(100, 2, recv(1, 2, 0));
-    assert_eq!(story.broken(), [("I5", 1)]);
+    assert_eq!(story.violations(), [("I5", 1)]);
 }
 
 #[test]
@@ -144,13 +148,13 @@ fn a_link_that_chooses_may_take_a_later_one() {
     let choosy = Event::Attach { consumer: 1, queue: QUEUE, presettled: false, filtered: true };
     let story = Story::of(3).at(1, 1, choosy).at(1, 1, credit(1, 10)).confirmed(10, 0..2);
     let story = story.at(20, 1, recv(1, 1, 0)).at(30, 2, attach(2)).at(30, 2, credit(2, 10));
-    assert_eq!(story.at(35, 2, recv(0, 2, 0)).broken(), NOTHING);
+    assert_eq!(story.at(35, 2, recv(0, 2, 0)).violations(), NOTHING);
 }
 
 #[test]
 fn two_consumers_may_see_theirs_in_any_order() {
     let story = two_consumers().confirmed(10, 0..2).at(20, 1, recv(1, 1, 0)).at(900, 2, recv(0, 2, 0));
-    assert_eq!(story.broken(), NOTHING);
+    assert_eq!(story.violations(), NOTHING);
 }
 
 #[test]
@@ -158,7 +162,7 @@ fn an_orderly_stop_returns_unflagged_what_a_blocked_link_had_not_sent() {
     let ended = |change| {
         let story = two_consumers().confirmed(10, 0..2).at(20, 2, recv(1, 2, 0)).at(30, 0, Event::Broker { change });
         let story = story.at(40, 0, Event::Broker { change: packhorse_history::BrokerChange::Start });
-        story.at(50, 1, attach(3)).at(51, 1, credit(3, 10)).at(60, 1, recv(0, 3, 0)).broken()
+        story.at(50, 1, attach(3)).at(51, 1, credit(3, 10)).at(60, 1, recv(0, 3, 0)).violations()
     };
     assert_eq!(ended(packhorse_history::BrokerChange::Exit(Some(0))), NOTHING);
     assert_eq!(ended(packhorse_history::BrokerChange::Kill), [("I5", 1)], "a crash flags what was assigned");

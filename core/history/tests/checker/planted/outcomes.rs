@@ -11,7 +11,7 @@ fn modified(delivery_failed: bool, undeliverable_here: bool) -> Event<'static> {
 }
 
 /// Consumer 1 receives message 0 and settles it with `what` in transaction 1.
-fn said(what: Event<'static>) -> Story {
+fn settled_with(what: Event<'static>) -> Story {
     two_consumers().confirmed(10, 0..1).at(15, 1, begin(1)).at(20, 1, recv(0, 1, 0)).at(21, 1, what)
 }
 
@@ -24,37 +24,42 @@ fn rolled_back(story: Story) -> Story {
 }
 
 fn again(story: Story, count: u32) -> Vec<(&'static str, u64)> {
-    story.at(40, 2, recv(0, 2, count)).at(41, 2, ack(0, 2)).at(60, 1, drained()).at(61, 1, drained_of("DLQ")).broken()
+    story
+        .at(40, 2, recv(0, 2, count))
+        .at(41, 2, ack(0, 2))
+        .at(60, 1, drained())
+        .at(61, 1, drained_of("DLQ"))
+        .violations()
 }
 
 #[test]
 fn a_rollback_makes_any_of_them_a_delivery() {
     for unseen in [released, || modified(false, true)] {
-        assert_eq!(again(committed(said(unseen())), 0), NOTHING);
-        assert_eq!(again(rolled_back(said(unseen())), 0), [("I4", 1)]);
-        assert_eq!(again(rolled_back(said(unseen())), 1), NOTHING);
-        let unknown = said(unseen()).at(25, 1, commit(1)).at(26, 1, commit_unknown(1));
+        assert_eq!(again(committed(settled_with(unseen())), 0), NOTHING);
+        assert_eq!(again(rolled_back(settled_with(unseen())), 0), [("I4", 1)]);
+        assert_eq!(again(rolled_back(settled_with(unseen())), 1), NOTHING);
+        let unknown = settled_with(unseen()).at(25, 1, commit(1)).at(26, 1, commit_unknown(1));
         assert_eq!(again(unknown, 0), NOTHING, "it may be committed");
     }
-    assert_eq!(again(committed(said(modified(true, false))), 0), [("I4", 1)]);
-    assert_eq!(again(committed(said(modified(true, false))), 1), NOTHING);
+    assert_eq!(again(committed(settled_with(modified(true, false))), 0), [("I4", 1)]);
+    assert_eq!(again(committed(settled_with(modified(true, false))), 1), NOTHING);
 }
 
 #[test]
 fn what_was_rejected_in_one_that_was_rolled_back_is_not_gone() {
     let reject = || Event::Reject { message: message(0), consumer: 1, tx: Some(1) };
     let letter = Event::Dlq { message: message(0), reason: "rejected" };
-    let end = |story: Story| story.at(60, 1, drained()).at(61, 1, drained_of("DLQ")).broken();
-    assert_eq!(end(committed(said(reject())).at(50, 1, letter)), NOTHING);
-    assert_eq!(end(rolled_back(said(reject()))), [("I1", 1)], "it is nowhere");
-    assert_eq!(again(rolled_back(said(reject())), 1), NOTHING);
+    let end = |story: Story| story.at(60, 1, drained()).at(61, 1, drained_of("DLQ")).violations();
+    assert_eq!(end(committed(settled_with(reject())).at(50, 1, letter)), NOTHING);
+    assert_eq!(end(rolled_back(settled_with(reject()))), [("I1", 1)], "it is nowhere");
+    assert_eq!(again(rolled_back(settled_with(reject())), 1), NOTHING);
 }
 
 #[test]
 fn undeliverable_here_holds_from_the_commit_on() {
-    let back = |story: Story| story.at(40, 1, recv(0, 1, 1)).at(41, 1, ack(0, 1)).broken();
-    assert_eq!(back(committed(said(modified(true, true)))), [("I2", 1)]);
-    assert_eq!(back(rolled_back(said(modified(true, true)))), NOTHING);
+    let back = |story: Story| story.at(40, 1, recv(0, 1, 1)).at(41, 1, ack(0, 1)).violations();
+    assert_eq!(back(committed(settled_with(modified(true, true)))), [("I2", 1)]);
+    assert_eq!(back(rolled_back(settled_with(modified(true, true)))), NOTHING);
 }
 
 #[test]
@@ -64,7 +69,7 @@ fn a_link_that_has_ended_gives_nothing_back_that_a_transaction_has() {
         let story = story.at(20, 1, recv(0, 1, 0)).at(21, 1, Event::Release { message: message(0), consumer: 1, tx });
         let story = story.at(25, 1, detach(1)).at(30, 1, detached(1)).at(35, 2, attach(2)).at(35, 2, credit(2, 10));
         let story = story.at(40, 2, recv(1, 2, 0)).at(45, 1, commit(1)).at(46, 1, commit_ok(1));
-        story.at(50, 2, recv(0, 2, 0)).broken()
+        story.at(50, 2, recv(0, 2, 0)).violations()
     };
     assert_eq!(ended(None), [("I5", 1)]);
     assert_eq!(ended(Some(1)), NOTHING);

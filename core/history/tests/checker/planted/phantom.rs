@@ -4,22 +4,22 @@ use super::*;
 
 #[test]
 fn a_message_that_nobody_sent() {
-    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, recv(9, 1, 0)).broken(), [("I2", 1)]);
+    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, recv(9, 1, 0)).violations(), [("I2", 1)]);
 }
 
 #[test]
 fn a_message_that_seems_to_come_before_it_was_sent_was_sent() {
-    assert_eq!(Story::of(2).at(20, 1, recv(0, 1, 0)).confirmed(21, 0..1).broken(), NOTHING);
+    assert_eq!(Story::of(2).at(20, 1, recv(0, 1, 0)).confirmed(21, 0..1).violations(), NOTHING);
 }
 
 #[test]
 fn a_refused_message_and_one_without_an_answer() {
     let refused = Event::SentRejected { message: message(0), reason: "full" };
     let story = Story::of(2).at(10, 0, send(0)).at(12, 0, refused).at(20, 1, recv(0, 1, 0));
-    assert_eq!(story.broken(), [("I2", 1)]);
+    assert_eq!(story.violations(), [("I2", 1)]);
     let unknown = Event::SentUnknown { message: message(0) };
     let story = Story::of(2).at(10, 0, send(0)).at(12, 0, unknown).at(20, 1, recv(0, 1, 0));
-    assert_eq!(story.broken(), NOTHING);
+    assert_eq!(story.violations(), NOTHING);
 }
 
 fn received(queue: &'static str, crc_ok: bool) -> Event<'static> {
@@ -28,11 +28,11 @@ fn received(queue: &'static str, crc_ok: bool) -> Event<'static> {
 
 #[test]
 fn the_wrong_queue_and_the_wrong_body() {
-    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received("other", true)).broken(), [("I2", 1)]);
-    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received(QUEUE, false)).broken(), [("I2", 1)]);
-    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received(QUEUE, true)).broken(), NOTHING);
+    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received("other", true)).violations(), [("I2", 1)]);
+    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received(QUEUE, false)).violations(), [("I2", 1)]);
+    assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received(QUEUE, true)).violations(), NOTHING);
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, received("other", true)).at(50, 1, drained());
-    assert_eq!(story.broken(), [("I2", 1)], "it is not lost as well");
+    assert_eq!(story.violations(), [("I2", 1)], "it is not lost as well");
 }
 
 #[test]
@@ -47,5 +47,5 @@ fn a_body_that_does_not_say_whose_it_is() {
         tx: None,
     };
     let acknowledged = Event::Ack { message: MessageId::NONE, consumer: 1, confirmed: false, tx: None };
-    assert_eq!(Story::of(1).at(20, 0, event).at(21, 0, acknowledged).broken(), [("I2", 1)]);
+    assert_eq!(Story::of(1).at(20, 0, event).at(21, 0, acknowledged).violations(), [("I2", 1)]);
 }

@@ -18,24 +18,24 @@ fn three() -> Story {
 #[test]
 fn a_message_in_two_places() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(52, 1, present(2, QUEUE));
-    assert_eq!(story.at(53, 1, present(2, "other")).at(54, 1, survey(false)).broken(), [("I8", 1)]);
+    assert_eq!(story.at(53, 1, present(2, "other")).at(54, 1, survey(false)).violations(), [("I8", 1)]);
 }
 
 #[test]
 fn a_message_in_no_place() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(54, 1, survey(false));
-    assert_eq!(story.broken(), [("I8", 1)]);
+    assert_eq!(story.violations(), [("I8", 1)]);
 }
 
 #[test]
 fn each_in_one_place_whatever_its_queue() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(52, 1, present(2, "DLQ"));
-    assert_eq!(story.at(54, 1, survey(false)).broken(), NOTHING);
+    assert_eq!(story.at(54, 1, survey(false)).violations(), NOTHING);
 }
 
 #[test]
 fn a_survey_that_is_not_complete_says_nothing() {
-    assert_eq!(three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).broken(), NOTHING);
+    assert_eq!(three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).violations(), NOTHING);
 }
 
 #[test]
@@ -51,12 +51,12 @@ fn what_nobody_knows_for_certain_may_be_missing() {
     let volatile =
         Event::Send { message: id, queue, size_bytes, crc, persistent: false, ttl_ms, delay_ms, priority, tx };
     let story = story.at(23, 0, volatile).at(24, 0, sent_ok(3)).at(30, 1, kill()).at(40, 1, start());
-    assert_eq!(story.at(50, 1, survey(true)).at(54, 1, survey(false)).broken(), NOTHING);
+    assert_eq!(story.at(50, 1, survey(true)).at(54, 1, survey(false)).violations(), NOTHING);
 }
 
 #[test]
 fn each_survey_is_judged_by_itself() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(52, 1, present(2, QUEUE));
     let story = story.at(54, 1, survey(false)).at(60, 1, survey(true)).at(61, 1, present(2, QUEUE));
-    assert_eq!(story.at(64, 1, survey(false)).broken(), [("I8", 1)]);
+    assert_eq!(story.at(64, 1, survey(false)).violations(), [("I8", 1)]);
 }

@@ -25,7 +25,7 @@ fn the_end_of_another_broker_is_no_excuse() {
     };
     let story = |broker| {
         let story = two().at(10, 0, volatile(0)).at(12, 0, sent_ok(0)).at(20, 1, node(broker, BrokerChange::Kill));
-        story.at(30, 1, node(broker, BrokerChange::Start)).at(50, 1, drained()).broken()
+        story.at(30, 1, node(broker, BrokerChange::Start)).at(50, 1, drained()).violations()
     };
     assert_eq!(story("b"), [("I1", 1)]);
     assert_eq!(story("a"), NOTHING);
@@ -39,7 +39,7 @@ fn a_fault_of_another_broker_explains_no_silence() {
         for ms in (30..3_000).step_by(50) {
             story = story.at(ms, 1, Event::Tick);
         }
-        story.broken()
+        story.violations()
     };
     assert_eq!(story("b"), [("I9", 1)]);
     assert_eq!(story("a"), NOTHING);
@@ -48,7 +48,7 @@ fn a_fault_of_another_broker_explains_no_silence() {
 
 #[test]
 fn a_shared_queue_loses_and_doubles_nothing_and_keeps_order_on_one_route() {
-    let broken = |spread, received: &[u64]| {
+    let violations = |spread, received: &[u64]| {
         let mut story = Story::of(2).at(1, 1, attach(1)).confirmed(10, 0..2);
         for (&sequence, ms) in received.iter().zip((20..).step_by(10)) {
             story = story.at(ms, 1, recv(sequence, 1, 0)).at(ms + 1, 1, ack(sequence, 1)).at(
@@ -63,9 +63,9 @@ fn a_shared_queue_loses_and_doubles_nothing_and_keeps_order_on_one_route() {
         report.violations().iter().map(|violation| violation.invariant.code()).collect::<Vec<_>>()
     };
     for spread in [Spread::OneRoute, Spread::AnyRoute] {
-        assert_eq!(broken(spread, &[0]), ["I1"]);
-        assert_eq!(broken(spread, &[0, 1, 1]), ["I3"]);
+        assert_eq!(violations(spread, &[0]), ["I1"]);
+        assert_eq!(violations(spread, &[0, 1, 1]), ["I3"]);
     }
-    assert_eq!(broken(Spread::OneRoute, &[1, 0]), ["I5"]);
-    assert_eq!(broken(Spread::AnyRoute, &[1, 0]), [""; 0]);
+    assert_eq!(violations(Spread::OneRoute, &[1, 0]), ["I5"]);
+    assert_eq!(violations(Spread::AnyRoute, &[1, 0]), [""; 0]);
 }

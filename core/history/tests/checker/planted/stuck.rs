@@ -3,7 +3,7 @@
 use super::*;
 
 /// Adds a tick of `process` every 100 ms, from 100 ms to `until`.
-fn alive(mut story: Story, process: usize, until: u64) -> Story {
+fn with_ticks(mut story: Story, process: usize, until: u64) -> Story {
     for ms in (100..=until).step_by(100) {
         story = story.at(ms, process, Event::Tick);
     }
@@ -16,27 +16,27 @@ fn one_consumer() -> Story {
 
 #[test]
 fn ready_wanted_and_not_delivered() {
-    let story = alive(one_consumer().confirmed(10, 0..3), 1, 1_500);
+    let story = with_ticks(one_consumer().confirmed(10, 0..3), 1, 1_500);
     let story = story.at(1_550, 1, recv(0, 1, 0)).at(1_551, 1, recv(1, 1, 0)).at(1_552, 1, recv(2, 1, 0));
-    assert_eq!(story.broken(), [("I9", 1)]);
+    assert_eq!(story.violations(), [("I9", 1)]);
 }
 
 #[test]
 fn never_delivered_at_all() {
-    let story = alive(one_consumer().confirmed(10, 0..1), 1, 1_500);
-    assert_eq!(story.broken(), [("I9", 1)]);
+    let story = with_ticks(one_consumer().confirmed(10, 0..1), 1, 1_500);
+    assert_eq!(story.violations(), [("I9", 1)]);
 }
 
 #[test]
 fn less_than_a_second() {
-    let story = alive(one_consumer().confirmed(10, 0..1), 1, 900);
-    assert_eq!(story.at(950, 1, recv(0, 1, 0)).broken(), NOTHING);
+    let story = with_ticks(one_consumer().confirmed(10, 0..1), 1, 900);
+    assert_eq!(story.at(950, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
 fn confirmed_or_given_credit_in_the_middle_of_the_silence() {
-    let story = alive(one_consumer().confirmed(900, 0..1), 1, 1_500);
-    assert_eq!(story.at(1_550, 1, recv(0, 1, 0)).broken(), NOTHING);
+    let story = with_ticks(one_consumer().confirmed(900, 0..1), 1, 1_500);
+    assert_eq!(story.at(1_550, 1, recv(0, 1, 0)).violations(), NOTHING);
     let mut story = Story::of(2).at(1, 1, attach(1)).at(1, 1, credit(1, 0)).confirmed(10, 0..1);
     for ms in (100..1_500).step_by(100) {
         story = story.at(ms, 1, Event::Tick);
@@ -44,7 +44,7 @@ fn confirmed_or_given_credit_in_the_middle_of_the_silence() {
             story = story.at(901, 1, credit(1, 5));
         }
     }
-    assert_eq!(story.at(1_550, 1, recv(0, 1, 0)).broken(), NOTHING);
+    assert_eq!(story.at(1_550, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 fn changed(persistent: bool, ttl_ms: u64) -> Event<'static> {
@@ -59,82 +59,90 @@ fn changed(persistent: bool, ttl_ms: u64) -> Event<'static> {
 #[test]
 fn a_message_that_may_be_gone() {
     let story = one_consumer().at(10, 0, changed(true, 100)).at(15, 0, sent_ok(0));
-    assert_eq!(alive(story, 1, 2_000).broken(), NOTHING, "expired");
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING, "expired");
     let story = || one_consumer().at(10, 0, changed(false, 0)).at(15, 0, sent_ok(0));
-    assert_eq!(alive(story().at(20, 0, kill()).at(30, 0, start()), 1, 2_000).broken(), NOTHING, "not persistent");
-    assert_eq!(alive(story(), 1, 2_000).broken(), [("I9", 1)]);
+    assert_eq!(
+        with_ticks(story().at(20, 0, kill()).at(30, 0, start()), 1, 2_000).violations(),
+        NOTHING,
+        "not persistent"
+    );
+    assert_eq!(with_ticks(story(), 1, 2_000).violations(), [("I9", 1)]);
 }
 
 #[test]
 fn a_link_that_chooses_may_not_want_it() {
     let choosy = Event::Attach { consumer: 1, queue: QUEUE, presettled: false, filtered: true };
     let story = Story::of(2).at(1, 1, choosy).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
-    assert_eq!(alive(story, 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
 fn a_process_that_stands_still_sees_nothing() {
-    assert_eq!(one_consumer().confirmed(10, 0..1).at(5_000, 1, recv(0, 1, 0)).broken(), NOTHING);
+    assert_eq!(one_consumer().confirmed(10, 0..1).at(5_000, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
 fn no_credit() {
     let story = Story::of(2).at(1, 1, attach(1)).at(1, 1, credit(1, 0)).confirmed(10, 0..1);
-    assert_eq!(alive(story, 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
 fn used_up_credit() {
     let story = Story::of(2).at(1, 1, attach(1)).at(1, 1, credit(1, 1)).confirmed(10, 0..2);
-    assert_eq!(alive(story.at(20, 1, recv(0, 1, 0)), 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(story.at(20, 1, recv(0, 1, 0)), 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
 fn another_consumer_that_stands_still_may_hold_it() {
-    assert_eq!(alive(two_consumers().confirmed(10, 0..1), 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(two_consumers().confirmed(10, 0..1), 1, 2_000).violations(), NOTHING);
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).at(1, 2, attach(2)).at(1, 2, credit(2, 0));
-    assert_eq!(alive(story.confirmed(10, 0..1), 1, 2_000).broken(), [("I9", 1)], "without credit it holds nothing");
+    assert_eq!(
+        with_ticks(story.confirmed(10, 0..1), 1, 2_000).violations(),
+        [("I9", 1)],
+        "without credit it holds nothing"
+    );
 }
 
 #[test]
 fn its_next_life_shows_that_it_is_gone() {
     let story = two_consumers().and(&header(2, 1, 200)).confirmed(10, 0..1);
-    assert_eq!(alive(story, 1, 2_000).broken(), [("I9", 1)]);
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), [("I9", 1)]);
 }
 
 #[test]
 fn a_broker_that_is_down_and_a_fault_that_lasts() {
     let story = one_consumer().confirmed(10, 0..1).at(20, 0, kill()).at(1_400, 0, start());
-    assert_eq!(alive(story, 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
     let pause = |start| Event::Fault { kind: "pause", target: "broker", start };
     let story = one_consumer().confirmed(10, 0..1).at(20, 0, pause(true)).at(1_400, 0, pause(false));
-    assert_eq!(alive(story, 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
 fn a_link_of_a_broker_that_has_died() {
     let story = || one_consumer().confirmed(10, 0..1).at(20, 0, kill()).at(40, 0, start());
-    assert_eq!(alive(story(), 1, 2_000).broken(), NOTHING, "the client has not noticed");
+    assert_eq!(with_ticks(story(), 1, 2_000).violations(), NOTHING, "the client has not noticed");
     let story = story().at(50, 1, attach(2)).at(50, 1, credit(2, 1));
-    assert_eq!(alive(story, 1, 2_000).broken(), [("I9", 1)]);
+    assert_eq!(with_ticks(story, 1, 2_000).violations(), [("I9", 1)]);
 }
 
 #[test]
 fn something_else_was_delivered() {
     let story = one_consumer().confirmed(10, 0..4);
     let story = story.at(600, 1, recv(0, 1, 0)).at(1_200, 1, recv(1, 1, 0)).at(1_800, 1, recv(2, 1, 0));
-    assert_eq!(alive(story, 1, 2_000).at(2_050, 1, recv(3, 1, 0)).broken(), NOTHING);
+    assert_eq!(with_ticks(story, 1, 2_000).at(2_050, 1, recv(3, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
 fn a_message_that_is_not_confirmed_need_not_be_ready() {
-    assert_eq!(alive(one_consumer().at(10, 0, send(0)), 1, 2_000).broken(), NOTHING);
+    assert_eq!(with_ticks(one_consumer().at(10, 0, send(0)), 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
 fn given_back_and_wanted() {
     let story = one_consumer().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(30, 1, release(0, 1));
-    assert_eq!(alive(story, 1, 1_500).broken(), [("I9", 1)]);
+    assert_eq!(with_ticks(story, 1, 1_500).violations(), [("I9", 1)]);
     let story = one_consumer().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(
         30,
         1,
@@ -146,7 +154,7 @@ fn given_back_and_wanted() {
             tx: None,
         },
     );
-    assert_eq!(alive(story, 1, 1_500).broken(), NOTHING, "it may not go to this link");
+    assert_eq!(with_ticks(story, 1, 1_500).violations(), NOTHING, "it may not go to this link");
 }
 
 #[test]
@@ -159,14 +167,17 @@ fn acknowledged_and_given_back_by_a_slow_client_of_a_broker_that_has_died() {
         let story = story.at(50, 2, attach(2)).at(50, 2, credit(2, 10)).at(60, 2, recv(0, 2, 1));
         let story = second.iter().fold(story, |story, event| story.at(61, 2, *event));
         let story = story.at(70, 1, recv(0, 1, 0)).at(71, 1, release(0, 1));
-        alive(alive(story.at(80, 1, lost(1)), 1, 2_000), 2, 2_000)
+        with_ticks(with_ticks(story.at(80, 1, lost(1)), 1, 2_000), 2, 2_000)
     };
-    assert_eq!(story(&[ack(0, 2), ack_ok(0, 2)]).broken(), NOTHING);
-    assert_eq!(story(&[ack(0, 2)]).broken(), NOTHING, "the answer may be lost");
-    assert_eq!(story(&[release(0, 2)]).broken(), [("I9", 1)]);
+    assert_eq!(story(&[ack(0, 2), ack_ok(0, 2)]).violations(), NOTHING);
+    assert_eq!(story(&[ack(0, 2)]).violations(), NOTHING, "the answer may be lost");
+    assert_eq!(story(&[release(0, 2)]).violations(), [("I9", 1)]);
 }
 
 #[test]
 fn a_lost_message_is_called_lost_and_not_stuck() {
-    assert_eq!(alive(one_consumer().confirmed(10, 0..1), 1, 1_500).at(1_600, 1, drained()).broken(), [("I1", 1)]);
+    assert_eq!(
+        with_ticks(one_consumer().confirmed(10, 0..1), 1, 1_500).at(1_600, 1, drained()).violations(),
+        [("I1", 1)]
+    );
 }

@@ -27,7 +27,7 @@ fn story(subscribed_ms: u64, subscription: Event<'static>) -> Story {
 }
 
 fn drain(story: Story) -> Vec<(&'static str, u64)> {
-    story.at(900, 1, drained_of("s")).broken()
+    story.at(900, 1, drained_of("s")).violations()
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_copy_is_not_missing_if_it_is_unconfirmed_damaged_or_still_queued() {
     let subscription = subscribed("s", "prices", 0);
     assert_eq!(drain(Story::of(2).at(50, 1, subscription).at(100, 0, publish())), NOTHING);
     assert_eq!(drain(story(50, subscription).at(200, 0, Event::Damaged { message: message(0) })), NOTHING);
-    assert_eq!(story(50, subscription).at(60, 1, drained_of("s")).broken(), NOTHING);
+    assert_eq!(story(50, subscription).at(60, 1, drained_of("s")).violations(), NOTHING);
 }
 
 #[test]
