@@ -98,27 +98,27 @@ struct List {
 
 /// The progress of writing the transaction items.
 #[derive(Debug, Default)]
-pub(super) struct Telling {
+pub(super) struct TransactionWriter {
     lists: VecDeque<List>,
 }
 
-impl Telling {
-    /// Writes more items while the entry budget `looks` and the slice's size allow. Returns true once all are written.
+impl TransactionWriter {
+    /// Writes more items while `budget` (in entries) and the slice's size allow. Returns true once all are written.
     /// Counts the referenced bodies per segment in `whole`.
-    pub(super) fn go_on(
+    pub(super) fn write_slice(
         &mut self,
         transactions: &mut Transactions,
-        looks: &mut usize,
+        budget: &mut usize,
         out: &mut Vec<u8>,
         whole: &mut Tally,
     ) -> bool {
-        while *looks > 0 && out.len() < SLICE_BYTES {
+        while *budget > 0 && out.len() < SLICE_BYTES {
             if let Some(list) = self.lists.front_mut() {
-                if list.tell(looks, out, whole) {
+                if list.write_slice(budget, out, whole) {
                     self.lists.pop_front();
                 }
-            } else if !self.next(transactions, looks, out) {
-                return *looks > 0;
+            } else if !self.next(transactions, budget, out) {
+                return *budget > 0;
             }
         }
         false
@@ -126,39 +126,39 @@ impl Telling {
 
     /// Writes the next item, and queues its operations for later. Returns false if the budget is used up or no item is
     /// left.
-    fn next(&mut self, transactions: &mut Transactions, looks: &mut usize, out: &mut Vec<u8>) -> bool {
-        if let Some((txn, branch)) = transactions.branches.tell(looks) {
-            *looks = looks.saturating_sub(BRANCH_COST);
+    fn next(&mut self, transactions: &mut Transactions, budget: &mut usize, out: &mut Vec<u8>) -> bool {
+        if let Some((txn, branch)) = transactions.branches.tell(budget) {
+            *budget = budget.saturating_sub(BRANCH_COST);
             put_branch(out, txn, &branch);
             for (queue, part) in branch.parts {
                 self.add(txn, queue, true, part.lists);
             }
-        } else if let Some(((txn, queue), ahead)) = transactions.open.tell(looks) {
+        } else if let Some(((txn, queue), ahead)) = transactions.open.tell(budget) {
             let start = open(out, code::AHEAD, 0, 0, 0);
             put_txn(out, txn);
             put_u64(out, queue.0);
             put_u32(out, ahead.records);
             close(out, start);
             self.add(txn, queue, false, ahead.part.lists);
-        } else if let Some((xid, outcome)) = transactions.completed.outcomes.tell(looks) {
+        } else if let Some((xid, outcome)) = transactions.completed.outcomes.tell(budget) {
             let start = open(out, code::COMPLETED, if outcome.committed { COMMITTED } else { 0 }, 0, 0);
             [outcome.at_ms, outcome.order].into_iter().for_each(|n| put_u64(out, n));
             put_xid(out, &xid);
             close(out, start);
-        } else if let Some((id, session)) = transactions.sessions.sessions.tell(looks) {
+        } else if let Some((id, session)) = transactions.sessions.sessions.tell(budget) {
             let start = open(out, code::SESSION, 0, 0, 0);
             out.extend_from_slice(&id.0);
             [session.floor, session.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, session.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, producer), known)) = transactions.producers.producers.tell(looks) {
+        } else if let Some(((queue, producer), known)) = transactions.producers.producers.tell(budget) {
             let start = open(out, code::PRODUCER, 0, 0, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
             [known.floor, known.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, known.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, id), at_ms)) = transactions.ids.ids.tell(looks) {
+        } else if let Some(((queue, id), at_ms)) = transactions.ids.ids.tell(budget) {
             let start = open(out, code::DUPLICATE_ID, 0, 0, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
@@ -177,15 +177,15 @@ impl Telling {
 
 impl List {
     /// Writes as many operations as fit in the slice. Returns true if the list is complete.
-    fn tell(&mut self, looks: &mut usize, out: &mut Vec<u8>, whole: &mut Tally) -> bool {
-        let mut room = SLICE_BYTES.saturating_sub(out.len());
+    fn write_slice(&mut self, budget: &mut usize, out: &mut Vec<u8>, whole: &mut Tally) -> bool {
+        let mut free_bytes = SLICE_BYTES.saturating_sub(out.len());
         let fits = |work: &&Kept| {
-            let fits = room > 0;
-            room = room.saturating_sub(bytes(work));
+            let fits = free_bytes > 0;
+            free_bytes = free_bytes.saturating_sub(bytes(work));
             fits
         };
-        let count = self.works[self.from..].iter().take(*looks).take_while(fits).count();
-        *looks -= count;
+        let count = self.works[self.from..].iter().take(*budget).take_while(fits).count();
+        *budget -= count;
         let start = open(out, code::OPERATIONS, if self.in_doubt { IN_DOUBT } else { 0 }, 0, 0);
         put_txn(out, self.txn);
         put_u64(out, self.queue.0);

@@ -2,7 +2,7 @@
 
 use super::item::{code, flags, put_numbers, put_stored};
 use super::lanes::{put_lane_items, put_origins_item};
-use super::transactions::Telling;
+use super::transactions::TransactionWriter;
 use crate::bytes_io::{put_bytes, put_u64};
 use crate::index::{Entry, Facts, Index, Note, Place, Stored};
 use crate::page::{Encoder, PageKey};
@@ -56,7 +56,7 @@ pub(crate) struct Walk {
     /// The end of the covered block. Entries stored beyond it are left out, because replay restores them.
     boundary: Place,
     at: At,
-    telling: Telling,
+    writer: TransactionWriter,
     whole: Tally,
 }
 
@@ -64,7 +64,7 @@ impl Walk {
     /// Starts a walk. From now on, the index remembers relocated entries and the current state of the transactions.
     pub(crate) fn new(index: &mut Index, boundary: Place) -> Walk {
         index.watch(true);
-        Walk { boundary, at: At::Transactions, telling: Telling::default(), whole: Tally::default() }
+        Walk { boundary, at: At::Transactions, writer: TransactionWriter::default(), whole: Tally::default() }
     }
 
     /// Returns whether the whole index has been written.
@@ -91,7 +91,7 @@ impl Walk {
             match self.at.clone() {
                 At::Transactions => {
                     let transactions = index.transactions();
-                    if self.telling.go_on(transactions, &mut entries, out, &mut self.whole) {
+                    if self.writer.write_slice(transactions, &mut entries, out, &mut self.whole) {
                         self.at = At::After(None);
                     }
                 }

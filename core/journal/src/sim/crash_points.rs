@@ -14,7 +14,7 @@ use crate::error::JournalError;
 use crate::io::{DiskOp, FileName, IoId};
 use crate::log::Options;
 use crate::recover::{Report, Safeguards};
-use crate::sim::model::{Model, Stuff};
+use crate::sim::model::{Model, Payload};
 use crate::sim::workloads::end_branches;
 use crate::sim::{CrashMode, Sim, SimDisk, SimStore, When, Workload};
 use bytes::Bytes;
@@ -81,17 +81,17 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
             return tally;
         }
     };
-    for life in 0..workload.earlier {
+    for earlier_run in 0..workload.earlier {
         for turn in 0..EARLIER_TURNS {
             (workload.turn)(&mut player, turn);
         }
         player.sim.settle();
         let mut state = player.state().clone();
         state.start();
-        player = match Player::open(player.sim.disk().crash(CrashMode::Kill, 0), workload, seed + life, state) {
+        player = match Player::open(player.sim.disk().crash(CrashMode::Kill, 0), workload, seed + earlier_run, state) {
             Ok(player) => player,
             Err(error) => {
-                tally.failures.push(format!("{} seed {seed}: start {life}: {error}", workload.name));
+                tally.failures.push(format!("{} seed {seed}: start {earlier_run}: {error}", workload.name));
                 return tally;
             }
         };
@@ -102,8 +102,8 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
         let last = turn + 1 == workload.turns;
         for _ in 0..if last { 10_000 } else { steps } {
             let sim = player.sim.clone();
-            let going = {
-                let (states, told) = (&player.states, player.told);
+            let running = {
+                let (states, confirmed) = (&player.states, player.confirmed);
                 sim.step(&mut |disk, id, op| {
                     tally.disk_ops += 1;
                     match op {
@@ -112,19 +112,19 @@ pub fn crash_everywhere_on(mut disk: SimDisk, workload: &Workload, seed: u64, po
                         _ => {}
                     }
                     if points.has(tally.disk_ops) {
-                        let point = Point { workload, seed, n: tally.disk_ops, states, told };
+                        let point = Point { workload, seed, n: tally.disk_ops, states, confirmed };
                         point.crash(disk, id, op, &mut tally);
                     }
                 })
             };
-            player.listen();
-            if !going || (last && sim.quiet()) {
+            player.poll_events();
+            if !running || (last && sim.quiet()) {
                 break;
             }
         }
     }
     tally.compacted = player.sim.compaction().segments;
-    if player.told + 1 != player.states.len() {
+    if player.confirmed + 1 != player.states.len() {
         tally.failures.push(format!("{} seed {seed}: not all batches became durable", workload.name));
     }
     if let Err(error) = player.read_back() {
@@ -141,7 +141,7 @@ struct Point<'a> {
     /// The model after each prefix of the batches, starting with the empty one.
     states: &'a [Model],
     /// The number of batches reported durable.
-    told: usize,
+    confirmed: usize,
 }
 
 impl Point<'_> {
@@ -204,13 +204,13 @@ impl Case<'_> {
                 let mode =
                     [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Torn(4096)][(self.draw.next() % 3) as usize];
                 let again = disk.crash(mode, self.draw.next());
-                let (states, told) = (self.point.states, self.point.told);
+                let (states, confirmed) = (self.point.states, self.point.confirmed);
                 // The interrupted recovery may already have made its Start record durable.
-                self.recover_among(again, states, told, 2)
+                self.recover_among(again, states, confirmed, 2)
                     .map_err(|e| format!("after a second crash at operation {n} of the start: {e}"))?;
             }
         }
-        let mut player = self.recover_among(left, self.point.states, self.point.told, 1)?;
+        let mut player = self.recover_among(left, self.point.states, self.point.confirmed, 1)?;
         player.read_back()?;
         // In one case in eight, continue the workload and cut the power again.
         if self.draw.next().is_multiple_of(8) {
@@ -220,12 +220,13 @@ impl Case<'_> {
                 for _ in 0..self.draw.next() % 12 {
                     player.sim.step(&mut |_, _, _| {});
                 }
-                player.listen();
+                player.poll_events();
             }
             let left = player.sim.disk().crash(CrashMode::Torn(512), self.draw.next());
-            let (states, told) = (std::mem::take(&mut player.states), player.told);
+            let (states, confirmed) = (std::mem::take(&mut player.states), player.confirmed);
             drop(player);
-            let mut again = self.recover_among(left, &states, told, 1).map_err(|e| format!("after more work: {e}"))?;
+            let mut again =
+                self.recover_among(left, &states, confirmed, 1).map_err(|e| format!("after more work: {e}"))?;
             again.read_back().map_err(|e| format!("after more work: {e}"))?;
             player = again;
         }
@@ -235,7 +236,13 @@ impl Case<'_> {
     }
 
     /// Recovers the store, and finds the prefix of batches that it matches after one to `starts` restarts.
-    fn recover_among(&mut self, left: SimDisk, states: &[Model], told: usize, starts: usize) -> Result<Player, String> {
+    fn recover_among(
+        &mut self,
+        left: SimDisk,
+        states: &[Model],
+        confirmed: usize,
+        starts: usize,
+    ) -> Result<Player, String> {
         self.tally.recoveries += 1;
         let seed = self.draw.next();
         let workload = self.point.workload;
@@ -253,16 +260,16 @@ impl Case<'_> {
             for _ in 0..starts {
                 state.start();
                 match state.differs(&facts) {
-                    None if kept < told => {
-                        return Err(format!("only {kept} batches are there, {told} were told durable"));
+                    None if kept < confirmed => {
+                        return Err(format!("only {kept} batches are there, {confirmed} were told durable"));
                     }
                     None => return Ok(Player::new(sim, workload, seed, state)),
-                    Some(difference) if kept >= told => nearest = format!("with {kept} batches {difference}"),
+                    Some(difference) if kept >= confirmed => nearest = format!("with {kept} batches {difference}"),
                     Some(_) => {}
                 }
             }
         }
-        Err(format!("no prefix from {told} to {} batches is what is there: {nearest}", states.len() - 1))
+        Err(format!("no prefix from {confirmed} to {} batches is what is there: {nearest}", states.len() - 1))
     }
 }
 
@@ -282,7 +289,7 @@ pub struct Player {
     handles: Vec<SimStore>,
     pub(super) draw: Draw,
     states: Vec<Model>,
-    told: usize,
+    confirmed: usize,
     /// The shard and ticket of each batch, in submission order.
     tickets: Vec<(u16, Ticket)>,
     durable: Vec<Ticket>,
@@ -309,7 +316,7 @@ impl Player {
             sim,
             draw: Draw::new(seed),
             states: vec![state],
-            told: 0,
+            confirmed: 0,
             tickets: Vec::new(),
             durable: vec![Ticket(0); usize::from(workload.shards)],
             next: BTreeMap::new(),
@@ -384,7 +391,7 @@ impl Player {
     }
 
     /// Polls and processes the store's events.
-    fn listen(&mut self) {
+    fn poll_events(&mut self) {
         for shard in 0..self.handles.len() {
             let mut events = Vec::new();
             self.handles[shard].poll(&mut events);
@@ -399,17 +406,17 @@ impl Player {
             }
         }
         // Batches become durable in submission order, across all shards.
-        while let Some((shard, ticket)) = self.tickets.get(self.told)
+        while let Some((shard, ticket)) = self.tickets.get(self.confirmed)
             && *ticket <= self.durable[usize::from(*shard)]
         {
-            self.told += 1;
+            self.confirmed += 1;
         }
     }
 
     /// Reads every body back and compares it with the model.
     fn read_back(&mut self) -> Result<(), String> {
         self.sim.settle();
-        self.listen();
+        self.poll_events();
         self.answers.clear();
         let state = self.state().clone();
         for queue in state.queues() {
@@ -417,12 +424,12 @@ impl Player {
                 let load = Load { queue, level, from: 0, count: 10_000, bytes: u32::MAX };
                 self.handles[0].load(load);
                 self.sim.settle();
-                self.listen();
+                self.poll_events();
                 let Some(Event::Loaded(loaded)) = self.answers.pop() else {
                     return Err("a load was not answered".into());
                 };
                 let expected = state.entries.iter().filter_map(|(k, e)| match &e.content {
-                    Stuff::Bytes(bytes) if k.queue == queue && e.head.level() == level && !e.held => {
+                    Payload::Bytes(bytes) if k.queue == queue && e.head.level() == level && !e.held => {
                         Some((k.sequence, &bytes[..]))
                     }
                     _ => None,
@@ -441,11 +448,11 @@ impl Player {
             }
         }
         for entry in state.entries.values() {
-            let Stuff::Large(id, length) = entry.content else { continue };
+            let Payload::Large(id, length) = entry.content else { continue };
             let load = LoadLarge { token: id, id: packhorse_model::LargeId(id), offset: 0, length: length as u32 + 1 };
             self.handles[0].load_large(load);
             self.sim.settle();
-            self.listen();
+            self.poll_events();
             let Some(Event::LargeLoaded { bytes, .. }) = self.answers.pop() else {
                 return Err("a load was not answered".into());
             };

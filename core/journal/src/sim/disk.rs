@@ -9,7 +9,7 @@ mod volume;
 use crate::bytes_io::Draw;
 use crate::head::LogHead;
 use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult};
-use crate::sim::trouble::{Ill, Struck, Trouble, Troubles};
+use crate::sim::trouble::{Failure, Struck, Trouble, Troubles};
 use bytes::Bytes;
 use packhorse_model::{Planted, planted};
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ pub enum CrashMode {
 const SECTOR: usize = 512;
 
 /// A predicate that selects disk operations.
-type Fits = fn(&DiskOp) -> bool;
+type OpFilter = fn(&DiskOp) -> bool;
 
 /// When the power fails, relative to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +140,7 @@ pub struct SimDisk {
     ops: u64,
     crash_at: Option<(u64, When)>,
     /// Like `crash_at`, but counting only matching operations. The number includes the operation that crashes.
-    crash_on: Option<(Fits, u64, When)>,
+    crash_on: Option<(OpFilter, u64, When)>,
     crashed: bool,
     faults: Vec<SimFault>,
     troubles: Troubles,
@@ -343,7 +343,7 @@ impl SimDisk {
     pub fn finish(&mut self, id: IoId) {
         let key = self.running.keys().copied().find(|(_, i)| *i == id).expect("the operation is running");
         let running = self.running.remove(&key).expect("it was just seen");
-        let _told_to_nobody = self.end(running);
+        let _unreported = self.end(running);
     }
 
     /// Starts an operation and applies any fault. Also returns the injected delay in µs.
@@ -366,7 +366,7 @@ impl SimDisk {
             if here && when != When::Before {
                 let _lost = self.effect(&op, &mut running);
                 if when == When::After {
-                    let _told_to_nobody = self.end(running.clone());
+                    let _unreported = self.end(running.clone());
                 }
             }
             running.sync = None;
@@ -387,19 +387,19 @@ impl SimDisk {
         }
         let mut stalled = 0;
         match self.troubles.strike(&op) {
-            Some(Ill::Slow(trouble, us)) => (stalled, running.slowed_by) = (us, Some(trouble)),
-            Some(Ill::Write) => {
+            Some(Failure::Slow(trouble, us)) => (stalled, running.slowed_by) = (us, Some(trouble)),
+            Some(Failure::Write) => {
                 self.part_of_write(op, &mut running);
                 running.result = Err(IoError { kind: IoErrorKind::Other, text: "injected error".into() });
                 return (running, 0);
             }
-            Some(Ill::Unsynced) => {
+            Some(Failure::Unsynced) => {
                 let _reported_as_failed = self.effect(&op, &mut running);
                 (running.sync, running.sync_dir) = (None, None);
                 running.result = Err(IoError { kind: IoErrorKind::Other, text: "injected error".into() });
                 return (running, 0);
             }
-            Some(Ill::Error) => {
+            Some(Failure::Error) => {
                 self.lost_sync(&op, &mut running);
                 running.result = Err(IoError { kind: IoErrorKind::Other, text: "injected error".into() });
                 return (running, 0);
@@ -447,7 +447,7 @@ impl SimDisk {
     /// Applies an operation's immediate effect on the cache, and notes in `running` what its completion will make
     /// durable.
     fn effect(&mut self, op: &DiskOp, running: &mut Running) -> Result<(), IoError> {
-        self.check_room(op)?;
+        self.check_space(op)?;
         match op {
             DiskOp::CreateDir { .. } => {}
             DiskOp::Measure => running.result = Ok(self.volume().map_or(IoDone::Done, IoDone::Measured)),

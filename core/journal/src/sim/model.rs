@@ -21,7 +21,7 @@ pub(crate) use transactions::{Branch, Work, messages};
 pub(crate) struct Entry {
     pub(crate) head: Head,
     pub(crate) volatile: bool,
-    pub(crate) content: Stuff,
+    pub(crate) content: Payload,
     deliveries: u32,
     attempts: u32,
     overlay: Option<Box<Overlay>>,
@@ -42,7 +42,7 @@ pub(crate) struct Suspect {
 
 /// An entry's content: its body, or the id and length of a large message.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Stuff {
+pub(crate) enum Payload {
     Bytes(Bytes),
     Large(u64, u64),
 }
@@ -78,28 +78,28 @@ struct Producer {
 }
 
 impl Entry {
-    fn new(head: Head, content: Stuff, volatile: bool) -> Entry {
+    fn new(head: Head, content: Payload, volatile: bool) -> Entry {
         let (overlay, suspect, held) = (None, None, false);
         Entry { head, volatile, content, deliveries: 0, attempts: 0, overlay, suspect, held, origin: None }
     }
 }
 
 /// Resolves an operation's content against its batch's pieces.
-fn stuff(stored: Stored, pieces: &[Bytes]) -> Stuff {
+fn payload(stored: Stored, pieces: &[Bytes]) -> Payload {
     match stored {
         Stored::Body(b) => {
             let (from, to) = (b.offset as usize, (b.offset + b.length) as usize);
-            Stuff::Bytes(pieces[b.piece as usize].slice(from..to))
+            Payload::Bytes(pieces[b.piece as usize].slice(from..to))
         }
-        Stored::Large { id, length } => Stuff::Large(id.0, length),
+        Stored::Large { id, length } => Payload::Large(id.0, length),
     }
 }
 
 /// Returns whether recovered content matches the model's.
-fn same(expected: &Stuff, found: &Content) -> bool {
+fn same(expected: &Payload, found: &Content) -> bool {
     match (expected, found) {
-        (Stuff::Bytes(bytes), Content::Body(body)) => body.length as usize == bytes.len() && body.buffer == 0,
-        (Stuff::Large(id, length), Content::Large { id: found, length: n }) => found.0 == *id && n == length,
+        (Payload::Bytes(bytes), Content::Body(body)) => body.length as usize == bytes.len() && body.buffer == 0,
+        (Payload::Large(id, length), Content::Large { id: found, length: n }) => found.0 == *id && n == length,
         _ => false,
     }
 }
@@ -111,7 +111,7 @@ impl Model {
             match op {
                 Op::Enqueue { queue, sequence, head, content, volatile } => {
                     let key = EntryKey { queue: *queue, sequence: *sequence };
-                    let entry = Entry::new(*head, stuff(*content, pieces), *volatile);
+                    let entry = Entry::new(*head, payload(*content, pieces), *volatile);
                     assert!(self.entries.insert(key, entry).is_none(), "the workload draws each number once");
                 }
                 Op::Acknowledge { queue, first, last } => {
@@ -179,7 +179,7 @@ impl Model {
                 | Op::Heuristic(_)
                 | Op::Forget { .. } => self.transaction(op, pieces),
                 Op::Reinsert { entry, head, content } => {
-                    let before = self.entries.insert(*entry, Entry::new(*head, stuff(*content, pieces), false));
+                    let before = self.entries.insert(*entry, Entry::new(*head, payload(*content, pieces), false));
                     assert!(before.is_none(), "the workload reinserts only entries that are gone");
                 }
                 Op::Lane(op) => self.apply_lane(op.0, op.1.clone()),
@@ -256,10 +256,10 @@ impl Model {
         self.entries.iter().filter(|(k, e)| k.queue == queue && !e.held).map(|(k, _)| k.sequence).collect()
     }
 
-    fn producers_differ(&self, told: &[Vec<Recovered>]) -> Option<String> {
+    fn producers_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         let (mut found, mut ids) = (BTreeMap::new(), BTreeMap::new());
-        for (shard, thing) in told.iter().enumerate().flat_map(|(shard, own)| own.iter().map(move |t| (shard, t))) {
-            let producer = match thing {
+        for (shard, item) in recovered.iter().enumerate().flat_map(|(shard, own)| own.iter().map(move |t| (shard, t))) {
+            let producer = match item {
                 Recovered::Producer(producer) => producer,
                 Recovered::DuplicateId { queue, id, at_ms } => {
                     ids.insert((*queue, *id), *at_ms);
@@ -267,7 +267,7 @@ impl Model {
                 }
                 _ => continue,
             };
-            if usize::from(producer.queue.owner(told.len() as u16).0) != shard {
+            if usize::from(producer.queue.owner(recovered.len() as u16).0) != shard {
                 return Some(format!("shard {shard} is told of {producer:?}"));
             }
             let stored = producer.runs.iter().flat_map(|(first, last)| *first..=*last).collect();
@@ -281,18 +281,18 @@ impl Model {
     }
 
     /// Compares the state that each shard recovered with this model, and describes the first difference.
-    pub(crate) fn differs(&self, told: &[Vec<Recovered>]) -> Option<String> {
-        if let Some(difference) = self.transactions_differ(told) {
+    pub(crate) fn differs(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
+        if let Some(difference) = self.transactions_differ(recovered) {
             return Some(difference);
         }
-        if let Some(difference) = self.producers_differ(told).or_else(|| self.lanes_differ(told)) {
+        if let Some(difference) = self.producers_differ(recovered).or_else(|| self.lanes_differ(recovered)) {
             return Some(difference);
         }
         let mut entries: BTreeMap<EntryKey, &RecoveredEntry> = BTreeMap::new();
-        for own in told {
+        for own in recovered {
             let mut queues = BTreeMap::new();
-            for thing in own {
-                match thing {
+            for item in own {
+                match item {
                     Recovered::Queue { id, name, settings, next, reserved } => {
                         queues.insert(*id, (name, settings, *next, *reserved));
                     }

@@ -75,7 +75,7 @@ impl Struck {
 
 /// The effect of a fault on one specific operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ill {
+pub(crate) enum Failure {
     /// The write itself fails.
     Write,
     /// The operation fails, either completely or after its data reached the cache.
@@ -121,7 +121,7 @@ impl Troubles {
     }
 
     /// Returns the effect of the first fault that matches `op`, if any, and logs the hit.
-    pub(crate) fn strike(&mut self, op: &DiskOp) -> Option<Ill> {
+    pub(crate) fn strike(&mut self, op: &DiskOp) -> Option<Failure> {
         let at = self.planted.iter().position(|trouble| trouble.verb.is(op))?;
         let trouble = &mut self.planted[at];
         let Trouble { id, verb, effect, .. } = *trouble;
@@ -137,10 +137,10 @@ impl Troubles {
         };
         self.struck.push(Struck { id, unread });
         Some(match effect {
-            Effect::Slow(us) => Ill::Slow(id, us),
-            Effect::Unsynced => Ill::Unsynced,
-            Effect::Error if verb == Verb::Write => Ill::Write,
-            Effect::Error => Ill::Error,
+            Effect::Slow(us) => Failure::Slow(id, us),
+            Effect::Unsynced => Failure::Unsynced,
+            Effect::Error if verb == Verb::Write => Failure::Write,
+            Effect::Error => Failure::Error,
         })
     }
 }

@@ -7,7 +7,7 @@ mod transactions;
 
 use crate::checkpointer::Checkpoints;
 use crate::sim::Player;
-use crate::sim::model::Stuff;
+use crate::sim::model::Payload;
 use bytes::Bytes;
 use packhorse_model::{
     ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags, LargeId, OnFull, Overlay, ProducerId, QueueId,
@@ -577,7 +577,7 @@ fn everything(player: &mut Player, turn: u64) {
     if turn.is_multiple_of(4) {
         player.large(0, 70_000, false);
     }
-    let large = player.state().entries.values().filter(|e| matches!(e.content, Stuff::Large(..))).count();
+    let large = player.state().entries.values().filter(|e| matches!(e.content, Payload::Large(..))).count();
     let ids: Vec<QueueId> = player.state().queues().collect();
     if large > 0
         && let Some(queue) = ids.first()

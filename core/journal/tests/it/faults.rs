@@ -17,7 +17,7 @@ fn open(disk: SimDisk) -> Result<Sim, (JournalError, Box<SimDisk>)> {
 
 /// The events that the two shards received.
 #[derive(Default)]
-struct Told {
+struct Observed {
     durable: Ticket,
     failed: [Vec<String>; 2],
     synced: Vec<LargeId>,
@@ -27,8 +27,8 @@ struct Told {
     full: [Vec<bool>; 2],
 }
 
-impl Told {
-    fn listen(&mut self, handles: &mut [SimStore]) {
+impl Observed {
+    fn poll_events(&mut self, handles: &mut [SimStore]) {
         for shard in [0, 1] {
             let mut events = Vec::new();
             handles[shard].poll(&mut events);
@@ -77,9 +77,9 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
 
 /// Runs a workload over several segments: one entry per batch, a large message and loads. `ops` collects the disk
 /// operations.
-fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Told {
+fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Observed {
     let mut handles = [sim.handle(ShardId(0)), sim.handle(ShardId(1))];
-    let mut told = Told::default();
+    let mut observed = Observed::default();
     for sequence in 0..BATCHES {
         let mut batch = Batch::default();
         enqueue(&mut batch, sequence);
@@ -95,19 +95,19 @@ fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Told {
         }
         for _ in 0..4 {
             sim.step(&mut |_, _, op| ops.push(op.clone()));
-            told.listen(&mut handles);
+            observed.poll_events(&mut handles);
         }
     }
     for _ in 0..2000 {
         if sim.quiet() || !sim.step(&mut |_, _, op| ops.push(op.clone())) {
             break;
         }
-        told.listen(&mut handles);
+        observed.poll_events(&mut handles);
     }
     // Let background work finish too.
     sim.advance(sim.now().mono_us + 100_000);
-    told.listen(&mut handles);
-    told
+    observed.poll_events(&mut handles);
+    observed
 }
 
 /// Returns the entries that recovery finds.
@@ -130,8 +130,8 @@ fn prepared() -> (SimDisk, Vec<DiskOp>) {
     let disk = sim.disk().crash(CrashMode::Kill, 0);
     let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
     let mut ops = Vec::new();
-    let told = play(&sim, &mut ops);
-    assert_eq!((told.durable, told.synced.len(), told.loaded), (Ticket(BATCHES), 1, 6));
+    let observed = play(&sim, &mut ops);
+    assert_eq!((observed.durable, observed.synced.len(), observed.loaded), (Ticket(BATCHES), 1, 6));
     (disk, ops)
 }
 
@@ -143,14 +143,14 @@ fn a_failed_operation_ends_the_store_and_confirms_nothing() {
     for (n, op) in ops.iter().enumerate() {
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
         sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::Other }));
-        let told = play(&sim, &mut Vec::new());
+        let observed = play(&sim, &mut Vec::new());
         kinds.insert(op.verb());
         if let DiskOp::Read { .. } = op {
-            assert!(told.failed[0].is_empty(), "a read that fails once is asked for once more");
-            assert_eq!((told.unreadable, told.durable), (0, Ticket(BATCHES)));
+            assert!(observed.failed[0].is_empty(), "a read that fails once is asked for once more");
+            assert_eq!((observed.unreadable, observed.durable), (0, Ticket(BATCHES)));
             continue;
         }
-        for failed in &told.failed {
+        for failed in &observed.failed {
             let sentence = format!("the disk failed to {} {}: injected error", op.verb(), op.subject());
             assert_eq!(failed, &[sentence], "operation {n}");
         }
@@ -159,7 +159,11 @@ fn a_failed_operation_ends_the_store_and_confirms_nothing() {
         assert!(sim.quiet(), "it is over");
         for mode in [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Kill] {
             let there = found(sim.disk().crash(mode, n as u64));
-            assert!(there.len() as u64 >= told.durable.0, "operation {n} {mode:?}: {there:?} of {:?}", told.durable);
+            assert!(
+                there.len() as u64 >= observed.durable.0,
+                "operation {n} {mode:?}: {there:?} of {:?}",
+                observed.durable
+            );
             assert_eq!(there, (0..there.len() as u64).collect::<Vec<_>>(), "operation {n} {mode:?}");
         }
     }
@@ -220,15 +224,19 @@ fn a_full_disk_is_waited_for() {
         tried += 1;
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
         sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::NoSpace }));
-        let told = play(&sim, &mut Vec::new());
-        assert!(told.failed[0].is_empty(), "operation {n}: {:?}", told.failed);
-        assert_eq!((told.durable, told.synced.len()), (Ticket(BATCHES), 1), "operation {n}");
+        let observed = play(&sim, &mut Vec::new());
+        assert!(observed.failed[0].is_empty(), "operation {n}: {:?}", observed.failed);
+        assert_eq!((observed.durable, observed.synced.len()), (Ticket(BATCHES), 1), "operation {n}");
         // Every shard is notified once when the disk is full and once when it has space. A failed spare segment needs
         // no notification.
-        assert_eq!(told.full[0], told.full[1], "operation {n}");
-        assert!(told.full[0].is_empty() || told.full[0] == [true, false], "operation {n}: {:?}", told.full[0]);
-        assert!(!large || !told.full[0].is_empty(), "operation {n}");
-        said += usize::from(!told.full[0].is_empty());
+        assert_eq!(observed.full[0], observed.full[1], "operation {n}");
+        assert!(
+            observed.full[0].is_empty() || observed.full[0] == [true, false],
+            "operation {n}: {:?}",
+            observed.full[0]
+        );
+        assert!(!large || !observed.full[0].is_empty(), "operation {n}");
+        said += usize::from(!observed.full[0].is_empty());
         assert_eq!(found(sim.stop()), (0..BATCHES).collect::<Vec<_>>());
     }
     assert!(tried >= 6 && said >= 2, "{tried} tried, {said} told");
@@ -238,15 +246,15 @@ fn a_full_disk_is_waited_for() {
 fn a_disk_that_stays_full_delays_and_loses_nothing() {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     sim.with_disk(|disk| disk.set_free_bytes(Some(0)));
-    let told = play(&sim, &mut Vec::new());
-    assert!(told.durable < Ticket(BATCHES) && told.durable > Ticket(0), "{:?}", told.durable);
-    assert!(told.failed[0].is_empty());
-    assert_eq!(told.full, [[true], [true]], "said once, not at each attempt");
+    let observed = play(&sim, &mut Vec::new());
+    assert!(observed.durable < Ticket(BATCHES) && observed.durable > Ticket(0), "{:?}", observed.durable);
+    assert!(observed.failed[0].is_empty());
+    assert_eq!(observed.full, [[true], [true]], "said once, not at each attempt");
     assert!(sim.handle(ShardId(0)).unflushed_bytes() > 0);
     sim.with_disk(|disk| disk.set_free_bytes(None));
     sim.settle();
-    let mut after = Told::default();
-    after.listen(&mut [sim.handle(ShardId(0)), sim.handle(ShardId(1))]);
+    let mut after = Observed::default();
+    after.poll_events(&mut [sim.handle(ShardId(0)), sim.handle(ShardId(1))]);
     assert_eq!(after.full, [[false], [false]]);
     assert_eq!(found(sim.stop()), (0..BATCHES).collect::<Vec<_>>());
 }
@@ -311,12 +319,12 @@ fn a_start_after_a_failed_flush_builds_on_nothing_that_only_the_cache_has() {
         }
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
         sim.with_disk(|disk| disk.inject(SimFault { op: disk.ops() + n as u64 + 1, kind: IoErrorKind::Other }));
-        let told = play(&sim, &mut Vec::new());
-        assert_eq!(told.failed[0].len(), 1, "operation {n}");
+        let observed = play(&sim, &mut Vec::new());
+        assert_eq!(observed.failed[0].len(), 1, "operation {n}");
         // The process exits, restarts with the same page cache, and then the power fails.
         let second = open(sim.disk().crash(CrashMode::Kill, 0)).unwrap_or_else(|(error, _)| panic!("{error}"));
         let there = found(second.disk().crash(CrashMode::Lose, 0));
-        assert!(there.len() as u64 >= told.durable.0, "operation {n}: {there:?} of {:?}", told.durable);
+        assert!(there.len() as u64 >= observed.durable.0, "operation {n}: {there:?} of {:?}", observed.durable);
         assert_eq!(there, (0..there.len() as u64).collect::<Vec<_>>(), "operation {n}");
     }
 }

@@ -16,7 +16,7 @@ struct Backup {
     files: VecDeque<SnapshotFile>,
     target: SimDisk,
     /// The number of batches that were confirmed when the backup began.
-    told: usize,
+    confirmed: usize,
 }
 
 impl Backup {
@@ -25,7 +25,7 @@ impl Backup {
         let files = snapshot.files(&mut player.sim.disk()).expect("the newest checkpoint is intact").into();
         let mut target = SimDisk::new(0);
         begin_copy(&mut target).expect("the disk works");
-        Backup { files, target, told: player.told }
+        Backup { files, target, confirmed: player.confirmed }
     }
 
     /// Copies one file. Returns false once there is none left.
@@ -75,9 +75,9 @@ pub fn back_up_under_load(seed: u64) -> Tally {
         tally.failures.extend(
             false_alarms.iter().map(|damage| format!("{} seed {seed}: the scrub found {damage:?}", workload.name)),
         );
-        for Backup { mut target, told, .. } in finished {
+        for Backup { mut target, confirmed, .. } in finished {
             let findings = Inspection::open(&mut target, &mut |_| {}).and_then(Inspection::verify);
-            let point = Point { workload: &workload, seed, n: 0, states: &player.states, told };
+            let point = Point { workload: &workload, seed, n: 0, states: &player.states, confirmed };
             let result = match findings {
                 Ok(findings) if !findings.is_damaged() && findings.warnings.is_empty() => {
                     Case { point: &point, draw: Draw::new(draw.next()), tally: &mut tally }.check(target)
@@ -88,7 +88,7 @@ pub fn back_up_under_load(seed: u64) -> Tally {
                 Ok(()) => tally.passed += 1,
                 Err(error) => tally
                     .failures
-                    .push(format!("{} seed {seed}: a backup after {told} batches: {error}", workload.name)),
+                    .push(format!("{} seed {seed}: a backup after {confirmed} batches: {error}", workload.name)),
             }
         }
     }

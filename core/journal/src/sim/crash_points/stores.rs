@@ -1,7 +1,7 @@
 //! Runs workloads to produce stores for the tests of damage, salvage and backups.
 
 use super::{EARLIER_TURNS, Player};
-use crate::sim::model::{Model, Stuff};
+use crate::sim::model::{Model, Payload};
 use crate::sim::{CrashMode, SimDisk, Workload, workloads};
 use bytes::Bytes;
 use packhorse_model::EntryKey;
@@ -37,14 +37,14 @@ pub(super) fn play(workload: &Workload, seed: u64, after_step: &mut dyn FnMut(&P
     let mut disk = SimDisk::new(seed);
     disk.set_slow(workload.slow);
     let mut player = Player::open(disk, workload, seed, Model::default()).expect("an empty disk opens");
-    for life in 0..workload.earlier {
+    for earlier_run in 0..workload.earlier {
         (0..EARLIER_TURNS).for_each(|turn| (workload.turn)(&mut player, turn));
         player.sim.settle();
         record(&mut history, &player);
         let mut state = player.state().clone();
         state.start();
         let disk = player.sim.disk().crash(CrashMode::Kill, 0);
-        player = Player::open(disk, workload, seed + life + 1, state).expect("a killed store opens");
+        player = Player::open(disk, workload, seed + earlier_run + 1, state).expect("a killed store opens");
     }
     for turn in 0..workload.turns {
         (workload.turn)(&mut player, turn);
@@ -56,7 +56,7 @@ pub(super) fn play(workload: &Workload, seed: u64, after_step: &mut dyn FnMut(&P
             } else {
                 player.sim.step(&mut |_, _, _| {});
             }
-            player.listen();
+            player.poll_events();
             after_step(&player);
         }
     }
@@ -74,7 +74,7 @@ pub(in crate::sim) fn store(workload: &Workload, seed: u64, is_killed: bool) -> 
 
 fn record(history: &mut History, player: &Player) {
     for (key, entry) in player.states.iter().flat_map(|state| &state.entries) {
-        if let Stuff::Bytes(bytes) = &entry.content {
+        if let Payload::Bytes(bytes) = &entry.content {
             let bodies = history.entry(*key).or_default();
             bodies.extend((bodies.last() != Some(bytes)).then(|| bytes.clone()));
         }

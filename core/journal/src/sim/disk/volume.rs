@@ -23,7 +23,7 @@ impl SimDisk {
     }
 
     /// Fails if the operation needs more space than is free.
-    pub(super) fn check_room(&self, op: &DiskOp) -> Result<(), IoError> {
+    pub(super) fn check_space(&self, op: &DiskOp) -> Result<(), IoError> {
         let Some(volume) = self.volume() else { return Ok(()) };
         let growth = match op {
             DiskOp::Create { length, .. } => *length,

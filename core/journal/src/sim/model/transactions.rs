@@ -1,6 +1,6 @@
 //! The model's semantics of transaction operations.
 
-use super::{Entry, Model, Stuff, same, stuff};
+use super::{Entry, Model, Payload, payload, same};
 use bytes::Bytes;
 use packhorse_model::{ClientSession, DuplicateId, EntryKey, Head, ProducerId, QueueId, Sequence, TxnId, Xid};
 use packhorse_store::{
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Work {
-    Add(u32, Head, Stuff),
+    Add(u32, Head, Payload),
     /// The sequence number, the delivery and attempt counts after a rollback, and the state with which a commit returns
     /// the entry instead of removing it.
     Remove(Sequence, u32, u32, Option<Arc<Redelivery>>),
@@ -60,7 +60,7 @@ impl Transactions {
 
 fn works(ops: &[TxnOp], pieces: &[Bytes]) -> Vec<Work> {
     let works = ops.iter().map(|op| match op.clone() {
-        TxnOp::Enqueue { index, head, content } => Work::Add(index, head, stuff(content, pieces)),
+        TxnOp::Enqueue { index, head, content } => Work::Add(index, head, payload(content, pieces)),
         TxnOp::Acknowledge { sequence, deliveries, attempts, redelivery } => {
             Work::Remove(sequence, deliveries, attempts, redelivery)
         }
@@ -82,8 +82,8 @@ impl Model {
             Op::TxDrop { txn, queue } => drop(self.transactions.ahead.remove(&(*txn, *queue))),
             Op::Commit(commit) => {
                 for (queue, part) in &commit.parts {
-                    let works = self.whole(commit.txn, *queue, part, pieces);
-                    self.happen(*queue, works, part.numbers, commit.at_ms);
+                    let works = self.take_all_ops(commit.txn, *queue, part, pieces);
+                    self.commit_part(*queue, works, part.numbers, commit.at_ms);
                 }
                 self.transactions.ahead.retain(|(txn, _), _| *txn != commit.txn);
                 if let Some(xid) = &commit.xid {
@@ -99,7 +99,7 @@ impl Model {
             Op::Prepare(prepare) => {
                 let (mut parts, mut volatile) = (BTreeMap::new(), 0);
                 for (queue, part, figures) in &prepare.parts {
-                    let works = self.whole(prepare.txn, *queue, part, pieces);
+                    let works = self.take_all_ops(prepare.txn, *queue, part, pieces);
                     volatile += figures.adds + figures.removes - messages(&works);
                     for work in &works {
                         if let Work::Remove(sequence, ..) = *work
@@ -142,14 +142,14 @@ impl Model {
         }
     }
 
-    fn whole(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Vec<Work> {
+    fn take_all_ops(&mut self, txn: TxnId, queue: QueueId, part: &TxnPart, pieces: &[Bytes]) -> Vec<Work> {
         let (records, mut whole) = self.transactions.ahead.remove(&(txn, queue)).unwrap_or_default();
         assert_eq!((records, messages(&whole)), (part.ahead.records, part.ahead.ops), "the workload counts");
         whole.extend(works(&part.ops, pieces));
         whole
     }
 
-    fn happen(&mut self, queue: QueueId, works: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
+    fn commit_part(&mut self, queue: QueueId, works: Vec<Work>, numbers: Option<Numbers>, at_ms: u64) {
         for work in works {
             match work {
                 Work::Add(index, head, content) => {
@@ -175,7 +175,7 @@ impl Model {
         for (queue, works) in parts {
             if commit {
                 let numbers = numbers.iter().find(|(id, _)| *id == queue).map(|(_, numbers)| *numbers);
-                self.happen(queue, works, numbers, at_ms);
+                self.commit_part(queue, works, numbers, at_ms);
                 continue;
             }
             for work in works {
@@ -204,12 +204,12 @@ impl Model {
     }
 
     /// Compares the recovered transaction state with this model, and describes the first difference.
-    pub(super) fn transactions_differ(&self, told: &[Vec<Recovered>]) -> Option<String> {
+    pub(super) fn transactions_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         let (mut parts, mut branches) = (BTreeMap::<(TxnId, QueueId), Vec<&RecoveredWork>>::new(), BTreeMap::new());
         let (mut completed, mut sessions) = (Vec::new(), Vec::new());
-        for (shard, thing) in told.iter().enumerate().flat_map(|(shard, own)| own.iter().map(move |t| (shard, t))) {
-            match thing {
-                Recovered::BranchOp(op) if usize::from(op.queue.owner(told.len() as u16).0) != shard => {
+        for (shard, item) in recovered.iter().enumerate().flat_map(|(shard, own)| own.iter().map(move |t| (shard, t))) {
+            match item {
+                Recovered::BranchOp(op) if usize::from(op.queue.owner(recovered.len() as u16).0) != shard => {
                     return Some(format!("shard {shard} is told of {op:?}"));
                 }
                 Recovered::BranchOp(op) => parts.entry((op.txn, op.queue)).or_default().push(&op.op),
@@ -263,8 +263,8 @@ impl Model {
 impl Work {
     fn is(&self, found: &RecoveredWork) -> bool {
         match (self, found) {
-            (Work::Add(n, expected, stuff), RecoveredWork::Enqueue { index, head, content }) => {
-                (n, expected) == (index, head) && same(stuff, content)
+            (Work::Add(n, expected, payload), RecoveredWork::Enqueue { index, head, content }) => {
+                (n, expected) == (index, head) && same(payload, content)
             }
             (Work::Remove(n, d, a, r), RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery }) => {
                 (n, d, a, r) == (sequence, deliveries, attempts, redelivery)
@@ -287,11 +287,11 @@ fn counted(works: &[Work]) -> Figures {
     let mut figures = Figures::default();
     for work in works {
         match work {
-            Work::Add(_, _, stuff) => {
+            Work::Add(_, _, payload) => {
                 figures.adds += 1;
-                figures.bytes += match stuff {
-                    Stuff::Bytes(bytes) => bytes.len() as u64,
-                    Stuff::Large(_, length) => *length,
+                figures.bytes += match payload {
+                    Payload::Bytes(bytes) => bytes.len() as u64,
+                    Payload::Large(_, length) => *length,
                 };
             }
             Work::Remove(..) => figures.removes += 1,

@@ -160,11 +160,11 @@ fn parts(
     let all = player.state().transactions.ahead.clone();
     let mut queues: BTreeSet<QueueId> = more.iter().copied().collect();
     queues.extend(all.keys().filter(|key| key.0 == txn).map(|key| key.1));
-    let mut told = Vec::new();
+    let mut written = Vec::new();
     for queue in queues {
         let (records, before) = all.get(&(txn, queue)).cloned().unwrap_or_default();
         let bytes = before.iter().map(|work| match work {
-            Work::Add(_, _, super::Stuff::Bytes(bytes)) => bytes.len() as u64,
+            Work::Add(_, _, super::Payload::Bytes(bytes)) => bytes.len() as u64,
             _ => 0,
         });
         let (ops_ahead, bytes) = (messages(&before), bytes.sum());
@@ -177,9 +177,9 @@ fn parts(
         let removes = removed(&before).count() + acknowledges;
         let figures = Figures { adds: u64::from(count), removes: removes as u64, bytes: 0 };
         let ahead = Ahead { records, ops: ops_ahead, bytes };
-        told.push((queue, TxnPart { ops, ahead, numbers, ..TxnPart::default() }, figures));
+        written.push((queue, TxnPart { ops, ahead, numbers, ..TxnPart::default() }, figures));
     }
-    told
+    written
 }
 
 fn numbers(player: &mut Player, queue: QueueId, count: u32) -> Numbers {
