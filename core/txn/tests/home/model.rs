@@ -346,7 +346,7 @@ proptest! {
 
     /// Runs each step to completion. Every return code and every `recover` result must match the model.
     #[test]
-    fn verbs_are_answered_as_the_model_says(steps in prop::collection::vec(step(), 1..120)) {
+    fn replies_match_the_model(steps in prop::collection::vec(step(), 1..120)) {
         let (mut world, mut model) = (new_world(), Model { ms: 1_000, ..Model::default() });
         for step in steps {
             match step {
@@ -411,7 +411,7 @@ proptest! {
     /// checks that `recover` always matches the durable log, that confirmed local commits are in the log, and that
     /// nothing is left pending at the end.
     #[test]
-    fn nothing_is_told_or_done_ahead_of_the_log(steps in prop::collection::vec(step(), 1..200)) {
+    fn no_reply_or_effect_precedes_its_durable_record(steps in prop::collection::vec(step(), 1..200)) {
         let mut world = new_world();
         world.open_session(1);
         let mut locals: Vec<(Control, TxnId, Vec<u64>)> = Vec::new();

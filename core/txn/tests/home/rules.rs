@@ -7,7 +7,7 @@ use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Act, Cause, Code, Input, Limit, NoWork, Part, Record, Reply, Resolution, Scan, Work};
 
 #[test]
-fn a_timeout_never_touches_what_is_prepared_or_on_its_way() {
+fn a_timeout_never_affects_a_prepared_or_completing_transaction() {
     let (mut world, a) = (world(), control(A.0, A.1));
     let (x, y) = (xid(1), xid(2));
     world.prepared(a, &x);
@@ -63,7 +63,7 @@ fn a_joined_branch_loses_one_of_its_connections() {
 }
 
 #[test]
-fn a_loss_that_waited_does_not_reach_the_next_branch_of_that_name() {
+fn a_deferred_connection_loss_does_not_affect_the_next_branch_with_that_xid() {
     let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
     world.working(a, &x);
     world.xa(a, &x, Verb::End);
@@ -77,7 +77,7 @@ fn a_loss_that_waited_does_not_reach_the_next_branch_of_that_name() {
 }
 
 #[test]
-fn who_is_lost_while_it_waits_to_come_in_does_not_come_in() {
+fn a_waiting_join_is_cancelled_when_its_connection_is_lost() {
     for whole_connection in [false, true] {
         let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
         let lose_b = |world: &mut World| {
@@ -110,7 +110,7 @@ fn who_is_lost_while_it_waits_to_come_in_does_not_come_in() {
 }
 
 #[test]
-fn a_queue_is_deleted_in_between() {
+fn a_queue_is_deleted_during_a_transaction() {
     for prepare in [true, false] {
         let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
         let txn = if prepare { world.working(a, &x).0 } else { world.declare(a) };
@@ -153,7 +153,7 @@ fn a_queue_is_gone_when_a_prepared_branch_is_committed() {
 }
 
 #[test]
-fn a_failure_that_is_told_too_late_changes_nothing() {
+fn a_failure_reported_too_late_changes_nothing() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let (txn, _) = world.working(a, &x);
     world.xa(a, &x, Verb::End);
@@ -168,7 +168,7 @@ fn a_failure_that_is_told_too_late_changes_nothing() {
 }
 
 #[test]
-fn a_name_used_again_is_forgotten_durably_before_it_begins() {
+fn a_reused_xid_is_forgotten_durably_before_it_starts() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     world.prepared(a, &x);
     assert_eq!(world.xa(a, &x, Verb::Commit), Code::Ok);
@@ -194,7 +194,7 @@ fn a_name_used_again_is_forgotten_durably_before_it_begins() {
 }
 
 #[test]
-fn the_memory_is_bounded_by_count() {
+fn remembered_outcomes_are_bounded_by_count() {
     let mut world = World::new(|config| config.memory_max = 2);
     let a = control(A.0, A.1);
     for n in 1..=3 {
@@ -273,7 +273,7 @@ fn recover_takes_flags_and_cursors() {
 }
 
 #[test]
-fn limits_name_what_they_limit() {
+fn limit_errors_name_the_exceeded_limit() {
     let mut world = World::new(|config| {
         (config.open_per_connection_max, config.branches_max) = (2, 3);
         (config.staged_bytes_max, config.waiting_max) = (30, 1);
@@ -401,7 +401,7 @@ fn operators_see_names_ages_and_parts() {
 }
 
 #[test]
-fn ids_of_transactions_go_there_and_back() {
+fn transaction_ids_round_trip() {
     let mut world = world();
     let txn = world.declare(control(1, 0));
     assert_eq!(TxnId::from_bytes(&txn.to_bytes()), Some(txn));
@@ -415,7 +415,7 @@ fn ids_of_transactions_go_there_and_back() {
 }
 
 #[test]
-fn work_that_was_not_sent_leaves_nothing_behind_when_it_is_refused() {
+fn refused_work_that_was_not_sent_leaves_no_state() {
     let (mut world, a) = (world(), control(A.0, A.1));
     let txn = TxnId { number: 99, ..world.declare(a) };
     let part = Part { adds: 1, removes: 0, bytes: 1 };
@@ -425,7 +425,7 @@ fn work_that_was_not_sent_leaves_nothing_behind_when_it_is_refused() {
 }
 
 #[test]
-fn refused_work_that_comes_to_its_queue_ends_a_branch_that_could_still_be_committed() {
+fn refused_work_that_reaches_its_queue_rolls_back_an_open_branch() {
     for idle in [false, true] {
         let mut world = world();
         let (a, b, x) = (control(1, 0), control(2, 0), xid(1));
@@ -447,7 +447,7 @@ fn refused_work_that_comes_to_its_queue_ends_a_branch_that_could_still_be_commit
 }
 
 #[test]
-fn refused_work_that_comes_while_parts_are_gathered_is_undone_with_them() {
+fn refused_work_that_arrives_while_parts_are_gathered_is_undone_with_them() {
     let mut world = world();
     let (a, b, x) = (control(1, 0), control(2, 0), xid(1));
     let (txn, _) = world.working(a, &x);

@@ -19,7 +19,7 @@ fn fs_36_ended_with_fail_then_prepared_and_committed() {
 }
 
 #[test]
-fn fs_37_a_timeout_unlocks_at_once_and_is_told_from_then_on() {
+fn fs_37_a_timeout_unlocks_messages_at_once_and_later_verbs_report_it() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let question = world.ask(a, &x, Verb::Start, 1_000);
     assert_eq!(world.code(question), Code::Ok);
@@ -42,7 +42,7 @@ fn fs_37_a_timeout_unlocks_at_once_and_is_told_from_then_on() {
 }
 
 #[test]
-fn fs_39_every_cell_by_the_verbs_themselves() {
+fn fs_39_every_state_and_verb_pair_is_reached_through_requests() {
     // `states.rs` tests the transition function alone. This test reaches each state through verbs and checks the home's
     // replies.
     const CELLS: &str = "
@@ -125,7 +125,7 @@ fn drive_to_state(world: &mut World, case: &str) {
 }
 
 #[test]
-fn fs_39_names_differ_by_each_part_and_are_bounded() {
+fn fs_39_xids_differ_by_each_field_and_are_bounded() {
     let (mut world, a) = (world(), control(A.0, A.1));
     let x = Xid::new(1, b"g", b"b").unwrap();
     for other in [Xid::new(2, b"g", b"b"), Xid::new(1, b"gb", b""), Xid::new(1, b"", b"gb")] {
@@ -145,7 +145,7 @@ fn fs_39_names_differ_by_each_part_and_are_bounded() {
 }
 
 #[test]
-fn fs_39_who_may_start() {
+fn fs_39_preconditions_of_start() {
     let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
     let to = world.to(a);
     let start = Start { timeout_ms: 0, local_work: true, client: "test".into() };
@@ -162,7 +162,7 @@ fn fs_39_who_may_start() {
 }
 
 #[test]
-fn fs_40_suspended_here_resumed_here_and_elsewhere() {
+fn fs_40_a_suspended_branch_resumes_on_the_same_or_another_connection() {
     let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
     let (txn, _) = world.working(a, &x);
     for resumes in [a, b] {
@@ -181,7 +181,7 @@ fn fs_40_suspended_here_resumed_here_and_elsewhere() {
 }
 
 #[test]
-fn fs_40_its_session_closes_while_it_is_suspended() {
+fn fs_40_the_session_of_a_suspended_branch_closes() {
     for whole_connection in [false, true] {
         let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
         let (txn, _) = world.working(a, &x);
@@ -198,7 +198,7 @@ fn fs_40_its_session_closes_while_it_is_suspended() {
 }
 
 #[test]
-fn fs_41_decided_by_an_operator_and_known_as_that_after_a_crash() {
+fn fs_41_a_heuristic_decision_survives_a_crash() {
     for (act, code, outcome) in [
         (Act::Commit, Code::HeuristicCommitted, Resolution::Commit),
         (Act::Rollback, Code::HeuristicRolledBack, Resolution::Rollback),
@@ -281,7 +281,7 @@ fn fs_42_two_connections_in_one_branch() {
 }
 
 #[test]
-fn fs_30_the_connection_goes_before_during_and_after_the_prepare() {
+fn fs_30_the_connection_is_lost_before_during_and_after_the_prepare() {
     // Disconnect during the prepare: the record may become durable, so the home waits for it.
     let (mut world, a, b, x) = (world(), control(A.0, A.1), control(B.0, B.1), xid(1));
     let (_, ops) = world.working(a, &x);
@@ -341,7 +341,7 @@ fn fs_26_to_fs_29_crashes_around_the_records() {
 }
 
 #[test]
-fn fs_34_and_fs_35_something_in_the_branch_failed() {
+fn fs_34_and_fs_35_an_operation_in_the_branch_failed() {
     for cause in [Cause::Stale, Cause::Full] {
         let (mut world, a, x) = (world(), control(A.0, A.1), xid(1));
         let (txn, _) = world.working(a, &x);

@@ -96,7 +96,7 @@ fn commits_in_flight_are_awaited_others_are_fenced() {
 }
 
 #[test]
-fn what_is_not_known_is_not_guessed() {
+fn an_unknown_commit_status_is_reported_as_unknown() {
     let mut table = Table::new(|_| {});
     assert_eq!(table.status_of(BrokerId([2; 16]), 1, 1), Some(TxStatus::NotMine));
     assert_eq!(table.status(1, 4), Some(TxStatus::Expired));
@@ -107,7 +107,7 @@ fn what_is_not_known_is_not_guessed() {
 }
 
 #[test]
-fn a_session_that_was_forgotten_and_comes_again_does_not_deny_what_it_committed() {
+fn a_forgotten_session_that_reopens_does_not_deny_earlier_commits() {
     let mut table = Table::new(|_| {});
     table.open(1, 1);
     assert_eq!(table.status(1, 1), Some(TxStatus::RolledBack), "it is known, and this was never let in");
@@ -128,7 +128,7 @@ fn a_session_that_was_forgotten_and_comes_again_does_not_deny_what_it_committed(
 }
 
 #[test]
-fn it_is_bounded_in_time_sessions_and_gaps() {
+fn the_table_is_bounded_in_time_sessions_and_gaps() {
     let mut table = Table::new(|config| (config.sessions_max, config.gaps_max) = (2, 1));
     table.commit(1, 1);
     table.ms = 599_999;

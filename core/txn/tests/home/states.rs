@@ -183,7 +183,7 @@ fn every_case_of_state_and_verb_is_decided_as_the_table_says() {
 }
 
 #[test]
-fn codes_are_those_of_the_standard() {
+fn codes_match_the_xa_standard() {
     let numbers: Vec<i32> = Code::ALL.into_iter().map(Code::wire).collect();
     let mut expected = vec![0, 3, 4, 5, 6, 7, 8, 9];
     expected.extend(100..=107);
@@ -197,7 +197,7 @@ const INTRODUCTION: &str = "\
 # XA branch states
 
 Generated from `core/txn/src/state.rs`. To update this page, run
-`UPDATE_SNAPSHOTS=1 cargo test -p packhorse-txn the_page_is_what_the_code_does`.
+`UPDATE_SNAPSHOTS=1 cargo test -p packhorse-txn the_generated_page_matches_the_code`.
 
 Starting, Preparing, Committing, Deciding and Forgetting last until a record is *durable*; other requests for the branch
 wait meanwhile. Besides the XA verbs there are an operator's verbs, Force (a forced purge or deletion of a queue), Lose
@@ -280,7 +280,7 @@ fn page() -> String {
 }
 
 #[test]
-fn the_page_is_what_the_code_does() {
+fn the_generated_page_matches_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/states/branch.md");
     let page = page();
     if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
