@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_counts_by_what_its_mark_says() {
+    fn the_weight_of_a_crash_depends_on_the_dispatch_mark() {
         let twice = Blame(2 | 1 << 16);
         assert_eq!((twice.crashes(), twice.passed()), (2, 1));
         assert_eq!(twice.after_crash(None, 5), Blame(0));
