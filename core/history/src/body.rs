@@ -195,7 +195,7 @@ mod tests {
     const RUN: u64 = 0x0123_4567_89ab_cdef;
 
     #[test]
-    fn every_length_comes_back_and_every_changed_byte_is_seen() {
+    fn every_length_round_trips_and_every_changed_byte_is_detected() {
         for size in [16, 17, 24, 39, 40, 41, 48, 1024] {
             let message = MessageId::new(7, 123_456_789);
             let mut body = vec![0; size];
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn another_run_is_told_apart() {
+    fn a_body_from_another_run_is_detected() {
         for size in [16, 64] {
             let mut body = vec![0; size];
             fill(RUN + 1, MessageId::new(1, 2), &mut body).expect("long enough");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_filler_still_says_whose_it_is() {
+    fn a_corrupt_filler_still_yields_the_message_id() {
         let mut body = vec![0; 64];
         fill(RUN, MessageId::new(1, 2), &mut body).expect("long enough");
         body[50] ^= 1;
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn fillers_differ_and_templates_check() {
+    fn fillers_differ_and_templates_pass_the_check() {
         let mut one = vec![0; 100];
         let mut two = vec![0; 100];
         let crc = fill(RUN, MessageId::new(1, 2), &mut one).expect("long enough");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn values_that_do_not_fit_are_refused() {
         assert_eq!(fill(RUN, MessageId::new(1, 2), &mut [0; 15]), Err(BodyError::TooShort(15)));
         assert_eq!(fill(RUN, MessageId::new(1, 1 << 40), &mut [0; 16]), Err(BodyError::SequenceTooLarge(1 << 40)));
         assert!(Template::new(RUN, 3).is_err());

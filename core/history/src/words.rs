@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_stands_at_its_number() {
+    fn each_name_is_at_the_index_of_its_number() {
         assert!(KEYS.iter().enumerate().all(|(number, (key, _))| *key as usize == number));
         assert!(KINDS.iter().enumerate().all(|(number, (kind, _))| *kind as usize == number));
     }

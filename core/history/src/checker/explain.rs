@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_move_on_to_make_room() {
+    fn earlier_messages_are_reassigned_to_free_capacity() {
         let mut explanation = Explanation::new([Some(1), Some(1), None].into_iter());
         assert!(explanation.find(vec![0, 1]));
         assert!(explanation.find(vec![0]), "the first moves to 1");

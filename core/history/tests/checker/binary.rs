@@ -20,7 +20,7 @@ fn written(header: &Header, events: &[Event<'_>]) -> Vec<u8> {
 }
 
 #[test]
-fn every_event_comes_back() {
+fn every_event_round_trips() {
     read_back("written", &written(&first_line(), &every_event()), &every_event());
 }
 
@@ -46,7 +46,7 @@ fn version_4_is_read_and_written() {
 }
 
 #[test]
-fn times_that_go_back_and_names_that_come_again() {
+fn decreasing_times_and_repeated_names_round_trip() {
     let mut writer = BinaryWriter::new(Vec::new(), &header(0, 0, 5)).expect("a vector takes everything");
     let named = [(u64::MAX, "a"), (0, "b"), (7, "a"), (6, ""), (9, "b"), (9, ""), (10, "a")];
     for (at, queue) in named {
@@ -67,7 +67,7 @@ fn short_life() -> [Event<'static>; 5] {
 }
 
 #[test]
-fn it_takes_a_fifth_of_the_bytes() {
+fn the_binary_form_is_a_fifth_of_the_size_of_json() {
     let events: Vec<_> = (0..100).flat_map(|n| [send(n), sent_ok(n), recv(n, 1, 0), ack(n, 1), ack_ok(n, 1)]).collect();
     let mut writer = JsonlWriter::new(Vec::new(), &header(0, 0, 0)).expect("a vector takes everything");
     for event in &events {
@@ -79,7 +79,7 @@ fn it_takes_a_fifth_of_the_bytes() {
 }
 
 #[test]
-fn files_of_both_forms_are_judged_together_and_records_are_counted_like_lines() {
+fn binary_and_json_files_are_checked_together_and_records_are_numbered_like_lines() {
     let binary = written(&header(1, 0, 0), &short_life());
     let again = [attach(2), recv(0, 2, 1)];
     let mut writer = JsonlWriter::new(Vec::new(), &header(2, 0, 0)).expect("a vector takes everything");
@@ -93,7 +93,7 @@ fn files_of_both_forms_are_judged_together_and_records_are_counted_like_lines() 
 }
 
 #[test]
-fn a_killed_writer_is_forgiven_at_every_byte() {
+fn a_file_truncated_at_any_byte_is_accepted() {
     let whole = written(&header(0, 0, 0), &short_life());
     let mut ends = vec![written(&header(0, 0, 0), &[]).len()];
     for count in 1..=5 {
@@ -117,7 +117,7 @@ fn with(record: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_file_and_record() {
+fn errors_name_the_file_and_record() {
     let tick = 18;
     for (record, what) in [
         (&[][..], "an empty record"),

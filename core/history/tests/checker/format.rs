@@ -183,7 +183,7 @@ pub(crate) fn read_back(name: &str, bytes: &[u8], events: &[Event<'_>]) {
 }
 
 #[test]
-fn every_event_comes_back() {
+fn every_event_round_trips() {
     read_back("written", &written(), &every_event());
 }
 
@@ -209,7 +209,7 @@ fn version_4_is_read_and_written() {
 }
 
 #[test]
-fn json_of_others_is_read_too() {
+fn json_from_other_writers_is_read() {
     let text = " { \"wall_ns\":2,\"mono_ns\":1,\"clock\":\"c\",\"incarnation\":0,\"pid\":1,\"process\":\"p\",\
                 \"run\":\"7\",\t\"packhorse_history\" : 1 }\r\n\
                 {\"event\":\"drained\",\"queue\":\"\\u0061\\u00e9\\ud83d\\udc0e\\/\\b\\f\\r\\t\",\"at\":5}\n";
@@ -227,7 +227,7 @@ const HEADER: &str = "{\"packhorse_history\":1,\"run\":\"7\",\"process\":\"p\",\
                       \"clock\":\"c\",\"mono_ns\":1,\"wall_ns\":1}\n";
 
 #[test]
-fn a_killed_writer_is_forgiven_at_every_byte() {
+fn a_file_truncated_at_any_byte_is_accepted() {
     let whole = Story::of(1).confirmed(10, 0..2).at(20, 0, recv(0, 1, 0)).files().remove(0).1;
     for length in 0..whole.len() {
         let cut = &whole[..length];
@@ -248,7 +248,7 @@ fn a_half_line_in_the_middle_is_an_error() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_file_and_line() {
+fn errors_name_the_file_and_line() {
     for (line, what) in [
         ("{\"at\":5,\"event\":\"teleport\"}", "unknown kind of event `teleport`"),
         ("{\"at\":5,\"event\":\"tick\",\"color\":3}", "unknown field `color`"),

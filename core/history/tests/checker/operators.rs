@@ -50,7 +50,7 @@ mod removed {
     }
 
     #[test]
-    fn what_a_purge_took_is_not_lost_and_no_more_than_it_took() {
+    fn a_purge_explains_only_as_many_missing_messages_as_it_removed() {
         assert_eq!(empty(story(Some(4)), 50).violations(), NOTHING);
         assert_eq!(empty(story(Some(5)), 50).violations(), NOTHING, "one without a confirm may have gone as well");
         assert_eq!(empty(story(Some(3)), 50).violations(), [("I1", 1)]);
@@ -59,27 +59,27 @@ mod removed {
     }
 
     #[test]
-    fn what_was_sent_after_a_purge_is_not_excused_by_it() {
+    fn a_purge_does_not_explain_a_message_sent_after_it() {
         let story = story(Some(9)).at(40, 0, send(7)).at(42, 0, sent_ok(7));
         assert_eq!(empty(story, 50).violations(), [("I1", 1)]);
     }
 
     #[test]
-    fn what_was_seen_after_a_purge_is_not_excused_by_it() {
+    fn a_purge_does_not_explain_a_message_seen_after_it() {
         let story = story(Some(9)).at(40, 1, attach(1)).at(40, 1, credit(1, 5));
         let story = story.at(45, 1, recv(0, 1, 0)).at(46, 1, release(0, 1));
         assert_eq!(empty(story, 50).violations(), [("I1", 1)]);
     }
 
     #[test]
-    fn a_link_that_is_over_without_its_consumer_knowing_holds_nothing() {
+    fn a_link_that_ended_unnoticed_by_its_consumer_holds_no_messages() {
         let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 5)).confirmed(5, 0..1);
         let story = story.at(12, 1, recv(0, 1, 0)).at(20, 2, purge(1)).at(30, 2, purged(1, 1));
         assert_eq!(empty(story.at(40, 1, release(0, 1)).at(45, 1, lost(1)), 50).violations(), NOTHING);
     }
 
     #[test]
-    fn a_purge_takes_nothing_that_somebody_holds_and_a_delete_does() {
+    fn a_purge_spares_held_messages_and_a_delete_does_not() {
         let held = |begin: Event<'static>, end: Event<'static>| {
             let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 5)).confirmed(5, 0..1);
             let story = story.at(12, 1, recv(0, 1, 0)).at(20, 2, begin).at(30, 2, end);
@@ -91,14 +91,14 @@ mod removed {
     }
 
     #[test]
-    fn one_without_an_answer_is_over_when_its_broker_ends() {
+    fn an_unanswered_operation_ends_with_its_broker() {
         let story = story(None).at(35, 2, kill()).at(37, 2, start());
         let story = story.at(40, 0, send(7)).at(42, 0, sent_ok(7));
         assert_eq!(empty(story, 50).violations(), [("I1", 1)]);
     }
 
     #[test]
-    fn several_purges_share_what_is_missing() {
+    fn missing_messages_are_spread_over_several_purges() {
         let story = Story::of(3).confirmed(10, 0..4).at(20, 2, purge(1)).at(22, 2, purged(1, 3));
         let story = story.confirmed(30, 4..6).at(40, 2, purge(2)).at(42, 2, purged(2, 3));
         assert_eq!(empty(story, 50).violations(), NOTHING);
@@ -108,7 +108,7 @@ mod removed {
     }
 
     #[test]
-    fn a_dead_letter_may_go_with_a_purge_of_its_queue() {
+    fn a_dead_letter_may_be_removed_by_a_purge_of_its_queue() {
         let purge = |messages| Event::Purge { operation: 1, queue: "DLQ", deletes: false, messages };
         let story = |count| {
             let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 5)).confirmed(5, 0..1);
@@ -123,7 +123,7 @@ mod removed {
     }
 
     #[test]
-    fn counters_lack_what_a_purge_took() {
+    fn counters_exclude_purged_messages() {
         let depth = |depth| {
             let story = Story::of(3).confirmed(10, 0..4).at(20, 2, purge(1)).at(25, 2, purged(1, 3));
             story.at(40, 2, counters(depth)).violations()
@@ -140,7 +140,7 @@ mod removed {
     }
 
     #[test]
-    fn a_deleted_queue_counts_anew() {
+    fn counters_restart_after_a_queue_is_deleted() {
         let count = |enqueued| {
             let deleted = Event::Purge { operation: 1, queue: QUEUE, deletes: true, messages: Some(4) };
             let story = Story::of(3).confirmed(10, 0..4).at(20, 2, delete(1)).at(25, 2, deleted);
@@ -152,7 +152,7 @@ mod removed {
     }
 
     #[test]
-    fn a_survey_looks_for_what_nobody_can_have_removed() {
+    fn a_survey_must_find_messages_that_no_operation_can_have_removed() {
         let survey =
             |story: Story| story.at(40, 2, Event::Survey { start: true }).at(41, 2, Event::Survey { start: false });
         assert_eq!(survey(story(Some(4))).violations(), NOTHING);
@@ -161,7 +161,7 @@ mod removed {
     }
 
     #[test]
-    fn answers_that_fit_no_question() {
+    fn replies_without_a_matching_request_are_refused() {
         let check = |story: Story| -> Result<(), HistoryError> {
             let files = story.files();
             let sources = files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice()));
@@ -187,7 +187,7 @@ mod elsewhere {
     }
 
     #[test]
-    fn a_message_may_be_where_it_was_moved_and_as_many_as_were_moved() {
+    fn a_move_explains_as_many_messages_in_its_target_as_it_moved() {
         let both = |messages| {
             let story = story(messages).at(40, 2, recv_of(OTHER, 0, 2, 0)).at(41, 2, recv_of(OTHER, 1, 2, 0));
             story.at(42, 2, ack(0, 2)).at(42, 2, ack(1, 2)).violations()
@@ -199,14 +199,14 @@ mod elsewhere {
     }
 
     #[test]
-    fn before_the_move_or_sent_after_it() {
+    fn a_move_does_not_explain_an_earlier_delivery_or_a_later_send() {
         assert_eq!(story(4).at(17, 2, recv_of(OTHER, 0, 2, 0)).violations(), [("I2", 1)]);
         let late = story(4).at(35, 0, send(9)).at(36, 0, sent_ok(9)).at(40, 2, recv_of(OTHER, 9, 2, 0));
         assert_eq!(late.violations(), [("I2", 1)]);
     }
 
     #[test]
-    fn what_is_moved_is_not_lost_on_its_way() {
+    fn a_message_must_not_be_lost_during_a_move() {
         assert_eq!(empty(story(4), 50).violations(), [("I1", 4)]);
         let story = story(4).at(50, 1, drained());
         assert_eq!(story.violations(), NOTHING, "nobody looked into the other queue");
@@ -214,7 +214,7 @@ mod elsewhere {
 
     /// A moved message may be lost with a pre-settled link of the target queue, so a survey need not find it.
     #[test]
-    fn what_was_moved_may_be_on_its_way_to_a_pre_settled_link_that_is_lost() {
+    fn a_moved_message_may_be_lost_with_a_presettled_link() {
         let lost = |presettled| {
             let other = Event::Attach { consumer: 7, queue: OTHER, presettled, filtered: false };
             let story = story(4).at(32, 2, other).at(33, 2, credit(7, 10));
@@ -236,7 +236,7 @@ mod elsewhere {
     }
 
     #[test]
-    fn counts_go_along() {
+    fn a_move_preserves_delivery_counts() {
         let failed = Event::Modified {
             message: message(0),
             consumer: 1,
@@ -255,7 +255,7 @@ mod elsewhere {
     }
 
     #[test]
-    fn moved_ones_come_in_their_order() {
+    fn moved_messages_keep_their_order() {
         let two = |first, second| {
             let story = story(4).at(40, 2, recv_of(OTHER, first, 2, 0)).at(41, 2, recv_of(OTHER, second, 2, 0));
             story.violations()
@@ -269,7 +269,7 @@ mod elsewhere {
     }
 
     #[test]
-    fn between_links_of_the_other_queue() {
+    fn moved_messages_keep_their_order_across_links_of_the_target() {
         let story = |from| {
             let late = Event::Attach { consumer: 3, queue: OTHER, presettled: false, filtered: false };
             let story = story(4).at(40, 2, recv_of(OTHER, 3, 2, 0)).at(from, 1, late).at(from, 1, credit(3, 5));
@@ -280,7 +280,7 @@ mod elsewhere {
     }
 
     #[test]
-    fn where_it_is_counts_in_one_of_both_queues() {
+    fn a_possibly_moved_message_counts_in_either_queue() {
         let depth = |here, there| {
             let other = Counters { quiet: true, depth: Some(there), ..Counters::default() };
             story(2).at(40, 0, counters(here)).at(40, 0, Event::Counters { queue: OTHER, counters: other }).violations()
@@ -291,7 +291,7 @@ mod elsewhere {
     }
 
     #[test]
-    fn a_survey_finds_it_in_a_queue_where_it_can_be() {
+    fn a_survey_must_find_a_message_in_a_queue_that_it_can_have_reached() {
         let found = |queue| {
             let story = story(4).at(40, 0, Event::Survey { start: true });
             let story = (0..4).fold(story, |story, n| story.at(41, 0, Event::Present { message: message(n), queue }));
@@ -314,7 +314,7 @@ mod wanted {
     }
 
     #[test]
-    fn what_was_moved_away_is_not_ready_any_more() {
+    fn a_moved_message_is_no_longer_ready_in_its_source() {
         let story = story(|story| story.at(20, 2, moves(1)).at(30, 2, moved(1, 1)));
         assert_eq!(story.violations(), NOTHING);
     }
@@ -322,7 +322,7 @@ mod wanted {
     /// A message can enter the queue and be moved away long before its producer learns of the confirm, as with a late
     /// commit reply.
     #[test]
-    fn what_was_moved_away_before_its_producer_was_told_is_not_ready() {
+    fn a_message_moved_before_its_confirm_is_not_ready_in_its_source() {
         let late = |move_it: bool| {
             let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).at(10, 0, send(0));
             let story = if move_it { story.at(20, 2, moves(1)).at(30, 2, moved(1, 1)) } else { story };
@@ -335,7 +335,7 @@ mod wanted {
 
     /// A message can be moved away after its link has died, before a client that has not noticed releases it.
     #[test]
-    fn what_is_given_back_may_have_been_moved_away_since_it_was_sent_there() {
+    fn a_returned_message_may_have_been_moved_since_it_was_sent() {
         let received = |story: Story| story.at(20, 1, recv(0, 1, 0));
         let moved_away =
             story(|story| received(story).at(30, 2, moves(1)).at(40, 2, moved(1, 1)).at(50, 1, release(0, 1)));
@@ -345,7 +345,7 @@ mod wanted {
     }
 
     #[test]
-    fn what_was_moved_before_a_link_was_there_says_nothing_of_what_the_link_gives_back() {
+    fn a_move_before_a_link_attached_does_not_affect_messages_that_it_returns() {
         let story = Story::of(3).confirmed(10, 0..1).at(20, 2, moves(1)).at(30, 2, moved(1, 1));
         let story = story.at(40, 1, attach(1)).at(40, 1, credit(1, 10)).at(50, 1, recv(0, 1, 0));
         let story =
@@ -370,13 +370,13 @@ mod browsed {
     }
 
     #[test]
-    fn a_browser_is_shown_what_is_there_and_takes_nothing() {
+    fn a_browser_sees_queued_messages_and_consumes_none() {
         let story = story().at(25, 2, shown(0, 7)).at(26, 2, shown(3, 7));
         assert_eq!(empty(story, 50).violations(), [("I1", 4)]);
     }
 
     #[test]
-    fn what_was_never_sent_or_refused_or_has_another_body() {
+    fn browsing_an_unsent_refused_or_corrupt_message_is_a_violation() {
         assert_eq!(story().at(25, 2, shown(9, 7)).violations(), [("I2", 1)]);
         let nobody = Event::Browsed { message: MessageId::NONE, consumer: 7, crc_ok: true };
         assert_eq!(story().at(25, 2, nobody).violations(), [("I2", 1)]);
@@ -388,7 +388,7 @@ mod browsed {
     }
 
     #[test]
-    fn what_was_surely_gone() {
+    fn browsing_a_message_that_was_certainly_gone_is_a_violation() {
         let gone = |answer| {
             let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 9)).confirmed(5, 0..2);
             let story = story.at(12, 1, recv(0, 1, 0)).at(13, 1, ack(0, 1)).at(answer, 1, ack_ok(0, 1));
@@ -399,7 +399,7 @@ mod browsed {
     }
 
     #[test]
-    fn of_another_queue() {
+    fn browsing_a_message_of_another_queue_is_a_violation() {
         let other = Event::Browser { consumer: 7, queue: OTHER };
         let story = || Story::of(3).confirmed(10, 0..1);
         assert_eq!(story().at(20, 2, other).at(25, 2, shown(0, 7)).violations(), [("I2", 1)]);
@@ -410,7 +410,7 @@ mod browsed {
     }
 
     #[test]
-    fn each_once_and_in_order() {
+    fn a_browser_must_see_each_message_once_and_in_order() {
         assert_eq!(story().at(25, 2, shown(1, 7)).at(26, 2, shown(1, 7)).violations(), [("I4", 1)]);
         assert_eq!(story().at(25, 2, shown(1, 7)).at(26, 2, shown(0, 7)).violations(), [("I5", 1)]);
         let two = story().at(21, 2, browser(8)).at(25, 2, shown(1, 7)).at(26, 2, shown(1, 8)).at(27, 2, shown(0, 8));
@@ -419,7 +419,7 @@ mod browsed {
 
     /// A message that a consumer releases during a move can be moved after later messages.
     #[test]
-    fn what_was_given_back_during_a_move_is_behind_what_was_sent_later() {
+    fn a_message_returned_during_a_move_may_follow_later_messages() {
         let shown_there = |had: bool| {
             let other = Event::Browser { consumer: 7, queue: OTHER };
             let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 9)).confirmed(5, 0..2);

@@ -16,7 +16,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_correct_broker_is_never_blamed(seed in any::<u64>(), steps in 1usize..3_000) {
+    fn a_correct_broker_causes_no_violations(seed in any::<u64>(), steps in 1usize..3_000) {
         let (report, _) = check(seed, steps, Fault::None);
         prop_assert!(report.is_clean(), "{report}");
         prop_assert_eq!(report.totals.not_judged_for_loss, 0, "everything was drained: {}", report);
@@ -25,7 +25,7 @@ proptest! {
 
 /// A consumer detaches a link that is already broken, so its last acknowledgement never reaches the broker.
 #[test]
-fn an_end_that_nobody_answered_proves_no_acknowledgement() {
+fn an_unanswered_close_does_not_confirm_acknowledgements() {
     let (report, _) = check(4_193_727_880_522_057_418, 115, Fault::None);
     assert!(report.is_clean(), "{report}");
 }
@@ -88,7 +88,7 @@ fn a_changed_body_is_found() {
 }
 
 #[test]
-fn a_silence_is_found() {
+fn a_stalled_queue_is_found() {
     caught(Fault::Silence, Invariant::Stuck, 20);
 }
 

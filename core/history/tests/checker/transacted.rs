@@ -653,7 +653,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_correct_broker_is_never_blamed(seed in any::<u64>(), steps in 1usize..4_000) {
+    fn a_correct_broker_causes_no_violations(seed in any::<u64>(), steps in 1usize..4_000) {
         let (report, _) = check(seed, steps, Fault::None);
         prop_assert!(report.is_clean(), "{report}");
         prop_assert_eq!(report.totals.not_judged_for_loss, 0, "everything was drained: {}", report);
@@ -661,7 +661,7 @@ proptest! {
 }
 
 #[test]
-fn a_world_has_transactions_of_every_fate() {
+fn the_simulation_covers_every_transaction_outcome() {
     let mut totals = (0, 0, 0, 0, 0);
     for seed in 0..20 {
         let (report, _) = check(seed, 3_000, Fault::None);
@@ -711,7 +711,7 @@ fn a_forgotten_branch_is_found() {
 }
 
 #[test]
-fn a_message_that_a_branch_in_doubt_acknowledged_and_that_is_ready_again_is_found() {
+fn redelivery_of_a_message_acknowledged_in_doubt_is_found() {
     caught(
         Fault::ReleaseRemove,
         Invariant::Prepared,
@@ -721,7 +721,7 @@ fn a_message_that_a_branch_in_doubt_acknowledged_and_that_is_ready_again_is_foun
 }
 
 #[test]
-fn a_message_that_a_branch_in_doubt_sent_and_that_is_there_already_is_found() {
+fn early_delivery_of_a_message_sent_in_doubt_is_found() {
     caught(
         Fault::ShowStaged,
         Invariant::Prepared,

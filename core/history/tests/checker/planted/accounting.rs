@@ -7,7 +7,7 @@ fn read(counters: Counters) -> Event<'static> {
 }
 
 #[test]
-fn one_too_many_and_one_too_few() {
+fn a_depth_that_is_off_by_one_is_a_violation() {
     let story =
         || Story::of(2).confirmed(10, 0..5).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1)).at(25, 1, ack_ok(0, 1));
     assert_eq!(story().at(100, 1, counters(4)).violations(), NOTHING);
@@ -16,13 +16,13 @@ fn one_too_many_and_one_too_few() {
 }
 
 #[test]
-fn a_negative_one() {
+fn a_negative_counter_is_a_violation() {
     let loud = Counters { ready: Some(-1), ..Counters::default() };
     assert_eq!(Story::of(1).at(10, 0, Event::Counters { queue: QUEUE, counters: loud }).violations(), [("I12", 1)]);
 }
 
 #[test]
-fn outcomes_that_nobody_knows_leave_room() {
+fn unknown_outcomes_widen_the_allowed_range() {
     let story =
         || Story::of(2).confirmed(10, 0..2).at(20, 0, send(2)).at(25, 0, Event::SentUnknown { message: message(2) });
     assert_eq!(story().at(100, 1, counters(2)).violations(), NOTHING);
@@ -32,14 +32,14 @@ fn outcomes_that_nobody_knows_leave_room() {
 }
 
 #[test]
-fn what_was_received_had_been_stored() {
+fn a_received_message_counts_as_stored() {
     let story = Story::of(2).at(20, 0, send(0)).at(25, 0, Event::SentUnknown { message: message(0) });
     let story = story.at(100, 1, counters(0)).at(200, 1, recv(0, 1, 0));
     assert_eq!(story.violations(), [("I12", 1)]);
 }
 
 #[test]
-fn an_acknowledgement_without_an_answer_counts_while_nobody_dies() {
+fn an_unconfirmed_acknowledgement_counts_if_nothing_crashes() {
     let story = || Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1));
     assert_eq!(story().at(100, 1, counters(1)).violations(), [("I12", 1)]);
     assert_eq!(story().at(30, 1, kill()).at(50, 1, start()).at(100, 1, counters(1)).violations(), NOTHING);
@@ -47,12 +47,12 @@ fn an_acknowledgement_without_an_answer_counts_while_nobody_dies() {
 }
 
 #[test]
-fn what_was_sent_later_was_not_there() {
+fn a_message_sent_after_the_reading_is_not_counted() {
     assert_eq!(Story::of(2).at(5, 1, counters(0)).confirmed(10, 0..1).violations(), NOTHING);
 }
 
 #[test]
-fn what_may_be_a_dead_letter_or_expired_may_be_there() {
+fn a_possibly_dead_lettered_or_expired_message_may_be_counted() {
     let failed = Event::Modified {
         message: message(0),
         consumer: 1,
@@ -73,7 +73,7 @@ fn what_may_be_a_dead_letter_or_expired_may_be_there() {
 }
 
 #[test]
-fn a_send_without_any_answer_is_over_when_its_process_or_all_activity_is() {
+fn an_unanswered_send_ends_with_its_process_or_with_all_activity() {
     let story = || Story::of(2).at(20, 0, send(0));
     let later = |story: Story| story.at(60, 1, drained()).at(100, 1, counters(1)).violations();
     assert_eq!(later(story()), NOTHING, "it may have arrived after the look");
@@ -82,13 +82,13 @@ fn a_send_without_any_answer_is_over_when_its_process_or_all_activity_is() {
 }
 
 #[test]
-fn an_empty_queue_is_empty() {
+fn a_drained_queue_must_have_zero_depth() {
     let story = Story::of(2).at(20, 0, send(0)).at(25, 0, Event::SentUnknown { message: message(0) });
     assert_eq!(story.at(60, 1, drained()).at(100, 1, counters(1)).violations(), [("I12", 1)]);
 }
 
 #[test]
-fn totals_and_who_holds_what() {
+fn totals_and_held_counts_are_checked() {
     let story =
         || Story::of(2).confirmed(10, 0..3).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1)).at(25, 1, ack_ok(0, 1));
     let right = Counters {

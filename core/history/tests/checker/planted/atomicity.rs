@@ -29,7 +29,7 @@ mod sends {
     use super::*;
 
     #[test]
-    fn half_of_what_was_sent() {
+    fn delivering_only_some_sends_is_a_violation() {
         let told = taken(asked(0..2).at(17, 0, commit_ok(1)), 20, 0);
         assert_eq!(empty(told).violations(), [("I6", 1)]);
         let unknown = taken(asked(0..2).at(17, 0, commit_unknown(1)), 20, 0);
@@ -37,7 +37,7 @@ mod sends {
     }
 
     #[test]
-    fn half_of_what_was_shown() {
+    fn losing_a_browsed_send_while_another_is_delivered_is_a_violation() {
         let browser = Event::Browser { consumer: 9, queue: QUEUE };
         let browsed = Event::Browsed { message: message(0), consumer: 9, crc_ok: true };
         let story = asked(0..2).at(17, 0, commit_unknown(1)).at(20, 2, browser).at(21, 2, browsed);
@@ -45,7 +45,7 @@ mod sends {
     }
 
     #[test]
-    fn all_or_nothing_if_nobody_knows() {
+    fn an_unknown_outcome_allows_all_sends_or_none() {
         let story = || asked(0..2).at(17, 0, commit_unknown(1));
         assert_eq!(empty(story()).violations(), NOTHING);
         assert_eq!(empty(taken(taken(story(), 20, 0), 30, 1)).violations(), NOTHING);
@@ -54,7 +54,7 @@ mod sends {
     }
 
     #[test]
-    fn a_look_before_it_was_decided_says_nothing() {
+    fn a_drain_before_the_decision_proves_nothing() {
         let story = asked(0..1).at(16, 0, commit_unknown(1)).at(18, 2, drained()).at(19, 2, drained_of("DLQ"));
         assert_eq!(taken(story, 20, 0).violations(), NOTHING);
         let other = |sequence| match send_in(1, sequence) {
@@ -75,7 +75,7 @@ mod sends {
     }
 
     #[test]
-    fn nothing_under_way_is_decided() {
+    fn evidence_from_separate_drains_is_combined() {
         // The acknowledged message is gone, which implies a commit, but the sent message is missing. The queues are
         // inspected at different times.
         let story = |quiet: bool| {
@@ -88,20 +88,20 @@ mod sends {
     }
 
     #[test]
-    fn committed_and_all_of_it_lost() {
+    fn losing_all_committed_sends_is_a_violation() {
         assert_eq!(empty(asked(0..2).at(17, 0, commit_ok(1))).violations(), [("I1", 2)]);
         assert_eq!(asked(0..2).at(17, 0, commit_ok(1)).violations(), NOTHING);
     }
 
     #[test]
-    fn told_by_the_question_what_became_of_it() {
+    fn a_status_query_establishes_the_outcome() {
         let story = |answer| empty(asked(0..2).at(17, 0, commit_unknown(1)).at(50, 0, answer)).violations();
         assert_eq!(story(commit_ok(1)), [("I1", 2)]);
         assert_eq!(story(rollback_ok(1)), NOTHING);
     }
 
     #[test]
-    fn not_committed_and_seen() {
+    fn delivering_an_uncommitted_send_is_a_violation() {
         let never = Story::of(3).at(9, 0, begin(1)).at(10, 0, send_in(1, 0)).at(12, 0, sent_ok(0));
         assert_eq!(taken(never, 20, 0).violations(), [("I2", 1)], "nobody asked for it");
         assert_eq!(taken(asked(0..1).at(17, 0, rollback_ok(1)), 20, 0).violations(), [("I2", 1)]);
@@ -115,21 +115,21 @@ mod sends {
     }
 
     #[test]
-    fn seen_before_its_commit_was_asked_for() {
+    fn delivery_before_the_commit_request_is_a_violation() {
         let story = Story::of(3).at(9, 0, begin(1)).at(10, 0, send_in(1, 0)).at(12, 0, sent_ok(0));
         let story = taken(story, 20, 0).at(30, 0, commit(1)).at(31, 0, commit_ok(1));
         assert_eq!(story.violations(), [("I2", 1)]);
     }
 
     #[test]
-    fn sent_after_the_commit_is_not_in_it() {
+    fn a_send_after_the_commit_is_not_part_of_the_transaction() {
         let late = || asked(0..1).at(16, 0, send_in(1, 1)).at(17, 0, commit_ok(1));
         assert_eq!(taken(late(), 20, 0).at(50, 2, drained()).violations(), NOTHING);
         assert_eq!(taken(taken(late(), 20, 0), 30, 1).violations(), [("I2", 1)]);
     }
 
     #[test]
-    fn what_was_refused_within_it_is_not_in_it() {
+    fn a_refused_send_is_not_part_of_the_transaction() {
         let refused = || {
             let story = Story::of(3).at(9, 0, begin(1)).at(10, 0, send_in(1, 0)).at(10, 0, send_in(1, 1));
             story.at(11, 0, Event::SentRejected { message: message(1), reason: "full" }).at(15, 0, commit(1))
@@ -140,14 +140,14 @@ mod sends {
     }
 
     #[test]
-    fn two_are_told_different_things() {
+    fn conflicting_outcomes_are_a_violation() {
         let story = Story::of(2).at(1, 0, branch(1, "b")).at(2, 0, xa(XaVerb::Commit, "b"));
         let story = story.at(3, 1, xa(XaVerb::Rollback, "b")).at(5, 0, answer(XaVerb::Commit, "b", 0));
         assert_eq!(story.at(6, 1, answer(XaVerb::Rollback, "b", 0)).violations(), [("I6", 1)]);
     }
 
     #[test]
-    fn what_is_not_persistent_goes_with_its_broker() {
+    fn non_persistent_sends_may_be_lost_in_a_restart() {
         let volatile = |sequence| match send_in(1, sequence) {
             Event::Send { message, queue, size_bytes, crc, ttl_ms, delay_ms, priority, tx, .. } => {
                 Event::Send { message, queue, size_bytes, crc, persistent: false, ttl_ms, delay_ms, priority, tx }
@@ -161,7 +161,7 @@ mod sends {
     }
 
     #[test]
-    fn what_an_operator_may_have_removed() {
+    fn sends_that_an_operator_may_have_removed_may_be_missing() {
         let purge = |messages| Event::Purge { operation: 1, queue: QUEUE, deletes: false, messages };
         let story = asked(0..2).at(17, 0, commit_unknown(1)).at(40, 2, purge(None)).at(41, 2, purge(Some(1)));
         assert_eq!(empty(taken(story, 20, 0)).violations(), NOTHING);
@@ -183,7 +183,7 @@ mod acknowledgements {
     }
 
     #[test]
-    fn committed_it_does_not_come_again() {
+    fn a_committed_acknowledgement_forbids_redelivery() {
         assert_eq!(empty(alone().at(17, 1, commit_ok(1))).violations(), NOTHING);
         assert_eq!(again(alone().at(17, 1, commit_ok(1)), 1).violations(), [("I3", 1)]);
         assert_eq!(again(alone().at(17, 1, commit_ok(1)), 0).violations(), [("I3", 1)], "flagged or not");
@@ -192,7 +192,7 @@ mod acknowledgements {
     }
 
     #[test]
-    fn rolled_back_it_comes_again_and_says_so() {
+    fn a_rolled_back_acknowledgement_requires_a_flagged_redelivery() {
         for answer in [rollback_ok(1), commit_unknown(1)] {
             assert_eq!(again(alone().at(17, 1, answer), 1).violations(), NOTHING);
             assert_eq!(again(alone().at(17, 1, answer), 0).violations(), [("I4", 1)]);
@@ -202,7 +202,7 @@ mod acknowledgements {
     }
 
     #[test]
-    fn never_committed_it_comes_again() {
+    fn an_uncommitted_acknowledgement_requires_redelivery() {
         let open = || two_consumers().confirmed(2, 0..1).at(10, 1, recv(0, 1, 0)).at(11, 1, ack_in(1, 0, 1));
         let gone = || open().at(12, 1, lost(1));
         assert_eq!(empty(gone()).violations(), [("I1", 1)]);
@@ -210,14 +210,14 @@ mod acknowledgements {
     }
 
     #[test]
-    fn an_answer_to_the_acknowledgement_says_only_that_the_transaction_has_it() {
+    fn a_confirmed_acknowledgement_in_a_transaction_is_not_final() {
         let answered = Event::Ack { message: message(0), consumer: 1, confirmed: true, tx: Some(1) };
         let story = two_consumers().confirmed(2, 0..1).at(10, 1, recv(0, 1, 0)).at(11, 1, ack_in(1, 0, 1));
         assert_eq!(again(story.at(12, 1, answered).at(13, 1, rollback_ok(1)), 1).violations(), NOTHING);
     }
 
     #[test]
-    fn sent_and_acknowledged_are_decided_alike() {
+    fn sends_and_acknowledgements_must_share_one_outcome() {
         let unknown = || both().at(15, 0, commit(1)).at(16, 0, commit_unknown(1));
         let message_1 = |story: Story| story.at(50, 1, recv(1, 1, 0)).at(51, 1, ack(1, 1)).at(52, 1, ack_ok(1, 1));
         assert_eq!(empty(message_1(unknown())).violations(), NOTHING, "committed");
@@ -227,7 +227,7 @@ mod acknowledgements {
     }
 
     #[test]
-    fn two_acknowledgements_are_decided_alike() {
+    fn two_acknowledgements_must_share_one_outcome() {
         let story = two_consumers().confirmed(2, 0..2).at(10, 1, recv(0, 1, 0)).at(10, 1, recv(1, 1, 0));
         let story = story.at(11, 1, ack_in(1, 0, 1)).at(11, 1, ack_in(1, 1, 1));
         let story = story.at(15, 1, commit(1)).at(16, 1, commit_unknown(1));
@@ -235,7 +235,7 @@ mod acknowledgements {
     }
 
     #[test]
-    fn of_two_transactions_the_one_that_came_last_has_it() {
+    fn the_later_of_two_transactions_holds_the_message() {
         // The first transaction rolled back, and the outcome of the second is unknown.
         let story = alone().at(17, 1, commit_unknown(1)).at(40, 2, recv(0, 2, 1)).at(41, 2, ack_in(2, 0, 2));
         assert_eq!(empty(story.at(42, 2, commit(2))).violations(), NOTHING);
@@ -258,7 +258,7 @@ mod looks {
     }
 
     #[test]
-    fn a_survey_finds_what_was_committed() {
+    fn a_survey_must_find_committed_messages() {
         assert_eq!(found(asked(0..1).at(17, 0, commit_ok(1)), &[]), [("I8", 1)]);
         assert_eq!(found(asked(0..1).at(17, 0, commit_ok(1)), &[0]), NOTHING);
         assert_eq!(found(asked(0..1).at(17, 0, commit_unknown(1)), &[]), NOTHING);
@@ -268,7 +268,7 @@ mod looks {
     }
 
     #[test]
-    fn counters_count_what_was_committed() {
+    fn counters_must_include_committed_messages() {
         let depth = |story: Story, depth| story.at(60, 2, counters(depth)).violations();
         let committed = || asked(0..2).at(17, 0, commit_ok(1));
         assert_eq!(depth(committed(), 2), NOTHING);
@@ -286,7 +286,7 @@ mod looks {
     }
 
     #[test]
-    fn ready_from_its_commit_on() {
+    fn a_message_is_ready_from_its_commit() {
         let mut story = asked(0..1).at(17, 0, commit_ok(1));
         for ms in (100..1_500).step_by(100) {
             story = story.at(ms, 1, Event::Tick);
@@ -300,7 +300,7 @@ mod looks {
     }
 
     #[test]
-    fn totals_and_how_much_was_judged() {
+    fn totals_and_checked_counts_are_reported() {
         let report = asked(0..2).at(17, 0, commit_ok(1)).at(18, 0, begin(2)).at(19, 0, send_in(2, 7)).check();
         let totals = report.totals;
         assert_eq!((totals.sent, totals.confirmed, totals.rolled_back, totals.unknown), (3, 2, 1, 0));

@@ -7,11 +7,11 @@ fn gauge(value: u64) -> Event<'static> {
 }
 
 #[test]
-fn more_than_settings_allow() {
+fn a_gauge_above_its_limit_is_a_violation() {
     assert_eq!(Story::of(1).at(10, 0, gauge(1_001)).violations(), [("I11", 1)]);
 }
 
 #[test]
-fn just_what_settings_allow() {
+fn a_gauge_at_its_limit_is_allowed() {
     assert_eq!(Story::of(1).at(10, 0, gauge(0)).at(11, 0, gauge(1_000)).violations(), NOTHING);
 }

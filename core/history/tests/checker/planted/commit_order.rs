@@ -27,21 +27,21 @@ fn bad() -> [Vec<(&'static str, u64)>; 2] {
 }
 
 #[test]
-fn within_one_transaction_in_the_order_of_sending() {
+fn messages_of_one_transaction_keep_their_send_order() {
     let story = || committed(sent(sent(two_consumers(), 10, 1, 0), 12, 1, 1), 20, 1);
     assert_eq!(orders(story, 0, 1), good());
     assert_eq!(orders(story, 1, 0), bad());
 }
 
 #[test]
-fn the_one_that_was_committed_first_comes_first() {
+fn transactions_are_delivered_in_commit_order() {
     let story = || committed(committed(sent(sent(two_consumers(), 10, 1, 0), 12, 2, 1), 20, 2), 30, 1);
     assert_eq!(orders(story, 1, 0), good());
     assert_eq!(orders(story, 0, 1), bad());
 }
 
 #[test]
-fn two_commits_at_a_time_have_no_order() {
+fn concurrent_commits_have_no_order() {
     let story = || {
         let story = sent(sent(two_consumers(), 10, 1, 0), 12, 2, 1).at(20, 0, commit(2)).at(21, 0, commit(1));
         story.at(25, 0, commit_ok(2)).at(26, 0, commit_ok(1))
@@ -51,7 +51,7 @@ fn two_commits_at_a_time_have_no_order() {
 }
 
 #[test]
-fn by_itself_and_in_a_transaction() {
+fn plain_sends_are_ordered_against_commits() {
     // Message 0 is in a transaction that commits after message 1 was confirmed. Message 2 is sent after the commit.
     let story = || {
         let story = sent(two_consumers(), 10, 1, 0).at(12, 0, send(1)).at(14, 0, sent_ok(1));
@@ -66,7 +66,7 @@ fn by_itself_and_in_a_transaction() {
 }
 
 #[test]
-fn a_commit_of_which_nobody_knows_has_its_place_when_it_is_seen() {
+fn a_commit_with_an_unknown_outcome_is_ordered_by_its_first_delivery() {
     let story = || sent(two_consumers(), 10, 1, 0).at(20, 0, commit(1)).at(22, 0, commit_unknown(1));
     let later = || story().at(30, 0, send(1)).at(32, 0, sent_ok(1));
     assert_eq!(orders(later, 1, 0), good());

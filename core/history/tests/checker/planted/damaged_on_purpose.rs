@@ -7,7 +7,7 @@ fn damaged(sequence: u64) -> Event<'static> {
 }
 
 #[test]
-fn it_may_be_missing_and_only_it() {
+fn only_the_damaged_message_may_be_missing() {
     let story = || Story::of(2).confirmed(10, 0..2).at(20, 1, damaged(0));
     assert_eq!(story().at(50, 1, drained()).violations(), [("I1", 1)], "1 is lost");
     let story = story().at(30, 1, recv(1, 1, 0)).at(31, 1, ack(1, 1));
@@ -15,7 +15,7 @@ fn it_may_be_missing_and_only_it() {
 }
 
 #[test]
-fn it_never_comes_with_another_body() {
+fn a_damaged_message_must_not_be_delivered_with_a_wrong_body() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, damaged(0));
     let Event::Recv { message, consumer, queue, delivery_count, redelivered, tx, .. } = recv(0, 1, 0) else {
         panic!("a delivery")
@@ -25,7 +25,7 @@ fn it_never_comes_with_another_body() {
 }
 
 #[test]
-fn while_it_is_set_aside_what_is_behind_it_goes_on() {
+fn later_messages_may_overtake_a_damaged_one() {
     let mut sorted: Vec<(u64, Event<'static>)> = vec![(20, recv(1, 1, 0)), (40, recv(0, 1, 0))];
     let mut story = |damaged_at: u64| {
         sorted.retain(|(_, event)| !matches!(event, Event::Damaged { .. }));

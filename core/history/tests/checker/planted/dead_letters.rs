@@ -37,7 +37,7 @@ fn crashes(story: Story, ms: u64, consumer: u32) -> Story {
 }
 
 #[test]
-fn a_message_that_was_never_delivered_is_healthy() {
+fn dead_lettering_an_undelivered_message_is_a_violation() {
     for reason in ["rejected", "delivery-limit", "broker-crash"] {
         assert_eq!(with_limits(3, 6).at(5_000, 1, dead(0, reason)).violations(), VIOLATED, "{reason}");
     }

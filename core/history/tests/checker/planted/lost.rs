@@ -3,21 +3,21 @@
 use super::*;
 
 #[test]
-fn a_confirmed_message_that_nobody_gets() {
+fn a_confirmed_message_that_is_never_delivered_is_lost() {
     let story = Story::of(2).confirmed(10, 0..3).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1));
     let story = story.at(22, 1, recv(2, 1, 0)).at(23, 1, ack(2, 1));
     assert_eq!(story.at(50, 1, drained()).violations(), [("I1", 1)]);
 }
 
 #[test]
-fn without_a_confirm_it_may_be_gone() {
+fn an_unconfirmed_message_may_be_missing() {
     let story = Story::of(2).at(10, 0, send(0)).at(11, 0, send(1));
     let story = story.at(12, 0, Event::SentUnknown { message: message(1) });
     assert_eq!(story.at(50, 1, drained()).violations(), NOTHING);
 }
 
 #[test]
-fn what_was_received_was_stored_and_may_not_be_gone_either() {
+fn a_received_message_counts_as_stored_without_a_confirm() {
     let seen = |send: Event<'static>| Story::of(2).at(10, 0, send).at(20, 1, recv(0, 1, 0)).at(25, 1, lost(1));
     let empty = |story: Story| story.at(50, 1, drained()).at(60, 1, drained_of("DLQ"));
     assert_eq!(empty(seen(send(0))).violations(), [("I1", 1)]);
@@ -30,12 +30,12 @@ fn what_was_received_was_stored_and_may_not_be_gone_either() {
 }
 
 #[test]
-fn a_confirm_after_the_look_says_nothing() {
+fn a_confirm_after_the_drain_proves_nothing() {
     assert_eq!(Story::of(2).at(5, 1, drained()).confirmed(10, 0..1).violations(), NOTHING);
 }
 
 #[test]
-fn a_queue_that_nobody_saw_empty_is_not_judged_and_the_report_says_so() {
+fn an_undrained_queue_is_reported_as_unchecked() {
     let report = Story::of(1).confirmed(10, 0..4).check();
     assert!(report.is_clean());
     assert_eq!(report.totals.not_judged_for_loss, 4);
@@ -43,20 +43,20 @@ fn a_queue_that_nobody_saw_empty_is_not_judged_and_the_report_says_so() {
 }
 
 #[test]
-fn an_acknowledgement_without_an_answer_is_an_end() {
+fn an_unconfirmed_acknowledgement_explains_a_missing_message() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1)).at(22, 1, lost(1));
     assert_eq!(story.at(50, 1, drained()).violations(), NOTHING);
 }
 
 #[test]
-fn a_returned_message_that_does_not_come_back() {
+fn a_returned_message_that_is_never_redelivered_is_lost() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, release(0, 1));
     let story = story.at(50, 1, drained()).at(60, 1, drained_of("DLQ"));
     assert_eq!(story.violations(), [("I1", 1)]);
 }
 
 #[test]
-fn a_returned_message_may_be_a_dead_letter_while_nobody_looked() {
+fn a_returned_message_may_be_in_an_undrained_dead_letter_queue() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, lost(1));
     assert_eq!(story.at(50, 1, drained()).violations(), NOTHING);
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0));
@@ -66,26 +66,26 @@ fn a_returned_message_may_be_a_dead_letter_while_nobody_looked() {
 }
 
 #[test]
-fn a_rejected_message_that_is_no_dead_letter() {
+fn a_rejected_message_that_is_not_dead_lettered_is_lost() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0));
     let story = story.at(21, 1, Event::Reject { message: message(0), consumer: 1, tx: None });
     assert_eq!(story.at(50, 1, drained()).at(60, 1, drained_of("DLQ")).violations(), [("I1", 1)]);
 }
 
 #[test]
-fn a_dead_letter_queue_that_was_empty_before_says_nothing() {
+fn an_earlier_drain_of_the_dead_letter_queue_proves_nothing() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, lost(1));
     assert_eq!(story.at(40, 1, drained_of("DLQ")).at(50, 1, drained()).violations(), NOTHING);
 }
 
 #[test]
-fn a_delivery_that_seems_to_come_before_it_was_sent_counts() {
+fn a_delivery_timestamped_before_its_send_still_counts() {
     let story = Story::of(2).at(20, 1, recv(0, 1, 0)).at(22, 1, ack(0, 1)).confirmed(21, 0..1);
     assert_eq!(story.at(50, 1, drained()).violations(), NOTHING);
 }
 
 #[test]
-fn numbers_with_gaps() {
+fn message_numbers_may_have_gaps() {
     let story = Story::of(2).confirmed(10, 3..4).confirmed(20, 7..9).confirmed(30, 1_000..1_001);
     let story = story.at(40, 1, recv(3, 1, 0)).at(41, 1, ack(3, 1)).at(42, 1, recv(8, 1, 0)).at(43, 1, ack(8, 1));
     let story = story.at(44, 1, recv(1_000, 1, 0)).at(45, 1, ack(1_000, 1));
@@ -103,7 +103,7 @@ fn volatile(sequence: u64) -> Event<'static> {
 }
 
 #[test]
-fn a_message_that_is_not_persistent_survives_no_end_of_the_broker_but_everything_else() {
+fn a_non_persistent_message_may_be_lost_only_when_the_broker_ends() {
     let story = Story::of(2).at(10, 0, volatile(0)).at(12, 0, sent_ok(0));
     assert_eq!(story.at(50, 1, drained()).violations(), [("I1", 1)]);
     let story = Story::of(2).at(10, 0, volatile(0)).at(12, 0, sent_ok(0)).at(20, 1, kill()).at(30, 1, start());
@@ -131,7 +131,7 @@ fn a_message_with_a_time_to_live_is_lost_only_if_the_expiry_queue_lacks_it() {
 }
 
 #[test]
-fn what_was_on_its_way_to_a_presettled_link_counts_as_acknowledged_or_not() {
+fn a_message_in_flight_to_a_presettled_link_may_count_as_acknowledged() {
     let presettled = Event::Attach { consumer: 1, queue: QUEUE, presettled: true, filtered: false };
     let count = |acknowledged| {
         let story = Story::of(2).at(1, 1, presettled).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
@@ -145,7 +145,7 @@ fn what_was_on_its_way_to_a_presettled_link_counts_as_acknowledged_or_not() {
 }
 
 #[test]
-fn what_was_on_its_way_to_a_presettled_link_that_broke_is_gone_rightly() {
+fn a_message_in_flight_to_a_broken_presettled_link_may_be_lost() {
     let presettled = Event::Attach { consumer: 1, queue: QUEUE, presettled: true, filtered: false };
     let story = Story::of(2).at(1, 1, presettled).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
     assert_eq!(story.at(20, 1, lost(1)).at(50, 1, drained()).violations(), NOTHING);

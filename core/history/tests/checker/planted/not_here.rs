@@ -15,13 +15,13 @@ fn again(failed: bool, here: bool, consumer: u32) -> Story {
 }
 
 #[test]
-fn what_a_link_gave_back_as_undeliverable_here_does_not_come_to_it_again() {
+fn an_undeliverable_here_message_must_not_return_to_the_same_link() {
     assert_eq!(again(false, true, 1).violations(), [("I2", 1)]);
     assert_eq!(again(true, true, 1).violations(), [("I2", 1)]);
 }
 
 #[test]
-fn it_may_come_to_another_link_and_what_was_given_back_otherwise_to_the_same() {
+fn other_links_and_other_outcomes_allow_redelivery() {
     assert_eq!(again(false, true, 2).violations(), NOTHING);
     assert_eq!(again(true, true, 2).violations(), NOTHING);
     assert_eq!(again(false, false, 1).violations(), NOTHING);
@@ -29,7 +29,7 @@ fn it_may_come_to_another_link_and_what_was_given_back_otherwise_to_the_same() {
 }
 
 #[test]
-fn after_a_move_nobody_says_that_any_more() {
+fn a_move_clears_undeliverable_here() {
     let there = |messages| Event::Move { operation: 1, queue: QUEUE, target: "other", messages };
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, declined(1, false, true));
     let story = story.at(22, 0, there(None)).at(25, 0, there(Some(1))).at(30, 1, recv(0, 1, 0));

@@ -3,13 +3,13 @@
 use super::*;
 
 #[test]
-fn swapped_on_one_link() {
+fn swapped_messages_on_one_link_are_a_violation() {
     let story = two_consumers().confirmed(10, 0..3).at(20, 1, recv(0, 1, 0)).at(21, 1, recv(2, 1, 0));
     assert_eq!(story.at(22, 1, recv(1, 1, 0)).violations(), [("I5", 1)]);
 }
 
 #[test]
-fn a_return_to_its_place_is_no_first_delivery() {
+fn a_redelivery_is_not_ordered_like_a_first_delivery() {
     let story = two_consumers().confirmed(10, 0..3).at(20, 2, recv(0, 2, 0)).at(21, 1, recv(1, 1, 0));
     let story = story.at(22, 1, recv(2, 1, 0)).at(30, 2, release(0, 2)).at(35, 1, recv(0, 1, 0));
     assert_eq!(story.violations(), NOTHING);
@@ -18,7 +18,7 @@ fn a_return_to_its_place_is_no_first_delivery() {
 }
 
 #[test]
-fn what_was_sent_again_may_be_late_where_messages_are_refused() {
+fn a_resent_message_may_be_late_if_sends_can_be_refused() {
     // Message 1 is confirmed first, and message 0 only after a possible resend. Message 2 may be refused.
     let story = |again: bool, refused: bool, browses: bool| {
         let mut story = two_consumers().at(10, 0, send(0)).at(10, 0, send(1)).at(10, 0, send(2)).at(11, 0, sent_ok(1));
@@ -44,7 +44,7 @@ fn what_was_sent_again_may_be_late_where_messages_are_refused() {
 }
 
 #[test]
-fn what_came_back_before_a_link_began_comes_before_what_was_sent_later() {
+fn a_message_returned_before_a_link_attached_must_precede_later_ones() {
     // The link that holds message 0 detaches, with the reply at 30 ms. A second link attaches before or after that.
     let ended = |began: u64, released: bool, answered: bool| {
         let mut story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..3);
@@ -67,7 +67,7 @@ fn what_came_back_before_a_link_began_comes_before_what_was_sent_later() {
 }
 
 #[test]
-fn what_was_on_its_way_to_a_link_that_closed_went_back_unseen() {
+fn a_message_in_flight_to_a_closed_link_may_return_unseen() {
     let story = two_consumers().confirmed(10, 0..2).at(20, 1, recv(1, 1, 0)).at(25, 2, detach(2));
     assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), NOTHING);
     let over = Event::Detached { consumer: 2 };
@@ -83,7 +83,7 @@ fn what_was_on_its_way_to_a_link_that_closed_went_back_unseen() {
 }
 
 #[test]
-fn a_link_that_closed_can_have_held_only_what_it_had_credit_and_time_for() {
+fn a_closed_link_can_have_held_only_what_its_credit_and_lifetime_allowed() {
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..2);
     let story = story.at(20, 1, recv(1, 1, 0)).at(25, 2, attach(2)).at(25, 2, credit(2, 10)).at(28, 2, detach(2));
     assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), [("I5", 1)], "it came too late");
@@ -93,7 +93,7 @@ fn a_link_that_closed_can_have_held_only_what_it_had_credit_and_time_for() {
 }
 
 #[test]
-fn a_delayed_message_has_no_place_in_the_order() {
+fn a_delayed_message_is_exempt_from_ordering() {
     let delayed = match send(0) {
         Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, priority, tx, .. } => {
             Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms, delay_ms: 20, priority, tx }
@@ -105,7 +105,7 @@ fn a_delayed_message_has_no_place_in_the_order() {
 }
 
 #[test]
-fn priorities_producers_and_queues_have_orders_of_their_own() {
+fn order_is_per_priority_producer_and_queue() {
     let Event::Send { queue, size_bytes, crc, persistent, ttl_ms, delay_ms, tx, .. } = send(0) else {
         unreachable!("that is a send")
     };
@@ -129,14 +129,14 @@ fn priorities_producers_and_queues_have_orders_of_their_own() {
 }
 
 #[test]
-fn handed_out_after_a_later_one_had_been_seen() {
+fn dispatch_after_a_later_message_was_received_is_a_violation() {
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..2);
     let story = story.at(20, 1, recv(1, 1, 0)).at(30, 2, attach(2)).at(30, 2, credit(2, 10));
     assert_eq!(story.at(35, 2, recv(0, 2, 0)).violations(), [("I5", 1)]);
 }
 
 #[test]
-fn the_later_one_that_was_seen_first_counts() {
+fn order_is_checked_against_the_first_received_of_the_later_messages() {
     let story =
         two_consumers().confirmed(10, 0..3).at(20, 1, recv(2, 1, 0)).at(50, 1, attach(3)).at(50, 1, credit(3, 1));
     let story = story.at(60, 1, recv(0, 3, 0)).at(100, 2, recv(1, 2, 0));
@@ -144,7 +144,7 @@ fn the_later_one_that_was_seen_first_counts() {
 }
 
 #[test]
-fn a_link_that_chooses_may_take_a_later_one() {
+fn a_link_with_a_selector_may_take_a_later_message() {
     let choosy = Event::Attach { consumer: 1, queue: QUEUE, presettled: false, filtered: true };
     let story = Story::of(3).at(1, 1, choosy).at(1, 1, credit(1, 10)).confirmed(10, 0..2);
     let story = story.at(20, 1, recv(1, 1, 0)).at(30, 2, attach(2)).at(30, 2, credit(2, 10));
@@ -152,13 +152,13 @@ fn a_link_that_chooses_may_take_a_later_one() {
 }
 
 #[test]
-fn two_consumers_may_see_theirs_in_any_order() {
+fn deliveries_to_two_consumers_may_be_read_in_any_order() {
     let story = two_consumers().confirmed(10, 0..2).at(20, 1, recv(1, 1, 0)).at(900, 2, recv(0, 2, 0));
     assert_eq!(story.violations(), NOTHING);
 }
 
 #[test]
-fn an_orderly_stop_returns_unflagged_what_a_blocked_link_had_not_sent() {
+fn a_graceful_stop_returns_unsent_messages_of_a_blocked_link_unflagged() {
     let ended = |change| {
         let story = two_consumers().confirmed(10, 0..2).at(20, 2, recv(1, 2, 0)).at(30, 0, Event::Broker { change });
         let story = story.at(40, 0, Event::Broker { change: packhorse_history::BrokerChange::Start });

@@ -33,7 +33,7 @@ fn again(story: Story, count: u32) -> Vec<(&'static str, u64)> {
 }
 
 #[test]
-fn a_rollback_makes_any_of_them_a_delivery() {
+fn a_rollback_counts_as_a_delivery_whatever_the_outcome() {
     for unseen in [released, || modified(false, true)] {
         assert_eq!(again(committed(settled_with(unseen())), 0), NOTHING);
         assert_eq!(again(rolled_back(settled_with(unseen())), 0), [("I4", 1)]);
@@ -46,7 +46,7 @@ fn a_rollback_makes_any_of_them_a_delivery() {
 }
 
 #[test]
-fn what_was_rejected_in_one_that_was_rolled_back_is_not_gone() {
+fn a_rolled_back_rejection_does_not_remove_the_message() {
     let reject = || Event::Reject { message: message(0), consumer: 1, tx: Some(1) };
     let letter = Event::Dlq { message: message(0), reason: "rejected" };
     let end = |story: Story| story.at(60, 1, drained()).at(61, 1, drained_of("DLQ")).violations();
@@ -56,14 +56,14 @@ fn what_was_rejected_in_one_that_was_rolled_back_is_not_gone() {
 }
 
 #[test]
-fn undeliverable_here_holds_from_the_commit_on() {
+fn undeliverable_here_applies_from_the_commit() {
     let back = |story: Story| story.at(40, 1, recv(0, 1, 1)).at(41, 1, ack(0, 1)).violations();
     assert_eq!(back(committed(settled_with(modified(true, true)))), [("I2", 1)]);
     assert_eq!(back(rolled_back(settled_with(modified(true, true)))), NOTHING);
 }
 
 #[test]
-fn a_link_that_has_ended_gives_nothing_back_that_a_transaction_has() {
+fn an_ended_link_does_not_return_messages_held_by_a_transaction() {
     let ended = |tx: Option<u64>| {
         let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..3).at(15, 1, begin(1));
         let story = story.at(20, 1, recv(0, 1, 0)).at(21, 1, Event::Release { message: message(0), consumer: 1, tx });

@@ -3,17 +3,17 @@
 use super::*;
 
 #[test]
-fn a_message_that_nobody_sent() {
+fn an_unsent_message_is_a_phantom() {
     assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, recv(9, 1, 0)).violations(), [("I2", 1)]);
 }
 
 #[test]
-fn a_message_that_seems_to_come_before_it_was_sent_was_sent() {
+fn a_message_timestamped_before_its_send_is_not_a_phantom() {
     assert_eq!(Story::of(2).at(20, 1, recv(0, 1, 0)).confirmed(21, 0..1).violations(), NOTHING);
 }
 
 #[test]
-fn a_refused_message_and_one_without_an_answer() {
+fn a_refused_message_is_a_phantom_and_an_unanswered_one_is_not() {
     let refused = Event::SentRejected { message: message(0), reason: "full" };
     let story = Story::of(2).at(10, 0, send(0)).at(12, 0, refused).at(20, 1, recv(0, 1, 0));
     assert_eq!(story.violations(), [("I2", 1)]);
@@ -27,7 +27,7 @@ fn received(queue: &'static str, crc_ok: bool) -> Event<'static> {
 }
 
 #[test]
-fn the_wrong_queue_and_the_wrong_body() {
+fn a_wrong_queue_or_body_is_a_violation() {
     assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received("other", true)).violations(), [("I2", 1)]);
     assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received(QUEUE, false)).violations(), [("I2", 1)]);
     assert_eq!(Story::of(2).confirmed(10, 0..1).at(20, 1, received(QUEUE, true)).violations(), NOTHING);
@@ -36,7 +36,7 @@ fn the_wrong_queue_and_the_wrong_body() {
 }
 
 #[test]
-fn a_body_that_does_not_say_whose_it_is() {
+fn a_body_without_a_readable_id_is_a_violation() {
     let event = Event::Recv {
         message: MessageId::NONE,
         consumer: 1,

@@ -16,30 +16,30 @@ fn three() -> Story {
 }
 
 #[test]
-fn a_message_in_two_places() {
+fn a_message_surveyed_twice_is_a_violation() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(52, 1, present(2, QUEUE));
     assert_eq!(story.at(53, 1, present(2, "other")).at(54, 1, survey(false)).violations(), [("I8", 1)]);
 }
 
 #[test]
-fn a_message_in_no_place() {
+fn a_message_missing_from_a_survey_is_a_violation() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(54, 1, survey(false));
     assert_eq!(story.violations(), [("I8", 1)]);
 }
 
 #[test]
-fn each_in_one_place_whatever_its_queue() {
+fn a_message_surveyed_once_may_be_in_any_queue() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(52, 1, present(2, "DLQ"));
     assert_eq!(story.at(54, 1, survey(false)).violations(), NOTHING);
 }
 
 #[test]
-fn a_survey_that_is_not_complete_says_nothing() {
+fn an_incomplete_survey_proves_nothing() {
     assert_eq!(three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).violations(), NOTHING);
 }
 
 #[test]
-fn what_nobody_knows_for_certain_may_be_missing() {
+fn a_message_with_an_uncertain_fate_may_be_missing() {
     // Message 0 is unconfirmed, 1 has an unconfirmed acknowledgement, 2 is a dead letter, and 3 is non-persistent
     // across a broker restart.
     let story = Story::of(2).at(10, 0, send(0)).confirmed(11, 1..3);
@@ -55,7 +55,7 @@ fn what_nobody_knows_for_certain_may_be_missing() {
 }
 
 #[test]
-fn each_survey_is_judged_by_itself() {
+fn each_survey_is_checked_separately() {
     let story = three().at(50, 1, survey(true)).at(51, 1, present(1, QUEUE)).at(52, 1, present(2, QUEUE));
     let story = story.at(54, 1, survey(false)).at(60, 1, survey(true)).at(61, 1, present(2, QUEUE));
     assert_eq!(story.at(64, 1, survey(false)).violations(), [("I8", 1)]);

@@ -43,7 +43,7 @@ mod recover {
     }
 
     #[test]
-    fn one_that_is_being_decided_may_be_listed() {
+    fn a_branch_being_decided_may_be_listed() {
         for verb in [XaVerb::Commit, XaVerb::Rollback] {
             for xids in [B, ""] {
                 let story = prepared().at(52, 1, xa(verb, B)).at(58, 1, answer(verb, B, 0));
@@ -55,7 +55,7 @@ mod recover {
     }
 
     #[test]
-    fn one_that_is_over_is_not_listed() {
+    fn a_completed_branch_is_not_listed() {
         for verb in [XaVerb::Commit, XaVerb::Rollback] {
             assert_eq!(list(asked(prepared(), 30, verb, 0), 50, "").violations(), NOTHING);
             assert_eq!(list(asked(prepared(), 30, verb, 0), 50, B).violations(), [("I7", 1)], "{verb:?}");
@@ -63,7 +63,7 @@ mod recover {
     }
 
     #[test]
-    fn a_request_in_vain_changes_nothing() {
+    fn a_failed_request_changes_nothing() {
         for (verb, code) in [(XaVerb::Commit, 4), (XaVerb::Commit, -6), (XaVerb::Rollback, -6)] {
             assert_eq!(list(asked(prepared(), 30, verb, code), 50, "").violations(), [("I7", 1)], "{verb:?} {code}");
             assert_eq!(list(asked(prepared(), 30, verb, code), 50, B).violations(), NOTHING, "{verb:?} {code}");
@@ -71,7 +71,7 @@ mod recover {
     }
 
     #[test]
-    fn what_nobody_prepared_is_not_listed() {
+    fn an_unprepared_branch_is_not_listed() {
         let idle = || Story::of(3).at(9, 1, branch(1, B)).at(10, 1, xa(XaVerb::Start, B));
         assert_eq!(list(idle(), 50, B).violations(), [("I7", 1)]);
         assert_eq!(list(idle().at(52, 1, xa(XaVerb::Prepare, B)), 50, B).violations(), NOTHING);
@@ -83,7 +83,7 @@ mod recover {
     }
 
     #[test]
-    fn what_an_operator_decided_is_listed_until_it_is_forgotten() {
+    fn a_heuristically_decided_branch_is_listed_until_it_is_forgotten() {
         for commit in [true, false] {
             let done = || decided(prepared(), 30, commit);
             assert_eq!(list(done(), 50, B).violations(), NOTHING);
@@ -98,7 +98,7 @@ mod recover {
     }
 
     #[test]
-    fn another_broker_lists_others() {
+    fn each_broker_lists_only_its_own_branches() {
         let begin = Event::TxBegin { tx: 1, xid: Some(B), broker: Some("b") };
         let story = |broker| {
             let story = asked(Story::of(3).at(9, 1, begin), 10, XaVerb::Prepare, 0);
@@ -122,7 +122,7 @@ mod verbs {
     }
 
     #[test]
-    fn one_that_may_be_over_need_not_be_known() {
+    fn a_possibly_completed_branch_need_not_be_known() {
         let first = prepared().at(25, 0, xa(XaVerb::Commit, B));
         assert_eq!(asked(first, 30, XaVerb::Commit, -4).violations(), NOTHING);
         let idle = Story::of(3).at(9, 1, branch(1, B)).at(10, 1, xa(XaVerb::Prepare, B));
@@ -140,7 +140,7 @@ mod verbs {
     }
 
     #[test]
-    fn only_an_operator_decides_otherwise() {
+    fn only_an_operator_can_cause_a_heuristic_outcome() {
         for code in [5, 6, 7] {
             assert_eq!(asked(prepared(), 30, XaVerb::Commit, code).violations(), [("I7", 1)], "{code}");
         }
@@ -149,7 +149,7 @@ mod verbs {
     }
 
     #[test]
-    fn an_operator_who_empties_a_queue_of_its_own_decides_otherwise() {
+    fn a_forced_purge_of_a_branchs_queue_explains_a_heuristic_outcome() {
         for code in [-4, 5, 6, 106] {
             let violations = |when, queue| {
                 let story = emptied(prepared(), when, queue, true);
@@ -167,7 +167,7 @@ mod messages {
     use super::*;
 
     #[test]
-    fn of_a_branch_in_doubt_nothing_is_seen() {
+    fn sends_of_a_branch_in_doubt_are_invisible() {
         assert_eq!(prepared().at(40, 2, recv(1, 2, 0)).violations(), [("I7", 1)]);
         let browser = Event::Browser { consumer: 9, queue: QUEUE };
         let browsed = |sequence| Event::Browsed { message: message(sequence), consumer: 9, crc_ok: true };
@@ -178,7 +178,7 @@ mod messages {
     }
 
     #[test]
-    fn what_it_acknowledged_does_not_come_again() {
+    fn acknowledgements_of_a_branch_in_doubt_forbid_redelivery() {
         assert_eq!(prepared().at(40, 2, recv(0, 2, 1)).violations(), [("I7", 1)]);
         let rolled_back = asked(prepared(), 50, XaVerb::Rollback, 0);
         assert_eq!(rolled_back.at(40, 2, recv(0, 2, 1)).violations(), [("I7", 1)], "before anybody asked for it");
@@ -189,7 +189,7 @@ mod messages {
     }
 
     #[test]
-    fn a_queue_with_something_in_doubt_is_not_empty() {
+    fn draining_a_queue_with_work_in_doubt_is_a_violation() {
         assert_eq!(
             prepared().at(40, 2, drained()).violations(),
             [("I7", 2)],
@@ -201,7 +201,7 @@ mod messages {
     }
 
     #[test]
-    fn half_of_a_branch() {
+    fn a_partly_applied_branch_is_a_violation() {
         let committed = asked(prepared(), 30, XaVerb::Commit, 0);
         let story = committed.at(40, 2, recv(1, 2, 0)).at(41, 2, ack(1, 2)).at(45, 2, recv(0, 2, 1));
         assert_eq!(story.violations(), [("I6", 1)]);
@@ -210,7 +210,7 @@ mod messages {
     }
 
     #[test]
-    fn by_an_operators_hand_it_becomes_what_he_says() {
+    fn an_operators_decision_sets_the_outcome() {
         let story = decided(prepared(), 30, true).at(40, 2, recv(1, 2, 0));
         assert_eq!(story.violations(), NOTHING);
         assert_eq!(decided(prepared(), 30, false).at(40, 2, recv(0, 2, 1)).violations(), NOTHING);
@@ -227,7 +227,7 @@ mod messages {
     }
 
     #[test]
-    fn an_operator_who_empties_a_queue_by_force_gives_back_what_was_acknowledged_there() {
+    fn a_forced_purge_returns_messages_acknowledged_in_that_queue() {
         for shown in [false, true] {
             let purge = |queue, when| {
                 let story = emptied(prepared(), when, queue, false);
@@ -247,7 +247,7 @@ mod messages {
     }
 
     #[test]
-    fn an_operator_who_empties_a_queue_by_force_leaves_nothing_in_doubt_there() {
+    fn a_forced_purge_leaves_no_work_in_doubt_in_that_queue() {
         let drained = |queue, when| emptied(prepared(), when, queue, false).at(40, 2, drained()).violations();
         assert_eq!(drained(QUEUE, (30, 0)), NOTHING);
         assert_eq!(drained("other", (30, 0)), [("I7", 2)]);

@@ -18,13 +18,13 @@ fn low_first(high: u8, persistent: bool, credit_at: u64) -> Story {
 }
 
 #[test]
-fn one_of_a_higher_priority_that_is_ready_comes_first() {
+fn a_ready_message_of_higher_priority_must_come_first() {
     assert_eq!(low_first(9, true, 20).violations(), [("I5", 1)]);
     assert_eq!(low_first(5, true, 20).violations(), [("I5", 1)]);
 }
 
 #[test]
-fn not_if_it_is_not_higher_or_nobody_knows_that_it_was_ready_in_time() {
+fn no_inversion_without_a_higher_priority_that_was_provably_ready() {
     assert_eq!(low_first(4, true, 20).violations(), NOTHING);
     assert_eq!(low_first(3, true, 20).violations(), NOTHING);
     assert_eq!(low_first(9, true, 14).violations(), NOTHING, "it came when the other one was on its way");
@@ -32,7 +32,7 @@ fn not_if_it_is_not_higher_or_nobody_knows_that_it_was_ready_in_time() {
 }
 
 #[test]
-fn not_if_another_link_may_have_held_it_unread() {
+fn no_inversion_if_another_link_may_have_held_the_message() {
     let held = Story::of(3).at(1, 2, attach(2)).at(2, 2, credit(2, 10)).at(10, 0, of(0, 9, true));
     let held = held.at(12, 0, sent_ok(0)).at(10, 0, of(1, 4, true)).at(12, 0, sent_ok(1)).at(20, 1, attach(1));
     let held = held.at(21, 1, credit(1, 10)).at(30, 2, detach(2)).at(40, 1, recv(1, 1, 0));
@@ -41,7 +41,7 @@ fn not_if_another_link_may_have_held_it_unread() {
 }
 
 #[test]
-fn not_if_it_has_come_back_or_an_operator_was_at_the_queue() {
+fn no_inversion_after_a_redelivery_or_an_operator_action() {
     let back = low_first(9, true, 20);
     let purge = |messages| Event::Purge { operation: 1, queue: QUEUE, deletes: false, messages };
     assert_eq!(back.at(60, 0, purge(None)).at(61, 0, purge(Some(0))).violations(), NOTHING);

@@ -16,7 +16,7 @@ fn two() -> Story {
 }
 
 #[test]
-fn the_end_of_another_broker_is_no_excuse() {
+fn the_end_of_another_broker_explains_no_violation() {
     let volatile = |sequence| match send(sequence) {
         Event::Send { message, queue, size_bytes, crc, ttl_ms, delay_ms, priority, tx, .. } => {
             Event::Send { message, queue, size_bytes, crc, persistent: false, ttl_ms, delay_ms, priority, tx }
@@ -32,7 +32,7 @@ fn the_end_of_another_broker_is_no_excuse() {
 }
 
 #[test]
-fn a_fault_of_another_broker_explains_no_silence() {
+fn a_fault_of_another_broker_does_not_explain_a_stall() {
     let story = |target| {
         let mut story = two().at(1, 1, attach(1)).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
         story = story.at(20, 0, Event::Fault { kind: "pause", target, start: true });
@@ -47,7 +47,7 @@ fn a_fault_of_another_broker_explains_no_silence() {
 }
 
 #[test]
-fn a_shared_queue_loses_and_doubles_nothing_and_keeps_order_on_one_route() {
+fn a_shared_queue_allows_no_loss_duplicate_or_reordering_on_one_route() {
     let violations = |spread, received: &[u64]| {
         let mut story = Story::of(2).at(1, 1, attach(1)).confirmed(10, 0..2);
         for (&sequence, ms) in received.iter().zip((20..).step_by(10)) {

@@ -3,13 +3,13 @@
 use super::*;
 
 #[test]
-fn the_second_one_looks_like_the_first() {
+fn an_unflagged_second_delivery_is_a_violation() {
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(25, 1, lost(1));
     assert_eq!(story.at(40, 2, recv(0, 2, 0)).violations(), [("I4", 1)]);
 }
 
 #[test]
-fn a_crash_is_no_excuse() {
+fn a_crash_does_not_excuse_a_missing_flag() {
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1));
     let story = story.at(30, 0, kill()).at(30, 1, lost(1)).at(30, 2, lost(2)).at(35, 0, start());
     let story = story.at(40, 2, attach(3)).at(40, 2, credit(3, 5));
@@ -17,13 +17,13 @@ fn a_crash_is_no_excuse() {
 }
 
 #[test]
-fn flagged_or_counted_is_not_silent() {
+fn a_flagged_or_counted_redelivery_is_allowed() {
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(25, 1, lost(1));
     assert_eq!(story.at(40, 2, recv(0, 2, 1)).violations(), NOTHING);
 }
 
 #[test]
-fn given_back_unseen() {
+fn a_released_message_may_be_redelivered_unflagged() {
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(25, 1, release(0, 1));
     assert_eq!(story.at(40, 2, recv(0, 2, 0)).violations(), NOTHING);
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(25, 1, detach(1));
@@ -42,7 +42,7 @@ fn given_back_unseen() {
 }
 
 #[test]
-fn given_back_too_late_for_it() {
+fn a_release_after_the_second_delivery_does_not_excuse_it() {
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(40, 2, recv(0, 2, 0));
     assert_eq!(story.at(50, 1, release(0, 1)).violations(), [("I4", 1)]);
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(40, 2, recv(0, 2, 0));
@@ -50,7 +50,7 @@ fn given_back_too_late_for_it() {
 }
 
 #[test]
-fn an_orderly_end_returns_only_what_was_not_acknowledged() {
+fn a_graceful_close_does_not_return_an_acknowledged_message_unflagged() {
     let story = two_consumers().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(21, 1, ack(0, 1));
     assert_eq!(story.at(25, 1, detach(1)).at(40, 2, recv(0, 2, 0)).violations(), [("I4", 1)]);
 }

@@ -15,26 +15,26 @@ fn one_consumer() -> Story {
 }
 
 #[test]
-fn ready_wanted_and_not_delivered() {
+fn a_ready_message_withheld_from_a_link_with_credit_is_stuck() {
     let story = with_ticks(one_consumer().confirmed(10, 0..3), 1, 1_500);
     let story = story.at(1_550, 1, recv(0, 1, 0)).at(1_551, 1, recv(1, 1, 0)).at(1_552, 1, recv(2, 1, 0));
     assert_eq!(story.violations(), [("I9", 1)]);
 }
 
 #[test]
-fn never_delivered_at_all() {
+fn a_message_that_is_never_delivered_is_stuck() {
     let story = with_ticks(one_consumer().confirmed(10, 0..1), 1, 1_500);
     assert_eq!(story.violations(), [("I9", 1)]);
 }
 
 #[test]
-fn less_than_a_second() {
+fn a_stall_of_less_than_a_second_is_allowed() {
     let story = with_ticks(one_consumer().confirmed(10, 0..1), 1, 900);
     assert_eq!(story.at(950, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
-fn confirmed_or_given_credit_in_the_middle_of_the_silence() {
+fn a_stall_starts_at_the_confirm_or_the_credit() {
     let story = with_ticks(one_consumer().confirmed(900, 0..1), 1, 1_500);
     assert_eq!(story.at(1_550, 1, recv(0, 1, 0)).violations(), NOTHING);
     let mut story = Story::of(2).at(1, 1, attach(1)).at(1, 1, credit(1, 0)).confirmed(10, 0..1);
@@ -57,7 +57,7 @@ fn changed(persistent: bool, ttl_ms: u64) -> Event<'static> {
 }
 
 #[test]
-fn a_message_that_may_be_gone() {
+fn a_message_that_may_be_gone_is_not_stuck() {
     let story = one_consumer().at(10, 0, changed(true, 100)).at(15, 0, sent_ok(0));
     assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING, "expired");
     let story = || one_consumer().at(10, 0, changed(false, 0)).at(15, 0, sent_ok(0));
@@ -70,31 +70,31 @@ fn a_message_that_may_be_gone() {
 }
 
 #[test]
-fn a_link_that_chooses_may_not_want_it() {
+fn a_link_with_a_selector_may_not_match_the_message() {
     let choosy = Event::Attach { consumer: 1, queue: QUEUE, presettled: false, filtered: true };
     let story = Story::of(2).at(1, 1, choosy).at(1, 1, credit(1, 10)).confirmed(10, 0..1);
     assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
-fn a_process_that_stands_still_sees_nothing() {
+fn a_paused_process_cannot_observe_a_stall() {
     assert_eq!(one_consumer().confirmed(10, 0..1).at(5_000, 1, recv(0, 1, 0)).violations(), NOTHING);
 }
 
 #[test]
-fn no_credit() {
+fn a_link_without_credit_is_not_stalled() {
     let story = Story::of(2).at(1, 1, attach(1)).at(1, 1, credit(1, 0)).confirmed(10, 0..1);
     assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
-fn used_up_credit() {
+fn a_link_with_exhausted_credit_is_not_stalled() {
     let story = Story::of(2).at(1, 1, attach(1)).at(1, 1, credit(1, 1)).confirmed(10, 0..2);
     assert_eq!(with_ticks(story.at(20, 1, recv(0, 1, 0)), 1, 2_000).violations(), NOTHING);
 }
 
 #[test]
-fn another_consumer_that_stands_still_may_hold_it() {
+fn a_paused_consumer_may_hold_the_message() {
     assert_eq!(with_ticks(two_consumers().confirmed(10, 0..1), 1, 2_000).violations(), NOTHING);
     let story = Story::of(3).at(1, 1, attach(1)).at(1, 1, credit(1, 10)).at(1, 2, attach(2)).at(1, 2, credit(2, 0));
     assert_eq!(
@@ -105,13 +105,13 @@ fn another_consumer_that_stands_still_may_hold_it() {
 }
 
 #[test]
-fn its_next_life_shows_that_it_is_gone() {
+fn a_restart_of_a_process_proves_that_its_links_are_gone() {
     let story = two_consumers().and(&header(2, 1, 200)).confirmed(10, 0..1);
     assert_eq!(with_ticks(story, 1, 2_000).violations(), [("I9", 1)]);
 }
 
 #[test]
-fn a_broker_that_is_down_and_a_fault_that_lasts() {
+fn downtime_and_active_faults_explain_a_stall() {
     let story = one_consumer().confirmed(10, 0..1).at(20, 0, kill()).at(1_400, 0, start());
     assert_eq!(with_ticks(story, 1, 2_000).violations(), NOTHING);
     let pause = |start| Event::Fault { kind: "pause", target: "broker", start };
@@ -120,7 +120,7 @@ fn a_broker_that_is_down_and_a_fault_that_lasts() {
 }
 
 #[test]
-fn a_link_of_a_broker_that_has_died() {
+fn a_link_to_a_crashed_broker_is_not_stalled() {
     let story = || one_consumer().confirmed(10, 0..1).at(20, 0, kill()).at(40, 0, start());
     assert_eq!(with_ticks(story(), 1, 2_000).violations(), NOTHING, "the client has not noticed");
     let story = story().at(50, 1, attach(2)).at(50, 1, credit(2, 1));
@@ -128,7 +128,7 @@ fn a_link_of_a_broker_that_has_died() {
 }
 
 #[test]
-fn something_else_was_delivered() {
+fn a_delivery_of_another_message_ends_a_stall() {
     let story = one_consumer().confirmed(10, 0..4);
     let story = story.at(600, 1, recv(0, 1, 0)).at(1_200, 1, recv(1, 1, 0)).at(1_800, 1, recv(2, 1, 0));
     assert_eq!(with_ticks(story, 1, 2_000).at(2_050, 1, recv(3, 1, 0)).violations(), NOTHING);
@@ -140,7 +140,7 @@ fn a_message_that_is_not_confirmed_need_not_be_ready() {
 }
 
 #[test]
-fn given_back_and_wanted() {
+fn a_returned_message_can_be_stuck() {
     let story = one_consumer().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(30, 1, release(0, 1));
     assert_eq!(with_ticks(story, 1, 1_500).violations(), [("I9", 1)]);
     let story = one_consumer().confirmed(10, 0..1).at(20, 1, recv(0, 1, 0)).at(
@@ -158,7 +158,7 @@ fn given_back_and_wanted() {
 }
 
 #[test]
-fn acknowledged_and_given_back_by_a_slow_client_of_a_broker_that_has_died() {
+fn a_late_settlement_to_a_crashed_broker_is_not_a_return() {
     // Consumer 1 reads a delivery from the dead broker after consumer 2 has received the message from the restarted
     // one.
     let story = |second: &[Event<'static>]| {
@@ -175,7 +175,7 @@ fn acknowledged_and_given_back_by_a_slow_client_of_a_broker_that_has_died() {
 }
 
 #[test]
-fn a_lost_message_is_called_lost_and_not_stuck() {
+fn a_lost_message_is_reported_as_lost_and_not_as_stuck() {
     assert_eq!(
         with_ticks(one_consumer().confirmed(10, 0..1), 1, 1_500).at(1_600, 1, drained()).violations(),
         [("I1", 1)]

@@ -40,7 +40,7 @@ fn each_earlier_subscription_needs_its_own_copy() {
 }
 
 #[test]
-fn later_and_unrelated_subscriptions_are_owed_nothing() {
+fn later_and_unrelated_subscriptions_need_no_copy() {
     assert_eq!(drain(story(99, subscribed("s", "prices", 0))), NOTHING);
     assert_eq!(drain(story(50, subscribed("s", "news", 0))), NOTHING);
     assert_eq!(drain(story(50, subscribed("s", "prices", 5))), NOTHING);
