@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn another_salt_is_another_sum() {
+    fn a_different_salt_gives_a_different_checksum() {
         assert_ne!(crc(1, b"same bytes"), crc(2, b"same bytes"));
         assert_eq!(crc(crc(7, b"same "), b"bytes"), crc(7, b"same bytes"));
     }

@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back_and_only_in_the_spelling_written() {
+    fn file_names_parse_only_in_their_canonical_form() {
         let names = [
             FileName::Store,
             FileName::StoreTemp,

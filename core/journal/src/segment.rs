@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_header_is_read_back_and_damage_is_told_from_blank() {
+    fn a_segment_header_round_trips_and_a_damaged_one_differs_from_a_blank_one() {
         let bytes = sample().encode();
         assert_eq!(bytes.len(), 4096);
         assert_eq!(SegmentHeader::decode(&bytes), HeaderState::Valid(sample()));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn an_unsupported_version_is_reported() {
         let mut bytes = sample().encode();
         bytes[8] = 9;
         let sum = crc(0, &bytes[..SUMMED]);

@@ -14,7 +14,7 @@ fn start(disk: SimDisk) -> Sim {
 }
 
 #[test]
-fn the_last_record_of_every_second_batch_of_several_is_confirmed_and_not_there_after_a_start() {
+fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_batch() {
     let queue = QueueId(1);
     let sim = start(SimDisk::new(3));
     let mut handle = sim.handle(ShardId(0));

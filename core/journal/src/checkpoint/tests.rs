@@ -241,7 +241,7 @@ fn start(run: u32) -> Vec<u8> {
 }
 
 #[test]
-fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
+fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
     let (mut moved, mut noted, mut between, mut behind, mut crashes, mut passed) = (0, 0, 0, 0, [0; 3], 0);
     // Coverage counters: checkpoint items by kind, and recovered transaction state by kind.
     let (mut items_of, mut told) = ([0; 11], [0; 6]);
@@ -362,7 +362,7 @@ fn a_checkpoint_and_the_blocks_behind_it_are_the_whole_log() {
 }
 
 #[test]
-fn a_long_line_costs_a_few_bytes() {
+fn a_long_queue_costs_a_few_bytes() {
     let mut index = Index::new(1);
     let mut batch = Batch::default();
     let (queue, name) = (QueueId(1), QueueName::new("long").unwrap());
@@ -416,7 +416,7 @@ fn a_header_is_read_back_and_each_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn sections_are_whole_and_in_order_or_not_there() {
+fn incomplete_or_reordered_sections_are_rejected() {
     let mut bytes = Vec::new();
     let mut sum = header().salt;
     for items in [&b"12345678"[..], b"", b"abcdefghijklmnop"] {
@@ -438,7 +438,7 @@ fn sections_are_whole_and_in_order_or_not_there() {
 }
 
 #[test]
-fn a_big_branch_is_told_in_slices_while_it_ends() {
+fn a_large_branch_is_written_in_slices_while_it_completes() {
     let mut index = Index::new(1);
     let mut history = History { draw: Draw::new(1), ..empty() };
     let (queue, name) = (QueueId(1), QueueName::new("big").unwrap());

@@ -103,7 +103,7 @@ fn decoded(encoded: &Encoded) -> Vec<String> {
 }
 
 #[test]
-fn each_operation_comes_back_as_it_was() {
+fn each_operation_round_trips() {
     let q = Q.0;
     let overlay = sample_overlay();
     let expected = [
@@ -146,7 +146,7 @@ fn each_operation_comes_back_as_it_was() {
 }
 
 #[test]
-fn limits_come_back_and_settings_of_earlier_versions_have_none() {
+fn limits_round_trip_and_settings_of_earlier_versions_have_none() {
     let limits = |max_messages, max_bytes, on_full| QueueLimits { max_messages, max_bytes, on_full };
     for limits in [
         QueueLimits::default(),
@@ -176,7 +176,7 @@ fn limits_come_back_and_settings_of_earlier_versions_have_none() {
 }
 
 #[test]
-fn starts_and_stops_come_back_and_a_start_of_version_1_follows_a_crash() {
+fn starts_and_stops_round_trip_and_a_version_1_start_implies_a_crash() {
     fn read(meta: &[u8]) -> Option<Record<'_>> {
         let mut records = Records::new(meta);
         let mut last = None;
@@ -246,7 +246,7 @@ fn changed_bytes_never_make_the_reader_panic() {
 }
 
 #[test]
-fn reserved_codes_are_of_another_version() {
+fn reserved_codes_are_reported_as_another_version() {
     for code in [4, 6, 14, 15, 23, 25, 63, 65, 255] {
         let mut record = vec![0; 16];
         record[0] = code;
@@ -257,7 +257,7 @@ fn reserved_codes_are_of_another_version() {
 
 #[test]
 #[should_panic(expected = "names bytes outside its batch")]
-fn half_a_batch_is_not_written() {
+fn a_batch_is_never_partly_written() {
     let mut batch = Batch::default();
     let mut body = batch.copy_body(b"short");
     body.length = 6;

@@ -680,7 +680,7 @@ mod tests {
     }
 
     #[test]
-    fn synced_stays_unsynced_may_go() {
+    fn a_crash_keeps_synced_data_and_may_lose_unsynced_data() {
         let mut disk = disk();
         write(&mut disk, 4096, 2, 8192, false);
         for seed in 0..20 {
@@ -704,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_safe_once_their_folder_is_synced() {
+    fn file_names_are_durable_once_their_directory_is_synced() {
         let mut disk = disk();
         disk.run(DiskOp::Rename { from: NAME, to: FileName::Pool(1) }).unwrap();
         assert!(disk.crash(CrashMode::Lose, 0).content(NAME).is_some());
@@ -723,7 +723,7 @@ mod tests {
     /// A file is renamed into another directory and back. Syncing the other directory last must not restore the
     /// intermediate name, which would put a live segment among the spare ones.
     #[test]
-    fn a_name_that_is_safe_is_not_undone_by_an_earlier_one() {
+    fn a_durable_name_is_not_undone_by_an_earlier_operation() {
         let (free, again) = (FileName::Pool(1), FileName::Segment(2));
         let mut disk = disk();
         disk.run(DiskOp::Rename { from: NAME, to: free }).unwrap();
@@ -756,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_loses_what_it_was_to_make_safe() {
+    fn a_failed_sync_loses_the_writes_that_it_covered() {
         let mut disk = disk();
         write(&mut disk, 0, 3, 512, false);
         disk.inject(SimFault { op: disk.ops() + 1, kind: IoErrorKind::Other });
@@ -771,7 +771,7 @@ mod tests {
     }
 
     #[test]
-    fn the_power_goes_at_the_operation_asked_for() {
+    fn power_fails_at_the_requested_operation() {
         for (when, synced) in [(When::Before, 1), (When::During, 1), (When::After, 9)] {
             let mut disk = disk();
             disk.crash_at(2, when);
@@ -786,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn the_power_goes_at_the_operation_that_fits() {
+    fn power_fails_at_the_matching_operation() {
         let mut disk = disk();
         disk.crash_on(|op| matches!(op, DiskOp::Write { .. }), 2, When::Before);
         disk.run(DiskOp::Sync { name: NAME }).unwrap();
@@ -841,7 +841,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_end_in_the_order_of_their_times() {
+    fn operations_complete_in_time_order() {
         let mut disk = disk();
         for n in 0..10 {
             disk.start(IoId(n), DiskOp::Sync { name: NAME });

@@ -126,7 +126,7 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
 }
 
 #[test]
-fn lives_that_are_short_do_not_pile_up_segments() {
+fn short_runs_do_not_accumulate_segments() {
     // Each run starts a new segment, writes almost nothing to it, and crashes a second later.
     const LIVES: u64 = 100;
     let (mut disk, mut most) = (SimDisk::new(3), 0);
@@ -145,7 +145,7 @@ fn lives_that_are_short_do_not_pile_up_segments() {
 }
 
 #[test]
-fn a_full_disk_goes_on_with_what_checkpoints_free() {
+fn a_full_disk_continues_with_space_freed_by_checkpoints() {
     // Set the intervals so high that only a lack of space triggers a checkpoint.
     let checkpoints = Checkpoints { every_bytes: 1 << 40, every_us: 1 << 50, ..options().checkpoints };
     let (sim, _) = Sim::open(SimDisk::new(1), &Options { checkpoints, ..options() }, Now::default())
@@ -160,7 +160,7 @@ fn a_full_disk_goes_on_with_what_checkpoints_free() {
 }
 
 #[test]
-fn a_message_that_stays_keeps_its_segment_alone() {
+fn a_remaining_message_pins_only_its_own_segment() {
     let stay = |n: u64| n == 3 || n == 60;
     let (disk, _) = flowed(stay);
     let mut segments: Vec<u32> = disk
@@ -182,7 +182,7 @@ fn a_message_that_stays_keeps_its_segment_alone() {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_made_up_for_by_the_one_before() {
+fn a_damaged_checkpoint_falls_back_to_the_previous_one() {
     let stay = |n| n % 50 == 0;
     let (disk, [newest, before]) = flowed(stay);
     assert!(disk.content(FileName::Segment(3)).is_none(), "segments are gone");
@@ -203,7 +203,7 @@ fn a_damaged_checkpoint_is_made_up_for_by_the_one_before() {
 }
 
 #[test]
-fn a_checkpoint_that_cannot_be_read_is_made_up_for_by_the_one_before() {
+fn an_unreadable_checkpoint_falls_back_to_the_previous_one() {
     let stay = |n| n % 50 == 0;
     let (disk, [newest, before]) = flowed(stay);
     let ops = started(disk.clone()).0.disk().ops() - disk.ops();
@@ -239,7 +239,7 @@ fn a_checkpoint_that_cannot_be_read_is_made_up_for_by_the_one_before() {
 }
 
 #[test]
-fn without_a_checkpoint_that_is_needed_nothing_is_started_or_changed() {
+fn a_missing_required_checkpoint_fails_the_start_and_changes_nothing() {
     let (disk, slots) = flowed(never);
     let destroyed = |how: &dyn Fn(&mut SimDisk, FileName)| {
         let mut disk = disk.clone();
@@ -263,7 +263,7 @@ fn without_a_checkpoint_that_is_needed_nothing_is_started_or_changed() {
 }
 
 #[test]
-fn a_checkpoint_older_than_what_is_gone_is_not_used() {
+fn a_checkpoint_that_needs_deleted_segments_is_not_used() {
     let (sim, _) = started(SimDisk::new(1));
     let mut first = None;
     flow(&sim, 0, 30, never, &mut |_| {});
@@ -308,7 +308,7 @@ fn damage_in_a_segment_that_holds_messages_is_noticed() {
 }
 
 #[test]
-fn damage_behind_a_checkpoint_is_told_from_a_torn_tail() {
+fn damage_after_a_checkpoint_is_distinguished_from_a_torn_tail() {
     let (sim, _) = started(SimDisk::new(1));
     flow(&sim, 0, 40, never, &mut |_| {});
     sim.advance(sim.now().mono_us + 62_000_000);
@@ -340,7 +340,7 @@ fn damage_behind_a_checkpoint_is_told_from_a_torn_tail() {
 }
 
 #[test]
-fn a_block_that_a_checkpoint_has_seen_was_confirmed() {
+fn a_block_covered_by_a_checkpoint_counts_as_confirmed() {
     let (sim, _) = started(SimDisk::new(1));
     sim.with_disk(|disk| disk.set_slow(3));
     let mut handle = sim.handle(ShardId(0));
@@ -381,7 +381,7 @@ fn a_block_that_a_checkpoint_has_seen_was_confirmed() {
 }
 
 #[test]
-fn a_stop_in_order_leaves_nothing_to_read() {
+fn a_graceful_stop_leaves_nothing_to_replay() {
     let at_stop = |disk| {
         let checkpoints = Checkpoints { at_stop: true, ..options().checkpoints };
         Sim::open(disk, &Options { checkpoints, ..options() }, Now { mono_us: 0, wall_ms: 1_000 })
@@ -418,7 +418,7 @@ fn an_idle_store_takes_one_checkpoint_and_then_no_more() {
 }
 
 #[test]
-fn a_failed_step_of_a_checkpoint_ends_the_store_and_a_full_disk_puts_it_off() {
+fn a_checkpoint_error_fails_the_store_and_a_full_disk_defers_the_checkpoint() {
     let (sim, _) = started(SimDisk::new(1));
     let disk = sim.disk().crash(CrashMode::Kill, 0);
     let (sim, _) = started(disk.clone());
@@ -462,7 +462,7 @@ fn a_failed_step_of_a_checkpoint_ends_the_store_and_a_full_disk_puts_it_off() {
 }
 
 #[test]
-fn strangers_checkpoints_are_named() {
+fn checkpoints_of_another_store_are_reported() {
     let (disk, [newest, _]) = flowed(never);
     let (other, _) = Sim::open(SimDisk::new(5), &Options { seed: 1, ..options() }, Now::default())
         .unwrap_or_else(|(e, _)| panic!("{e}"));
@@ -479,7 +479,7 @@ fn strangers_checkpoints_are_named() {
 /// Twice, the process dies between creating a checkpoint file and syncing its directory entry. The next run finds the
 /// file and reclaims the log that it replaces. A power cut after that must not lose the checkpoint.
 #[test]
-fn a_checkpoint_whose_name_was_not_safe_is_not_lost_with_the_power() {
+fn a_checkpoint_with_an_unsynced_name_is_not_lost_in_a_power_failure() {
     let mut disk = SimDisk::new(1);
     for run in 0..2 {
         let (sim, _) = started(disk);

@@ -312,7 +312,7 @@ fn on_a_full_disk_compaction_waits_and_needs_three_segments_to_go_on() {
 }
 
 #[test]
-fn few_flushes_of_a_busy_log_meet_a_write_of_compaction() {
+fn few_flushes_of_a_busy_log_overlap_a_compaction_write() {
     let rig = Rig::new(false);
     (0..1200).for_each(|sequence| rig.keep(1, sequence, 8_000));
     rig.submit(|batch| (0..1200).filter(|n| n % 4 > 0).for_each(|sequence| batch.acknowledge(QUEUE, sequence)));

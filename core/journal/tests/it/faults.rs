@@ -136,7 +136,7 @@ fn prepared() -> (SimDisk, Vec<DiskOp>) {
 }
 
 #[test]
-fn a_failed_operation_ends_the_store_and_confirms_nothing() {
+fn a_failed_operation_fails_the_store_and_confirms_nothing() {
     let (disk, ops) = prepared();
     assert!(ops.len() > 60);
     let mut kinds = std::collections::BTreeSet::new();
@@ -171,7 +171,7 @@ fn a_failed_operation_ends_the_store_and_confirms_nothing() {
 }
 
 #[test]
-fn a_read_that_fails_twice_costs_what_it_was_to_read_and_no_more() {
+fn a_read_that_fails_twice_affects_only_the_requested_data() {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     let mut handle = sim.handle(ShardId(0));
     for sequence in 0..3 {
@@ -260,7 +260,7 @@ fn a_disk_that_stays_full_delays_and_loses_nothing() {
 }
 
 #[test]
-fn a_start_that_fails_says_what_and_changes_nothing() {
+fn a_failed_start_reports_the_cause_and_changes_nothing() {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     play(&sim, &mut Vec::new());
     let disk = sim.disk().crash(CrashMode::Lose, 0);
@@ -311,7 +311,7 @@ fn a_stalled_flush_is_overtaken_and_confirms_stay_in_order() {
 }
 
 #[test]
-fn a_start_after_a_failed_flush_builds_on_nothing_that_only_the_cache_has() {
+fn a_start_after_a_failed_flush_does_not_rely_on_cached_data() {
     let (disk, ops) = prepared();
     for (n, op) in ops.iter().enumerate() {
         if !matches!(op, DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. }) {
@@ -331,7 +331,7 @@ fn a_start_after_a_failed_flush_builds_on_nothing_that_only_the_cache_has() {
 
 #[test]
 #[should_panic(expected = "before it is synced")]
-fn an_entry_of_a_large_message_that_is_not_safe_is_not_taken() {
+fn enqueueing_a_large_message_before_it_is_durable_panics() {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     let mut handle = sim.handle(ShardId(0));
     let id = LargeId(1);

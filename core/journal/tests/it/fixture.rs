@@ -375,7 +375,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
 }
 
 #[test]
-fn the_same_history_makes_the_same_bytes() {
+fn the_same_history_produces_the_same_bytes() {
     same_bytes(&history(Checkpoints::never()), &FILES);
 }
 

@@ -119,7 +119,7 @@ fn assert_damaged(disk: SimDisk, name: FileName, at: usize, queues: &[&str]) {
 }
 
 #[test]
-fn nothing_wrong() {
+fn an_undamaged_store_recovers_everything() {
     for disk in [crashed(), stopped()] {
         let (sim, report) = start(disk).unwrap();
         assert_eq!((report.messages, report.queues, report.torn), (10, 1, None));
@@ -154,7 +154,7 @@ fn fs_63_damaged_metadata_of_a_confirmed_block_is_refused() {
 }
 
 #[test]
-fn fs_63_one_flipped_bit_in_a_last_block_that_nothing_proves_loses_nothing() {
+fn fs_63_one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
     let whole = crashed();
     let (name, at) = block(&whole, 11);
     let length = u32::from_le_bytes(whole.content(name).unwrap()[at + 40..at + 44].try_into().unwrap()) as usize;
@@ -202,7 +202,7 @@ fn fs_63_a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two
 }
 
 #[test]
-fn fs_63_a_last_block_that_nothing_proves_is_a_torn_tail() {
+fn fs_63_a_damaged_unproven_last_block_is_a_torn_tail() {
     for offset in [0, 60, 64, 100, 1000] {
         let mut disk = crashed();
         let (name, at) = block(&disk, 11);
@@ -216,7 +216,7 @@ fn fs_63_a_last_block_that_nothing_proves_is_a_torn_tail() {
 }
 
 #[test]
-fn a_last_block_is_proved_by_the_empty_one_behind_it() {
+fn a_last_block_is_proven_by_the_empty_block_after_it() {
     // An empty block is written at a graceful shutdown, and after an idle second.
     let idle = || {
         let (sim, _) = start(SimDisk::new(5)).unwrap();
@@ -249,7 +249,7 @@ fn two_at_once() -> SimDisk {
 }
 
 #[test]
-fn what_an_earlier_start_has_read_is_confirmed() {
+fn blocks_read_by_an_earlier_start_count_as_confirmed() {
     let (sim, _) = start(crashed()).unwrap();
     let mut disk = sim.disk().crash(CrashMode::Lose, 1);
     let (name, at) = block(&disk, 11);
@@ -258,7 +258,7 @@ fn what_an_earlier_start_has_read_is_confirmed() {
 }
 
 #[test]
-fn what_a_start_has_cut_off_stays_void() {
+fn blocks_discarded_by_a_start_stay_discarded() {
     // Block 11 is torn, recovery cuts it off, and then its original bytes reappear.
     let mut disk = crashed();
     let (name, at) = block(&disk, 11);
@@ -299,7 +299,7 @@ fn a_missing_segment_is_noticed() {
 }
 
 #[test]
-fn strangers_files_are_named() {
+fn files_of_another_store_are_reported() {
     let mut disk = stopped();
     let (other, _) = Sim::open(SimDisk::new(5), &Options { seed: 1, ..options() }, Now::default())
         .unwrap_or_else(|(error, _)| panic!("{error}"));
@@ -325,7 +325,7 @@ fn strangers_files_are_named() {
 }
 
 #[test]
-fn headers_decide_and_names_are_hints() {
+fn segment_headers_take_precedence_over_file_names() {
     let mut disk = stopped();
     let (name, _) = block(&disk, 5);
     let content = disk.content(name).unwrap().to_vec();
@@ -342,7 +342,7 @@ fn headers_decide_and_names_are_hints() {
 }
 
 #[test]
-fn broker_time_goes_on_and_downtime_counts() {
+fn broker_time_continues_across_restarts_and_includes_downtime() {
     let (sim, _) = start_at(SimDisk::new(1), 1_000_000).unwrap();
     assert_eq!(sim.handle(ShardId(0)).started_at_ms(), 0);
     sim.advance(5_000_000);
@@ -356,7 +356,7 @@ fn broker_time_goes_on_and_downtime_counts() {
 }
 
 #[test]
-fn no_space_for_a_start_says_how_much_is_needed() {
+fn a_start_without_space_reports_how_much_is_needed() {
     let mut disk = SimDisk::new(1);
     disk.set_free_bytes(Some(10_000));
     let error = start(disk).err().expect("there is no space");

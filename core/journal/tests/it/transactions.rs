@@ -154,7 +154,7 @@ fn kept(sim: &Sim) -> usize {
 const LAST: u64 = RESERVE / 2 + 159;
 
 #[test]
-fn fs_31_a_branch_in_doubt_is_whole_after_kills_during_recovery_and_segments_used_again() {
+fn fs_31_a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
     let sim = in_doubt();
     let mut recycled = 0;
     // Add more traffic, and count the recycled segments.
@@ -200,7 +200,7 @@ fn fs_31_a_branch_in_doubt_is_whole_after_kills_during_recovery_and_segments_use
 }
 
 #[test]
-fn a_large_decision_is_taken_in_by_slices_and_nobody_sees_half_of_it() {
+fn a_large_decision_is_applied_in_slices_and_never_partly_visible() {
     for commit in [true, false] {
         let sim = in_doubt();
         let mut handle = sim.handle(ShardId(0));
@@ -266,7 +266,7 @@ fn segments_of_a_branch_are_kept_until_it_is_decided() {
 }
 
 #[test]
-fn what_went_ahead_is_kept_until_it_is_given_up_or_a_start() {
+fn work_written_ahead_is_kept_until_it_is_dropped_or_the_store_restarts() {
     let sim = new_store();
     let mut at = RESERVE / 2;
     let mut more = |sim: &Sim| {
@@ -293,7 +293,7 @@ fn what_went_ahead_is_kept_until_it_is_given_up_or_a_start() {
 }
 
 #[test]
-fn transactions_rolled_back_again_and_again_take_no_room() {
+fn repeated_rollbacks_use_no_space() {
     let sim = new_store();
     let files = |sim: &Sim| sim.disk().names().filter(|name| !matches!(name, FileName::Checkpoint(_))).count();
     let mut most = 0;
@@ -347,7 +347,7 @@ fn a_drop_frees_one_part_and_a_checkpoint_before_it_does_not_bring_it_back() {
 }
 
 #[test]
-fn what_went_ahead_in_a_queue_goes_with_it() {
+fn work_written_ahead_is_deleted_with_its_queue() {
     let sim = new_store();
     let id = QueueId(2);
     submit(&sim, |batch| {
@@ -374,7 +374,7 @@ fn what_went_ahead_in_a_queue_goes_with_it() {
 }
 
 #[test]
-fn a_branch_of_many_messages_is_told_in_order_over_checkpoints() {
+fn a_large_branch_is_recovered_in_order_across_checkpoints() {
     let sim = new_store();
     let count = 400;
     for record in 0..count / 4 {
@@ -403,7 +403,7 @@ fn a_branch_of_many_messages_is_told_in_order_over_checkpoints() {
 }
 
 #[test]
-fn an_entry_from_a_transaction_is_like_any_other_over_checkpoints() {
+fn a_committed_entry_behaves_like_any_other_across_checkpoints() {
     let sim = new_store();
     go_ahead(&sim, 1, 0);
     submit(&sim, |batch| {

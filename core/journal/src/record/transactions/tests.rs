@@ -130,7 +130,7 @@ fn ops(works: &[Work<Where>], content: &[u8]) -> String {
 }
 
 #[test]
-fn each_operation_of_a_transaction_comes_back_as_it_was() {
+fn each_transaction_operation_round_trips() {
     let batch = all();
     let (expected, _) = batch.clone().into_parts();
     let encoded = Encoded::new(batch);
@@ -208,7 +208,7 @@ fn changed_bytes_of_transactions_never_make_the_reader_panic() {
 }
 
 #[test]
-fn a_count_that_cannot_be_takes_no_memory_and_no_time() {
+fn an_impossible_count_costs_no_memory_or_time() {
     let mut batch = Batch::default();
     batch.push(Op::TxOps(Box::new(TxOps { txn: txn(), queue: Q, record: 0, ops: Vec::new() })));
     let mut meta = Encoded::new(batch).meta;
@@ -221,7 +221,7 @@ fn a_count_that_cannot_be_takes_no_memory_and_no_time() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn impossible_values_are_refused() {
     let refused = |code: u8, fields: &[u8]| super::decode(code, 0, &mut Reader::new(fields)).is_err();
     let mut forget = Vec::new();
     put_xid(&mut forget, &xid(1, 1));
@@ -252,7 +252,7 @@ fn what_cannot_be_is_refused() {
 
 #[test]
 #[should_panic(expected = "names bytes outside its batch")]
-fn half_a_transaction_is_not_written() {
+fn a_transaction_is_never_partly_written() {
     let mut batch = Batch::default();
     let mut body = batch.copy_body(b"short");
     body.offset = 1;
