@@ -3,9 +3,8 @@
 use crate::arguments::BODY_BYTES;
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
-use crate::openapi::Config;
 use crate::problem::Problem;
-use crate::render::{self, BrokerState, Health, Status};
+use crate::render;
 use crate::transactions::forward::include_other_nodes;
 use crate::{Gateway, Node, Phase, network};
 use axum::extract::{DefaultBodyLimit, Query, Request, State};
@@ -14,6 +13,8 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use packhorse_api::config::Config;
+use packhorse_api::status::{AlarmLine, BrokerState, Health, Status};
 use packhorse_broker::{
     Command, DiscardReason, NetworkCommand, QueueFilter, QueueOrder, Refusal, Reply, ShardReport, SurveyQuery,
 };
@@ -92,7 +93,7 @@ pub(crate) async fn healthz(State(app): Shared) -> Response {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "store-failed", format!("the store has failed: {what}"))
                 .into_response()
         }
-        _ => Json(Health { status: "ok" }).into_response(),
+        _ => Json(Health { status: "ok".into() }).into_response(),
     }
 }
 
@@ -106,7 +107,7 @@ pub(crate) async fn readyz(State(app): Shared, Query(query): Parameters) -> Resu
     match app.node.phase() {
         Phase::Standby if query.get("standby").is_some_and(|value| value == "ok") => {
             crate::database::require_available(&app.node)?;
-            Ok(Json(Health { status: "standby" }).into_response())
+            Ok(Json(Health { status: "standby".into() }).into_response())
         }
         Phase::Ready if app.node.is_suspended() => {
             let detail = "the lease was not renewed in time, so clients are refused; check the database";
@@ -116,7 +117,7 @@ pub(crate) async fn readyz(State(app): Shared, Query(query): Parameters) -> Resu
         _ => {
             crate::network::check_ready(&app).await?;
             crate::database::require_available(&app.node)?;
-            Ok(Json(Health { status: "ready" }).into_response())
+            Ok(Json(Health { status: "ready".into() }).into_response())
         }
     }
 }
@@ -153,7 +154,7 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         Phase::Stopping => (BrokerState::Stopping, gathered(&app).await?),
     };
     let status = Status {
-        version: env!("CARGO_PKG_VERSION"),
+        version: env!("CARGO_PKG_VERSION").into(),
         name: node.name.clone(),
         broker_id: node.broker_id(),
         state,
@@ -163,17 +164,21 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         sessions: report.sessions,
         links: report.links,
         queues: report.queues,
-        totals: report.totals,
-        discarded: DiscardReason::ALL.map(|reason| (reason.as_str(), report.discards.get(reason))).into(),
+        totals: render::counts(&report.totals),
+        discarded: DiscardReason::ALL.map(|reason| (reason.as_str().into(), report.discards.get(reason))).into(),
         memory_bytes: report.memory_bytes,
-        store: report.store.into(),
+        store: render::store(report.store),
         disk: node.directory().and_then(|directory| directory.disk()),
         compaction: node.directory().and_then(|directory| directory.compaction()),
         scrub: node.directory().and_then(|directory| directory.scrub()),
         database: node.database(),
-        transactions: report.transactions.into(),
-        blocked: crate::clients::BlockedProducers::summarize(&report.blocked),
-        alarms: report.alarms.into_iter().map(Into::into).collect(),
+        transactions: crate::transactions::figures(report.transactions),
+        blocked: crate::clients::blocked_producers(&report.blocked),
+        alarms: report
+            .alarms
+            .into_iter()
+            .map(|alarm| AlarmLine { code: alarm.code.into(), text: alarm.text })
+            .collect(),
     };
     Ok(Json(status).into_response())
 }

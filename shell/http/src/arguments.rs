@@ -3,12 +3,13 @@
 use crate::problem::Problem;
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
+use packhorse_api::not_null;
+use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{OnFull, QueuePatch};
 use packhorse_model::QueueLimits;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
-use utoipa::ToSchema;
 
 /// Maximum size of a request body, in bytes.
 pub(crate) const BODY_BYTES: usize = 64 << 10;
@@ -59,11 +60,6 @@ pub(crate) trait Arguments: DeserializeOwned + Default {
             }
         })
     }
-}
-
-/// Reads a field that may be omitted but must not be null.
-fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<T>, D::Error> {
-    T::deserialize(field).map(Some)
 }
 
 /// The settings that a [`QueuePatch`] holds.
@@ -120,45 +116,13 @@ impl From<QueueArguments> for QueuePatch {
     }
 }
 
-/// The audit record of a heuristic decision.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct DecisionArguments {
-    /// Reason for the decision. It is logged and stored with the branch.
-    #[serde(default, deserialize_with = "not_null")]
-    #[schema(required = true, nullable = false, min_length = 1, max_length = 1024)]
-    pub(crate) reason: Option<String>,
-    /// Name of the operator, recorded beside the authenticated user. Without users, the default is "local operator".
-    #[serde(default, deserialize_with = "not_null")]
-    #[schema(nullable = false, max_length = 256)]
-    pub(crate) who: Option<String>,
-}
-
-/// The audit record for forgetting a branch.
-#[derive(ToSchema, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[expect(dead_code, reason = "describes `DecisionArguments` where the reason is optional")]
-pub(crate) struct ForgetArguments {
-    /// Reason for the log.
-    #[schema(nullable = false, max_length = 1024)]
-    reason: Option<String>,
-    /// Name of the operator.
-    #[schema(nullable = false, max_length = 256)]
-    who: Option<String>,
-}
-
 impl Arguments for DecisionArguments {
     const RULES: &[(&str, &str)] = &[("reason", "a string"), ("who", "a string")];
 }
 
-impl DecisionArguments {
-    /// Validates and trims both fields. A blank field counts as omitted.
-    pub(crate) fn validated(self) -> Result<DecisionArguments, Problem> {
-        Ok(DecisionArguments {
-            reason: audit_text("reason", self.reason, 1024)?,
-            who: audit_text("who", self.who, 256)?,
-        })
-    }
+/// Validates and trims both fields. A blank field counts as omitted.
+pub(crate) fn audit_record(DecisionArguments { reason, who }: DecisionArguments) -> Result<DecisionArguments, Problem> {
+    Ok(DecisionArguments { reason: audit_text("reason", reason, 1024)?, who: audit_text("who", who, 256)? })
 }
 
 fn audit_text(key: &str, text: Option<String>, max_bytes: usize) -> Result<Option<String>, Problem> {

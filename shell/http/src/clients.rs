@@ -3,25 +3,28 @@
 mod blocked;
 mod shapes;
 
-pub(crate) use blocked::BlockedProducers;
+pub(crate) use blocked::blocked_producers;
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
-use crate::arguments::DecisionArguments;
+use crate::arguments::audit_record;
 use crate::problem::Problem;
 use crate::queues::{Name, name, resolve};
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use blocked::{BlockedLinks, BlockedState};
+use blocked::BlockedLinks;
 use packhorse_access::{Principal, Role};
+use packhorse_api::clients::{BlockedState, Connection, ConnectionPage, Link, LinkPage, Session, SessionPage};
+use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, Command, Reply};
-use shapes::{Connection, ConnectionPage, Link, LinkPage, Session, SessionPage};
 use std::sync::Arc;
 use utoipa::{IntoParams, OpenApi};
 
 type Answer<T> = Result<Json<T>, Problem>;
+/// A report, and whether its producers are blocked.
+type Found = (BlockedState, ClientReport);
 type Request = (Shared, Caller, Name, Parameters);
 
 #[derive(OpenApi)]
@@ -101,11 +104,11 @@ async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Pro
 }
 
 /// Returns a page and the `after` value of the next.
-async fn list<T: From<(BlockedState, ClientReport)>>(
+async fn list(
     kind: ClientKind,
     State(app): Shared,
     Query(query): Parameters,
-) -> Result<(Vec<T>, Option<String>), Problem> {
+) -> Result<(Vec<Found>, Option<String>), Problem> {
     let known = ["queue", "limit", "after", "connection", "user"];
     parameters(&query, if kind == ClientKind::Link { &known } else { &known[1..] })?;
     let given = |key| query.get(key).filter(|text| !text.is_empty());
@@ -123,33 +126,27 @@ async fn list<T: From<(BlockedState, ClientReport)>>(
     let reports = ask(&app, ClientCommand::List(kind, filter)).await?;
     let next = (reports.len() > limit).then(|| reports[limit - 1].id.to_string());
     let blocked = BlockedLinks::fetch(&app).await?;
-    Ok((reports.into_iter().take(limit).map(|report| T::from((blocked.state(report.id), report))).collect(), next))
+    Ok((reports.into_iter().take(limit).map(|report| (blocked.state(report.id), report)).collect(), next))
 }
 
-async fn show<T: From<(BlockedState, ClientReport)>>(
-    kind: ClientKind,
-    (State(app), _, path, Query(query)): Request,
-) -> Answer<T> {
+async fn show(kind: ClientKind, (State(app), _, path, Query(query)): Request) -> Result<Found, Problem> {
     parameters(&query, &[])?;
     ask_one(&app, kind, &name(path)?, |id| by_ids(kind, vec![id])).await
 }
 
-async fn close<T: From<(BlockedState, ClientReport)>>(
-    kind: ClientKind,
-    (State(app), caller, path, Query(query)): Request,
-) -> Answer<T> {
+async fn close(kind: ClientKind, (State(app), caller, path, Query(query)): Request) -> Result<Found, Problem> {
     parameters(&query, &["reason"])?;
-    let audit = DecisionArguments { reason: query.get("reason").cloned(), who: None }.validated()?;
+    let audit = audit_record(DecisionArguments { reason: query.get("reason").cloned(), who: None })?;
     let reason = format!("closed by {}: {}", caller.who(None), audit.reason.as_deref().unwrap_or("no reason given"));
     ask_one(&app, kind, &name(path)?, |id| ClientCommand::Close(kind, id, reason)).await
 }
 
-async fn ask_one<T: From<(BlockedState, ClientReport)>>(
+async fn ask_one(
     app: &App,
     kind: ClientKind,
     id: &str,
     command: impl FnOnce(ClientId) -> ClientCommand,
-) -> Answer<T> {
+) -> Result<Found, Problem> {
     let (noun, code) = match kind {
         ClientKind::Connection => ("connection", "connection-not-found"),
         ClientKind::Session => ("session", "session-not-found"),
@@ -159,7 +156,7 @@ async fn ask_one<T: From<(BlockedState, ClientReport)>>(
         || Problem::new(StatusCode::NOT_FOUND, code, format!("there is no {noun} {id}; see `packhorse {noun} list`"));
     let mut found = ask(app, command(ClientId::parse(id).ok_or_else(missing)?)).await?;
     let report = found.pop().ok_or_else(missing)?;
-    Ok(Json((BlockedLinks::fetch(app).await?.state(report.id), report).into()))
+    Ok((BlockedLinks::fetch(app).await?.state(report.id), report))
 }
 
 /// List connections
@@ -169,7 +166,8 @@ async fn ask_one<T: From<(BlockedState, ClientReport)>>(
     responses((status = 200, body = ConnectionPage, description = "One page of connections"))
 )]
 async fn list_connections(app: Shared, query: Parameters) -> Answer<ConnectionPage> {
-    list(ClientKind::Connection, app, query).await.map(|(connections, next)| Json(ConnectionPage { connections, next }))
+    let (found, next) = list(ClientKind::Connection, app, query).await?;
+    Ok(Json(ConnectionPage { connections: found.into_iter().map(shapes::connection).collect(), next }))
 }
 
 /// Get a connection
@@ -179,7 +177,7 @@ async fn list_connections(app: Shared, query: Parameters) -> Answer<ConnectionPa
     responses((status = 200, body = Connection, description = "The connection"))
 )]
 async fn get_connection(request: Request) -> Answer<Connection> {
-    show(ClientKind::Connection, request).await
+    show(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
 }
 
 /// Close a connection
@@ -192,7 +190,7 @@ async fn get_connection(request: Request) -> Answer<Connection> {
     responses((status = 200, body = Connection, description = "What was closed. Its unsettled messages are requeued"))
 )]
 async fn close_connection(request: Request) -> Answer<Connection> {
-    close(ClientKind::Connection, request).await
+    close(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
 }
 
 /// List sessions
@@ -202,7 +200,8 @@ async fn close_connection(request: Request) -> Answer<Connection> {
     responses((status = 200, body = SessionPage, description = "One page of sessions"))
 )]
 async fn list_sessions(app: Shared, query: Parameters) -> Answer<SessionPage> {
-    list(ClientKind::Session, app, query).await.map(|(sessions, next)| Json(SessionPage { sessions, next }))
+    let (found, next) = list(ClientKind::Session, app, query).await?;
+    Ok(Json(SessionPage { sessions: found.into_iter().map(shapes::session).collect(), next }))
 }
 
 /// Get a session
@@ -212,7 +211,7 @@ async fn list_sessions(app: Shared, query: Parameters) -> Answer<SessionPage> {
     responses((status = 200, body = Session, description = "The session"))
 )]
 async fn get_session(request: Request) -> Answer<Session> {
-    show(ClientKind::Session, request).await
+    show(ClientKind::Session, request).await.map(shapes::session).map(Json)
 }
 
 /// Close a session
@@ -225,7 +224,7 @@ async fn get_session(request: Request) -> Answer<Session> {
     responses((status = 200, body = Session, description = "What was closed. Its unsettled messages are requeued"))
 )]
 async fn close_session(request: Request) -> Answer<Session> {
-    close(ClientKind::Session, request).await
+    close(ClientKind::Session, request).await.map(shapes::session).map(Json)
 }
 
 /// List links
@@ -235,7 +234,8 @@ async fn close_session(request: Request) -> Answer<Session> {
     responses((status = 200, body = LinkPage, description = "One page of links"))
 )]
 async fn list_links(app: Shared, query: Parameters) -> Answer<LinkPage> {
-    list(ClientKind::Link, app, query).await.map(|(links, next)| Json(LinkPage { links, next }))
+    let (found, next) = list(ClientKind::Link, app, query).await?;
+    Ok(Json(LinkPage { links: found.into_iter().map(shapes::link).collect(), next }))
 }
 
 /// Get a link
@@ -245,7 +245,7 @@ async fn list_links(app: Shared, query: Parameters) -> Answer<LinkPage> {
     responses((status = 200, body = Link, description = "The link"))
 )]
 async fn get_link(request: Request) -> Answer<Link> {
-    show(ClientKind::Link, request).await
+    show(ClientKind::Link, request).await.map(shapes::link).map(Json)
 }
 
 /// Close a link
@@ -258,5 +258,5 @@ async fn get_link(request: Request) -> Answer<Link> {
     responses((status = 200, body = Link, description = "What was closed. Its unsettled messages are requeued"))
 )]
 async fn close_link(request: Request) -> Answer<Link> {
-    close(ClientKind::Link, request).await
+    close(ClientKind::Link, request).await.map(shapes::link).map(Json)
 }

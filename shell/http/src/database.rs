@@ -5,10 +5,8 @@ use crate::problem::Problem;
 use axum::http::StatusCode;
 use packhorse_broker::Alarm;
 use packhorse_model::Xid;
-use serde::Serialize;
 use std::pin::Pin;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// How long optional work may take during an outage. Much of it needs no database, and reads may still succeed.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,24 +30,6 @@ pub trait LeaseHolder: Send + Sync {
     /// Has other nodes run [`answer_forwarded`](crate::answer_forwarded): the one that owns the branch, or without an
     /// xid all that have prepared branches.
     fn forward(&self, xid: Option<Xid>, request: String) -> Pin<Box<dyn Future<Output = NodeAnswers> + Send + '_>>;
-}
-
-/// The PostgreSQL database that is the store.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct DatabaseStatus {
-    /// The URL, without password and options.
-    url: String,
-    /// `sync`, `external` or `async`.
-    replication: &'static str,
-    /// What this kind of replication puts at risk; null if nothing.
-    warning: Option<&'static str>,
-}
-
-impl DatabaseStatus {
-    /// `url` must contain no password.
-    pub fn new(url: String, replication: &'static str, warning: Option<&'static str>) -> DatabaseStatus {
-        DatabaseStatus { url, replication, warning }
-    }
 }
 
 /// Returns the alarm that says that the database is unavailable, if it is active.

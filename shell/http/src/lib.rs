@@ -40,8 +40,8 @@ mod upload;
 mod users;
 pub mod values;
 
-pub use database::{DatabaseStatus, LeaseHolder, NodeAnswers};
-pub use directory::{BackupError, BackupStream, CompactionStatus, DataDirectory, DiskStatus, ScrubStatus};
+pub use database::{LeaseHolder, NodeAnswers};
+pub use directory::{BackupError, BackupStream, DataDirectory};
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};
@@ -51,10 +51,11 @@ pub use monitoring::Monitoring;
 pub use network::{PeerUrl, check_tls_files, has_credentials, parse_bridge};
 pub use node::{Node, Phase};
 pub use openapi::openapi;
+pub use packhorse_api::settings::settings_json;
+pub use packhorse_api::status::{CompactionStatus, DatabaseStatus, DiskStatus, ScrubStatus};
 pub use packhorse_content::json::{message_json, value_json};
 pub use reload::ReloadRequest;
 pub use server::{HttpLimits, Server};
-pub use settings::settings_json;
 pub use traces::TraceCollector;
 pub use transactions::forward::answer_forwarded;
 pub use users::offline_request;

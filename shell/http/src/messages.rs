@@ -29,10 +29,10 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use filter::Conditions;
+use packhorse_api::messages::{Enqueued, MessageFields, MessagePage};
 use packhorse_broker::MessageCommand;
 use packhorse_content::json;
 use packhorse_model::Sequence;
-use shapes::{Enqueued, Message, MessageFields, MessagePage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -147,7 +147,7 @@ async fn browse(request: QueueRequest, Query(query): Parameters) -> Answer<Messa
         let links = Links::fetch(&queue.app, &queue.user, holders).await?;
         bytes +=
             found.iter().filter_map(|message| message.content.as_ref()).map(|content| content.len()).sum::<usize>();
-        messages.extend(found.into_iter().map(|message| Message::listed(message, &links)));
+        messages.extend(found.into_iter().map(|message| shapes::listed(message, &links)));
         if next.is_none() || messages.len() == limit || bytes >= PAGE_BYTES || started.elapsed() >= PAGE_TIME {
             return Ok(Json(MessagePage { messages, next: next.map(|next| (next - 1).to_string()) }));
         }

@@ -237,7 +237,7 @@ fn directory(out: &mut DescriptorEncoder<'_>, about: &About) -> fmt::Result {
         metric(out, "disk_watermark_bytes", "Free disk space below which producers are paused", disk.watermark_bytes)?;
         metric(out, "disk_reserve_bytes", "Preallocated space for consuming on a full disk", disk.reserve_bytes)?;
     }
-    if let Some(CompactionStatus { segments, emptied_bytes, written_bytes, read_errors }) = about.compaction {
+    if let Some(CompactionStatus { segments, emptied_bytes, written_bytes, read_errors, .. }) = about.compaction {
         metric(out, "compaction_segments_total", "Journal segments emptied by compaction", segments)?;
         metric(out, "compaction_emptied_bytes_total", "Bytes of the segments emptied by compaction", emptied_bytes)?;
         metric(out, "compaction_written_bytes_total", "Bytes written by compaction", written_bytes)?;

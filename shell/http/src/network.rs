@@ -16,15 +16,14 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use definition::BridgeArguments;
+use packhorse_api::network::{
+    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane, LanePage, RemovedBridge,
+};
 use packhorse_broker::{
     BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply, Reply,
 };
 use packhorse_model::ShardId;
-use serde::Deserialize;
-use shapes::{Abandoned, Bridge, BridgePage, Cluster, Discarded, Lane, LanePage, RemovedBridge};
 use std::sync::Arc;
-use utoipa::ToSchema;
 
 type Answer<T> = Result<Json<T>, Problem>;
 type BridgeAnswer = Result<(StatusCode, Json<Bridge>), Problem>;
@@ -73,8 +72,8 @@ pub(crate) async fn check_ready(app: &App) -> Result<(), Problem> {
 pub(crate) fn bridge_fields(definition: packhorse_broker::Bridge) -> serde_json::Map<String, serde_json::Value> {
     let mut report = BridgeReport::default();
     report.definition = definition;
-    let mut fields = serde_json::json!(Bridge::from(report)).as_object().cloned().unwrap_or_default();
-    fields.retain(|key, _| key != "name" && BridgeArguments::rule(key).is_some());
+    let mut fields = packhorse_api::to_json(&shapes::bridge(report)).as_object().cloned().unwrap_or_default();
+    fields.retain(|key, _| key != packhorse_api::field!(Bridge.name) && BridgeArguments::rule(key).is_some());
     fields
 }
 
@@ -89,7 +88,7 @@ async fn bridge(app: &App, command: NetworkCommand) -> BridgeAnswer {
     let NetworkReply::Bridge { bridge, new } = ask(app, command).await? else {
         return Err(Problem::unexpected_reply());
     };
-    Ok((if new { StatusCode::CREATED } else { StatusCode::OK }, Json(Bridge::from(*bridge))))
+    Ok((if new { StatusCode::CREATED } else { StatusCode::OK }, Json(shapes::bridge(*bridge))))
 }
 
 async fn lanes(app: &App, filter: LaneFilter) -> Result<LanePage, Problem> {
@@ -97,7 +96,7 @@ async fn lanes(app: &App, filter: LaneFilter) -> Result<LanePage, Problem> {
         return Err(Problem::unexpected_reply());
     };
     let next = lanes.last().filter(|_| more).map(|last| last.id.clone());
-    Ok(LanePage { lanes: lanes.into_iter().map(Lane::from).collect(), next })
+    Ok(LanePage { lanes: lanes.into_iter().map(shapes::lane).collect(), next })
 }
 
 pub(crate) async fn cluster(app: &App, command: NetworkCommand) -> Result<ClusterReport, Problem> {
@@ -122,7 +121,7 @@ pub(crate) async fn list_bridges(State(app): Shared, Query(query): Parameters) -
     let mut reports = bridges(&app).await?;
     reports.retain(|report| Some(&report.definition.name) > query.get("after"));
     let next = (reports.len() > limit).then(|| reports[limit - 1].definition.name.clone());
-    Ok(Json(BridgePage { bridges: reports.into_iter().take(limit).map(Bridge::from).collect(), next }))
+    Ok(Json(BridgePage { bridges: reports.into_iter().take(limit).map(shapes::bridge).collect(), next }))
 }
 
 /// Get a bridge
@@ -156,7 +155,7 @@ pub(crate) async fn put_bridge(
     body: Body,
 ) -> BridgeAnswer {
     parameters(&query, &[])?;
-    let definition = BridgeArguments::parse(body)?.into_bridge(&name(path)?);
+    let definition = definition::into_bridge(BridgeArguments::parse(body)?, &name(path)?);
     let definition = definition.map_err(|detail| Problem::bad("invalid-argument", detail))?;
     let packhorse_broker::Bridge { direction, peer, include, exclude, tls, .. } = &definition;
     caller.record_change(format!("{} {peer}, include {include:?}, exclude {exclude:?}", direction.as_str()));
@@ -279,7 +278,7 @@ pub(crate) async fn get_lane(State(app): Shared, path: Name, Query(query): Param
 )]
 pub(crate) async fn get_cluster(State(app): Shared, Query(query): Parameters) -> Answer<Cluster> {
     parameters(&query, &[])?;
-    Ok(Json(cluster(&app, NetworkCommand::ClusterStatus).await?.into()))
+    Ok(Json(shapes::cluster(cluster(&app, NetworkCommand::ClusterStatus).await?)))
 }
 
 /// Start moving all messages to other nodes
@@ -305,16 +304,7 @@ pub(crate) async fn cancel_drain(State(app): Shared, Query(query): Parameters) -
 async fn set_draining(app: &App, draining: bool) -> Answer<Cluster> {
     let report = cluster(app, NetworkCommand::ClusterDrain(draining)).await?;
     crate::database::await_drain_record(&app.node, draining).await?;
-    Ok(Json(report.into()))
-}
-
-/// The peer to abandon.
-#[derive(Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct AbandonArguments {
-    /// A node name, bridge name or broker id.
-    #[schema(required = true, nullable = false)]
-    peer: Option<String>,
+    Ok(Json(shapes::cluster(report)))
 }
 
 impl Arguments for AbandonArguments {

@@ -1,13 +1,13 @@
 //! The OpenAPI document, generated from the handlers and from the types that they read and write.
 
 use crate::access::Rule;
-use crate::problem::Document;
 use crate::users::{self, permissions, tokens};
 use crate::{api, network, queues, settings, topics, transactions};
 use axum::http::Method;
+use packhorse_api::problem::Problem;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, Ref, RefOr, ResponseBuilder};
-use utoipa::{Modify, OpenApi, ToSchema};
+use utoipa::{Modify, OpenApi};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -38,7 +38,7 @@ use utoipa::{Modify, OpenApi, ToSchema};
         tokens::list_tokens, tokens::create_token, tokens::revoke_token,
         permissions::list_permissions, permissions::get_permissions, permissions::grant, permissions::revoke,
     ),
-    components(schemas(Document<'_>)),
+    components(schemas(Problem)),
     modifiers(&Parts, &Finish, &Security)
 )]
 struct Api;
@@ -108,34 +108,4 @@ impl Modify for Security {
 /// Returns the OpenAPI 3.1 description of the management API.
 pub fn openapi() -> serde_json::Value {
     serde_json::to_value(Api::openapi()).expect("all keys of the document are strings")
-}
-
-/// The effective configuration.
-#[derive(ToSchema)]
-#[expect(dead_code, reason = "describes JSON that the runtime supplies")]
-pub(crate) struct Config {
-    settings: Vec<Setting>,
-}
-
-/// One setting and the origin of its value.
-#[derive(ToSchema)]
-#[expect(dead_code, reason = "describes JSON that the runtime supplies")]
-struct Setting {
-    name: String,
-    value: serde_json::Value,
-    origin: Origin,
-    /// The file and line, environment variable or flag that set the value.
-    from: Option<String>,
-    help: String,
-}
-
-/// Where the value of a setting comes from.
-#[derive(ToSchema)]
-#[schema(rename_all = "lowercase")]
-#[expect(dead_code, reason = "describes JSON that the runtime supplies")]
-enum Origin {
-    Default,
-    File,
-    Environment,
-    Flag,
 }

@@ -13,13 +13,13 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use packhorse_access::{Principal, Role};
-use serde::Serialize;
+use packhorse_api::operations::{Operation, OperationKind, OperationList, OperationState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use utoipa::{IntoParams, OpenApi, ToSchema};
+use utoipa::{IntoParams, OpenApi};
 
 const MAX_RUNNING: usize = 16;
 /// Beyond this many operations, the oldest finished one is forgotten.
@@ -35,60 +35,6 @@ pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
         .route("/operations", get(list_operations))
         .route("/operations/{id}", get(get_operation).delete(cancel_operation))
-}
-
-/// What an operation does.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum OperationKind {
-    Move,
-    Retry,
-    Delete,
-    Import,
-    Purge,
-    /// An import of definitions. It has no queue, and counts definitions instead of messages.
-    Definitions,
-}
-
-/// Whether and how an operation has ended. What it has done stays done.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-enum OperationState {
-    Running,
-    Done,
-    Canceled,
-    Failed,
-}
-
-/// A move, retry, deletion, purge or import.
-#[derive(Clone, Serialize, ToSchema)]
-pub(crate) struct Operation {
-    pub(crate) id: String,
-    kind: OperationKind,
-    queue: String,
-    /// The destination, if the request named one.
-    target: Option<String>,
-    /// Who started it.
-    user: String,
-    state: OperationState,
-    /// Messages in the queue or in the import when it began.
-    pub(crate) total: u64,
-    /// Messages looked at so far.
-    pub(crate) scanned: u64,
-    /// Messages moved, retried, deleted or imported so far. These changes are durable.
-    pub(crate) messages: u64,
-    /// Matching messages that stayed where they were.
-    skipped: u64,
-    /// Why it failed, or why messages were skipped.
-    detail: Option<String>,
-    elapsed_ms: u64,
-}
-
-/// Running and recent operations.
-#[derive(Serialize, ToSchema)]
-struct OperationList {
-    /// The newest comes first.
-    operations: Vec<Operation>,
 }
 
 struct Record {
@@ -187,7 +133,7 @@ impl Progress {
             }
         });
         let Operation { id, kind, queue, target, user, state, messages, skipped, .. } = self.report();
-        let what = format!("operation {id} ({kind:?}) {state:?}").to_lowercase();
+        let what = format!("operation {id} ({kind}) {state}");
         tracing::info!(target: "audit", user, queue, to = target, messages, skipped, "audit: {what}");
     }
 

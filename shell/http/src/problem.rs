@@ -5,8 +5,6 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use packhorse_access::ErrorKind;
 use packhorse_broker::{Refusal, RefusalKind};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 /// A refusal as it goes out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,19 +12,6 @@ pub(crate) struct Problem {
     pub(crate) status: StatusCode,
     pub(crate) code: &'static str,
     pub(crate) detail: String,
-}
-
-/// An RFC 9457 problem document.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Problem)]
-pub(crate) struct Document<'a> {
-    r#type: String,
-    title: &'a str,
-    status: u16,
-    /// Stable, machine-readable error code.
-    code: &'a str,
-    /// Human-readable explanation.
-    detail: &'a str,
 }
 
 impl Problem {
@@ -86,12 +71,12 @@ impl From<NoAnswer> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let document = Document {
+        let document = packhorse_api::problem::Problem {
             r#type: format!("urn:packhorse:problem:{}", self.code),
-            title: self.status.canonical_reason().unwrap_or("Refused"),
+            title: self.status.canonical_reason().unwrap_or("Refused").into(),
             status: self.status.as_u16(),
-            code: self.code,
-            detail: &self.detail,
+            code: self.code.into(),
+            detail: self.detail,
         };
         let mut body = serde_json::to_vec(&document).expect("a flat document of texts");
         body.push(b'\n');

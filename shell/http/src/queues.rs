@@ -2,16 +2,19 @@
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
-use crate::arguments::{Body, DecisionArguments};
+use crate::arguments::{Body, audit_record};
 use crate::problem::Problem;
-use crate::render::{Queue, QueuePage, Removed};
-use crate::settings::{Settings, declaration};
+use crate::render;
+use crate::settings::{add_configured, declaration};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get};
 use axum::{Json, Router};
+use packhorse_api::queues::{Queue, QueuePage, Removed};
+use packhorse_api::settings::Settings;
+use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{By, Command, QueueReport, Reply};
 use packhorse_model::{Address, ShardId};
 use std::collections::BTreeMap;
@@ -72,13 +75,13 @@ pub(crate) async fn list_queues(
 
 async fn describe_all(app: &App, reports: Vec<QueueReport>) -> Result<Vec<Queue>, Problem> {
     let paused = crate::messages::pause::among(app, reports.iter().map(|report| report.id).collect()).await?;
-    Ok(reports.into_iter().map(|report| Queue::new(paused.contains(&report.id), report)).collect())
+    Ok(reports.into_iter().map(|report| render::queue(paused.contains(&report.id), report)).collect())
 }
 
 pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Problem> {
     let name = report.name.clone();
     let mut queue = describe_all(app, vec![report]).await?.remove(0);
-    queue.settings.add_configured(app, name).await?;
+    add_configured(&mut queue.settings, app, name).await?;
     Ok(queue)
 }
 
@@ -177,7 +180,7 @@ pub(crate) async fn delete_queue(
 pub(crate) fn forced(query: &BTreeMap<String, String>, caller: &Caller) -> Result<(bool, Option<By>), Problem> {
     parameters(query, &["force", "reason", "who"])?;
     let audit =
-        DecisionArguments { reason: query.get("reason").cloned(), who: query.get("who").cloned() }.validated()?;
+        audit_record(DecisionArguments { reason: query.get("reason").cloned(), who: query.get("who").cloned() })?;
     let force = match query.get("force").map(String::as_str) {
         None | Some("false") => false,
         Some("" | "true") => true,

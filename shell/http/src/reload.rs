@@ -6,9 +6,8 @@ use crate::problem::Problem;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use serde::Serialize;
+use packhorse_api::config::Reloaded;
 use tokio::sync::oneshot;
-use utoipa::ToSchema;
 
 /// A request to reload that awaits its result.
 pub struct ReloadRequest(oneshot::Sender<Result<Vec<String>, String>>);
@@ -19,13 +18,6 @@ impl ReloadRequest {
         // The client may have disconnected.
         let _ = self.0.send(result);
     }
-}
-
-/// The result of a reload.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Reloaded {
-    /// Settings that have changed in the file but take effect only after a restart.
-    restart_required: Vec<String>,
 }
 
 /// Reload certificates and the configuration file

@@ -1,230 +1,66 @@
-//! Shapes of the API's answers. Ids are strings, for they exceed what JSON numbers
+//! Turns the reports of shards into the status and into queues. Ids become strings, because they exceed what JSON numbers
 //! hold exactly in many languages.
 
-use crate::clients::BlockedProducers;
-use crate::settings::Settings;
-use crate::transactions::Figures;
-use packhorse_broker::{Alarm, Counters, Limit, QueueInDoubt, QueueReport, ShardReport};
+use packhorse_api::queues::{Counts, Queue, QueueLimit};
+use packhorse_api::status::Store;
+use packhorse_broker::{Counters, Limit, QueueInDoubt, QueueReport, ShardReport};
 use packhorse_store::StoreStatus;
-use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
-use utoipa::ToSchema;
+use std::collections::BTreeSet;
 
-/// The result of a successful health check.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Word)]
-pub(crate) struct Health {
-    pub(crate) status: &'static str,
-}
-
-/// The lifecycle state of the broker.
-#[derive(Debug, Serialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum BrokerState {
-    Recovering,
-    Ready,
-    Stopping,
-    Standby,
-    Suspended,
-}
-
-/// A limit of a queue.
-#[derive(Debug, Serialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-enum QueueLimit {
-    Messages,
-    Bytes,
-}
-
-/// Statistics and settings of a queue.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Queue {
-    name: String,
-    id: String,
-    /// The shard that owns the queue.
-    shard: u16,
-    #[serde(flatten, with = "Counts")]
-    #[schema(value_type = Counts)]
-    counts: Counters,
-    /// Age of the oldest message; null if the queue is empty.
-    oldest_age_ms: Option<u64>,
-    /// Whether an operator has paused delivery.
-    paused: bool,
-    /// Whether the queue has reached a limit.
-    full: bool,
-    /// The limit that was reached; null if the queue is not full.
-    full_limit: Option<QueueLimit>,
-    pub(crate) settings: Settings,
-}
-
-/// Statistics of one queue, or their sums over all queues.
-#[derive(Debug, Serialize, ToSchema)]
-#[serde(remote = "Counters")]
-struct Counts {
-    /// Messages ready for delivery.
-    ready: u64,
-    /// Messages waiting for their delivery time.
-    scheduled: u64,
-    /// Messages delivered to consumers and not yet settled.
-    acquired: u64,
-    /// Messages settled in a transaction that has not completed.
-    removing: u64,
-    /// Messages being moved to another queue.
-    moving: u64,
-    /// Messages set aside because they cannot be read.
-    damaged: u64,
-    /// Messages received but not yet durable or committed.
-    staged: u64,
-    /// The part of `staged` that in-doubt branches add.
-    prepared_in: u64,
-    /// The part of `removing` that in-doubt branches remove.
-    prepared_out: u64,
-    /// The sum of `ready`, `scheduled`, `acquired`, `removing`, `moving` and `damaged`.
-    depth: u64,
-    /// Size of queued messages in bytes.
-    bytes: u64,
-    /// Attached consumers.
-    consumers: u64,
-    /// Unused link credit of consumers.
-    credit: u64,
-    /// Producers that wait because a limit is reached.
-    blocked_producers: u64,
-    /// Messages enqueued.
-    enqueued_total: u64,
-    /// Messages acknowledged by consumers.
-    acknowledged_total: u64,
-    /// Repeated deliveries of messages.
-    redelivered_total: u64,
-    /// Messages discarded as duplicates.
-    duplicates_total: u64,
-    /// Messages expired.
-    expired_total: u64,
-    /// Messages moved to a dead-letter queue.
-    dead_lettered_total: u64,
-    /// Messages purged.
-    purged_total: u64,
-    /// Messages moved to another queue by an operator.
-    moved_total: u64,
-}
-
-impl Queue {
-    pub(crate) fn new(paused: bool, report: QueueReport) -> Queue {
-        Queue {
-            paused,
-            name: report.name,
-            id: report.id.to_string(),
-            shard: report.shard,
-            counts: report.counters,
-            oldest_age_ms: report.oldest_age_ms,
-            full: report.full.is_some(),
-            full_limit: report.full.map(|limit| match limit {
-                Limit::Messages => QueueLimit::Messages,
-                Limit::Bytes => QueueLimit::Bytes,
-            }),
-            settings: report.settings.into(),
-        }
+pub(crate) fn queue(paused: bool, report: QueueReport) -> Queue {
+    Queue {
+        paused,
+        name: report.name,
+        id: report.id.to_string(),
+        shard: report.shard,
+        counts: counts(&report.counters),
+        oldest_age_ms: report.oldest_age_ms,
+        full: report.full.is_some(),
+        full_limit: report.full.map(|limit| match limit {
+            Limit::Messages => QueueLimit::Messages,
+            Limit::Bytes => QueueLimit::Bytes,
+        }),
+        settings: crate::settings::of_queue(report.settings),
     }
 }
 
-/// One page of queues.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct QueuePage {
-    pub(crate) queues: Vec<Queue>,
-    /// The `after` value for the next page; null on the last page.
-    pub(crate) next: Option<String>,
-}
-
-/// The result of deleting or purging a queue.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Removed {
-    /// Name of the queue.
-    pub(crate) name: String,
-    /// Number of messages removed.
-    pub(crate) messages: u64,
-}
-
-/// The status of the broker.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Status {
-    pub(crate) version: &'static str,
-    pub(crate) name: String,
-    /// Stable ID of the data directory; null until the store is open.
-    pub(crate) broker_id: Option<String>,
-    pub(crate) state: BrokerState,
-    pub(crate) uptime_ms: u64,
-    pub(crate) shards: u16,
-    pub(crate) connections: u64,
-    pub(crate) sessions: u64,
-    pub(crate) links: u64,
-    pub(crate) queues: u64,
-    #[serde(with = "Counts")]
-    #[schema(value_type = Counts)]
-    pub(crate) totals: Counters,
-    /// Messages removed without an acknowledgement since the start, by reason. Includes deleted queues.
-    pub(crate) discarded: BTreeMap<&'static str, u64>,
-    /// Size of the message bodies held in memory.
-    pub(crate) memory_bytes: u64,
-    pub(crate) store: Store,
-    /// Null if the store is a database.
-    pub(crate) disk: Option<crate::DiskStatus>,
-    /// Null if the store is a database.
-    pub(crate) compaction: Option<crate::CompactionStatus>,
-    /// Null if the store is a database or the scrub is turned off.
-    pub(crate) scrub: Option<crate::ScrubStatus>,
-    pub(crate) transactions: Figures,
-    /// Null if the store is the journal.
-    pub(crate) database: Option<crate::DatabaseStatus>,
-    /// Blocked producers by cause, those with the most producers first; at most 100 causes.
-    pub(crate) blocked: Vec<BlockedProducers>,
-    /// Active alarms.
-    pub(crate) alarms: Vec<AlarmLine>,
-}
-
-/// Journal statistics.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Store {
-    /// Number of segment files.
-    segments: u64,
-    /// Total size of the segment files.
-    bytes: u64,
-    last_durable_block: String,
-    flushes: u64,
-    flush_latency_mean_us: u64,
-    flush_latency_max_us: u64,
-    /// Bytes written to the journal.
-    written_bytes: u64,
-    /// The part of `written_bytes` that is message content.
-    content_bytes: u64,
-}
-
-/// A condition that needs the attention of an operator.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Alarm)]
-pub(crate) struct AlarmLine {
-    /// Stable, machine-readable alarm code.
-    code: &'static str,
-    /// Human-readable explanation.
-    text: String,
-}
-
-impl From<StoreStatus> for Store {
-    fn from(status: StoreStatus) -> Store {
-        Store {
-            segments: status.segments,
-            bytes: status.segment_bytes,
-            last_durable_block: status.durable_block.to_string(),
-            flushes: status.flushes,
-            flush_latency_mean_us: status.flush_us_total.checked_div(status.flushes).unwrap_or(0),
-            flush_latency_max_us: status.flush_us_max,
-            written_bytes: status.written_bytes,
-            content_bytes: status.content_bytes,
-        }
+pub(crate) fn counts(counters: &Counters) -> Counts {
+    Counts {
+        ready: counters.ready,
+        scheduled: counters.scheduled,
+        acquired: counters.acquired,
+        removing: counters.removing,
+        moving: counters.moving,
+        damaged: counters.damaged,
+        staged: counters.staged,
+        prepared_in: counters.prepared_in,
+        prepared_out: counters.prepared_out,
+        depth: counters.depth,
+        bytes: counters.bytes,
+        consumers: counters.consumers,
+        credit: counters.credit,
+        blocked_producers: counters.blocked_producers,
+        enqueued_total: counters.enqueued_total,
+        acknowledged_total: counters.acknowledged_total,
+        redelivered_total: counters.redelivered_total,
+        duplicates_total: counters.duplicates_total,
+        expired_total: counters.expired_total,
+        dead_lettered_total: counters.dead_lettered_total,
+        purged_total: counters.purged_total,
+        moved_total: counters.moved_total,
     }
 }
 
-impl From<Alarm> for AlarmLine {
-    fn from(alarm: Alarm) -> AlarmLine {
-        AlarmLine { code: alarm.code, text: alarm.text }
+pub(crate) fn store(status: StoreStatus) -> Store {
+    Store {
+        segments: status.segments,
+        bytes: status.segment_bytes,
+        last_durable_block: status.durable_block.to_string(),
+        flushes: status.flushes,
+        flush_latency_mean_us: status.flush_us_total.checked_div(status.flushes).unwrap_or(0),
+        flush_latency_max_us: status.flush_us_max,
+        written_bytes: status.written_bytes,
+        content_bytes: status.content_bytes,
     }
 }
 

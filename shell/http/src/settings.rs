@@ -1,23 +1,20 @@
-//! Address rules and the settings of queues. Their JSON follows the table of [`PolicySetting`]s.
+//! Address rules and the settings of queues.
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, parameters, ready, refusal};
 use crate::arguments::{Arguments, Body, QueueArguments};
 use crate::problem::Problem;
 use crate::queues::{Name, name};
-use crate::render::Queue;
 use crate::values::{find_address_setting, parse_setting_value, text_of};
 use axum::extract::{Query, State};
 use axum::routing::{get, patch};
 use axum::{Json, Router};
+use packhorse_api::queues::Queue;
+use packhorse_api::settings::{AddressPattern, AddressPatterns, AddressSettings, Settings, json_value, settings_json};
 use packhorse_broker::{Command, Reply, SettingsCommand};
-use packhorse_model::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueSettings, SettingKind, ShardId};
-use serde::{Deserialize, Serialize};
+use packhorse_model::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueSettings, ShardId};
 use serde_json::{Map, Value};
 use std::sync::Arc;
-use utoipa::openapi::schema::{AdditionalProperties, SchemaType};
-use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
-use utoipa::{PartialSchema, ToSchema};
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
@@ -26,93 +23,31 @@ pub(crate) fn routes() -> Router<Arc<App>> {
         .route("/queues/{name}", patch(update_queue))
 }
 
-/// Values of settings, by name.
-#[derive(Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Settings(Map<String, Value>);
-
-impl Settings {
-    fn of(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {
-        let value = |setting: &PolicySetting| json_value(setting, &setting.get(policy).unwrap_or_default());
-        let wanted = PolicySetting::ALL.iter().filter(|setting| is_wanted(setting.name));
-        Settings(wanted.map(|setting| (setting.name.into(), value(setting))).collect())
-    }
-
-    /// Adds every setting that the queue itself or an address pattern sets.
-    pub(crate) async fn add_configured(&mut self, app: &App, name: String) -> Result<(), Problem> {
-        // A gateway that is embedded without the runtime gets only the plain queue commands.
-        if app.node.accounts().is_some()
-            && let Reply::Settings(report) =
-                app.gateway.ask(ShardId(0), Command::Settings(SettingsCommand::Show { name })).await?
-        {
-            let layers = || report.rules.iter().map(|rule| &rule.settings).chain(&report.own);
-            self.0.extend(Settings::of(&report.policy, |name| layers().any(|layer| layer.get(name).is_some())).0);
-        }
-        Ok(())
-    }
+fn of_policy(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {
+    let value = |setting: &PolicySetting| json_value(setting, &setting.get(policy).unwrap_or_default());
+    let wanted = PolicySetting::ALL.iter().filter(|setting| is_wanted(setting.name));
+    Settings(wanted.map(|setting| (setting.name.into(), value(setting))).collect())
 }
 
-impl From<QueueSettings> for Settings {
-    fn from(settings: QueueSettings) -> Settings {
-        Settings::of(&settings.into(), |name| QueueArguments::rule(name).is_some())
+/// Adds every setting that the queue itself or an address pattern sets.
+pub(crate) async fn add_configured(settings: &mut Settings, app: &App, name: String) -> Result<(), Problem> {
+    // A gateway that is embedded without the runtime gets only the plain queue commands.
+    if app.node.accounts().is_some()
+        && let Reply::Settings(report) =
+            app.gateway.ask(ShardId(0), Command::Settings(SettingsCommand::Show { name })).await?
+    {
+        let layers = || report.rules.iter().map(|rule| &rule.settings).chain(&report.own);
+        settings.0.extend(of_policy(&report.policy, |name| layers().any(|layer| layer.get(name).is_some())).0);
     }
+    Ok(())
+}
+
+pub(crate) fn of_queue(settings: QueueSettings) -> Settings {
+    of_policy(&settings.into(), |name| QueueArguments::rule(name).is_some())
 }
 
 impl Arguments for Settings {
     const RULES: &[(&str, &str)] = &[];
-}
-
-impl ToSchema for Settings {
-    /// Generated clients name a class after this.
-    fn name() -> std::borrow::Cow<'static, str> {
-        "QueueArguments".into()
-    }
-}
-
-impl PartialSchema for Settings {
-    fn schema() -> RefOr<Schema> {
-        let object = ObjectBuilder::new()
-            .description(Some(
-                "Settings of a queue or address. A request may also use the values of the configuration file, \
-                 such as \"1GiB\" and \"30s\".",
-            ))
-            .additional_properties(Some(AdditionalProperties::FreeForm(false)));
-        let add = |object: ObjectBuilder, setting: &PolicySetting| {
-            let types = SchemaType::from_iter([json_type(setting.kind), Type::Null]);
-            let words = (setting.kind == SettingKind::Overflow).then_some([
-                Some("block"),
-                Some("reject"),
-                Some("drop-oldest"),
-                None,
-            ]);
-            object.property(
-                setting.name,
-                ObjectBuilder::new().schema_type(types).enum_values(words).description(Some(setting.help)),
-            )
-        };
-        PolicySetting::ALL.iter().fold(object, add).into()
-    }
-}
-
-fn json_type(kind: SettingKind) -> Type {
-    match kind {
-        SettingKind::Flag => Type::Boolean,
-        SettingKind::Count | SettingKind::SmallCount | SettingKind::Bytes | SettingKind::Millis => Type::Integer,
-        SettingKind::Factor => Type::Number,
-        _ => Type::String,
-    }
-}
-
-fn json_value(setting: &PolicySetting, text: &str) -> Value {
-    if json_type(setting.kind) == Type::String && !text.is_empty() {
-        text.into()
-    } else {
-        text.parse().unwrap_or_default()
-    }
-}
-
-/// Returns settings in the form that the API reads and writes.
-pub fn settings_json(patch: &PolicyPatch) -> Map<String, Value> {
-    patch.iter().map(|(setting, text)| (setting.name.into(), json_value(setting, text))).collect()
 }
 
 /// Reads a request body, and returns it with the names and values that responses use.
@@ -159,36 +94,8 @@ pub(crate) fn declaration(name: String, content: Body) -> Result<Command, Proble
     Ok(Command::Settings(SettingsCommand::Declare { name, own: to_patch(&fields)? }))
 }
 
-/// Settings for the addresses that match a pattern.
-#[derive(Serialize, ToSchema)]
-struct AddressPattern {
-    /// `*` matches one segment of a name, and `#` any number.
-    #[serde(rename = "match")]
-    pattern: String,
-    settings: Settings,
-}
-
-impl From<&AddressRule> for AddressPattern {
-    fn from(rule: &AddressRule) -> AddressPattern {
-        AddressPattern { pattern: rule.pattern.to_string(), settings: Settings(settings_json(&rule.settings)) }
-    }
-}
-
-/// The `[[address]]` tables in force.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct AddressPatterns {
-    addresses: Vec<AddressPattern>,
-}
-
-/// The settings in force for an address.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct AddressSettings {
-    name: String,
-    settings: Settings,
-    /// The matching patterns, each overriding those before it.
-    matches: Vec<AddressPattern>,
-    /// The queue's own settings, which override the patterns.
-    own: Settings,
+fn address_pattern(rule: &AddressRule) -> AddressPattern {
+    AddressPattern { pattern: rule.pattern.to_string(), settings: Settings(settings_json(&rule.settings)) }
 }
 
 /// List the address patterns of the configuration file
@@ -200,7 +107,7 @@ pub(crate) async fn list_rules(State(app): Shared, Query(query): Parameters) -> 
     parameters(&query, &[])?;
     ready(&app)?;
     match app.gateway.ask(ShardId(0), Command::Settings(SettingsCommand::Rules)).await? {
-        Reply::Rules(rules) => Ok(Json(AddressPatterns { addresses: rules.iter().map(Into::into).collect() })),
+        Reply::Rules(rules) => Ok(Json(AddressPatterns { addresses: rules.iter().map(address_pattern).collect() })),
         other => Err(refusal(other)),
     }
 }
@@ -225,8 +132,8 @@ pub(crate) async fn get_address(
         other => return Err(refusal(other)),
     };
     Ok(Json(AddressSettings {
-        settings: Settings::of(&report.policy, |_| true),
-        matches: report.rules.iter().map(Into::into).collect(),
+        settings: of_policy(&report.policy, |_| true),
+        matches: report.rules.iter().map(address_pattern).collect(),
         own: Settings(report.own.as_ref().map(settings_json).unwrap_or_default()),
         name: report.name,
     }))

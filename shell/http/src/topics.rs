@@ -2,21 +2,21 @@
 
 mod shapes;
 
-pub(crate) use shapes::SubscriptionArguments;
+pub(crate) use shapes::subscription_definition;
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::problem::Problem;
 use crate::queues::{Name, forced, name};
-use crate::render::Removed;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use packhorse_api::queues::Removed;
+use packhorse_api::topics::{Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_model::ShardId;
-use shapes::{Subscription, SubscriptionPage, Topic, TopicPage};
 use std::sync::Arc;
 
 type Answer<T> = Result<(StatusCode, Json<T>), Problem>;
@@ -43,12 +43,12 @@ fn answer<T>(body: T, new: bool) -> Answer<T> {
 
 fn topic(reply: TopicReply) -> Answer<Topic> {
     let TopicReply::Topic(report, new) = reply else { return Err(Problem::unexpected_reply()) };
-    answer(report.into(), new)
+    answer(shapes::topic(report), new)
 }
 
 fn subscription(reply: TopicReply) -> Answer<Subscription> {
     let TopicReply::Subscription(report, new) = reply else { return Err(Problem::unexpected_reply()) };
-    answer((*report).into(), new)
+    answer(shapes::subscription(*report), new)
 }
 
 fn removed(reply: TopicReply) -> Answer<Removed> {
@@ -72,7 +72,7 @@ pub(crate) async fn list_topics(State(app): Shared, caller: Caller, Query(query)
         return Err(Problem::unexpected_reply());
     };
     let next = reports.last().filter(|_| more).map(|last| last.name.clone());
-    answer(TopicPage { topics: reports.into_iter().map(Topic::from).collect(), next }, false)
+    answer(TopicPage { topics: reports.into_iter().map(shapes::topic).collect(), next }, false)
 }
 
 /// Get a topic
@@ -153,7 +153,7 @@ pub(crate) async fn list_subscriptions(
         return Err(Problem::unexpected_reply());
     };
     let next = reports.last().filter(|_| more).map(|last| last.queue.clone());
-    answer(SubscriptionPage { subscriptions: reports.into_iter().map(Subscription::from).collect(), next }, false)
+    answer(SubscriptionPage { subscriptions: reports.into_iter().map(shapes::subscription).collect(), next }, false)
 }
 
 /// Create a durable subscription
@@ -174,7 +174,7 @@ pub(crate) async fn create_subscription(
     content: Body,
 ) -> Answer<Subscription> {
     parameters(&query, &[])?;
-    let definition = SubscriptionArguments::parse(content)?.into_definition()?;
+    let definition = subscription_definition(SubscriptionArguments::parse(content)?)?;
     subscription(ask(&app, &caller, TopicCommand::SubscriptionPut(definition)).await?)
 }
 

@@ -6,18 +6,20 @@ mod shapes;
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, ready, refusal};
-use crate::arguments::{Arguments, Body, DecisionArguments, ForgetArguments};
+use crate::arguments::{Arguments, Body, audit_record};
 use crate::problem::Problem;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use packhorse_api::transactions::{
+    Contents, Decided, DecisionArguments, ForgetArguments, Shown, TransactionKind, TransactionPage,
+};
 use packhorse_broker::{By, Command, Reply, TxAct, TxPage, TxReport, TxState};
 use packhorse_model::{QueueId, ShardId, Xid};
 use serde::Deserialize;
-pub(crate) use shapes::Figures;
-use shapes::{Contents, Decided, Message, Shown, Transaction, TransactionKind, TransactionPage};
+pub(crate) use shapes::figures;
 use std::sync::Arc;
 use utoipa::IntoParams;
 
@@ -85,7 +87,7 @@ pub(crate) async fn list_transactions(
     ready(&app)?;
     match app.gateway.ask(HOME, Command::TxList { after, states, limit }).await? {
         Reply::Transactions(TxPage { transactions, next }) => Ok(Json(TransactionPage {
-            transactions: transactions.into_iter().map(Transaction::from).collect(),
+            transactions: transactions.into_iter().map(shapes::transaction).collect(),
             more: next.is_some(),
             unavailable_nodes: None,
             other_nodes_error: None,
@@ -108,7 +110,7 @@ async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
     let more = all.len() > limit;
     all.truncate(limit);
     Ok(TransactionPage {
-        transactions: all.into_iter().map(Transaction::from).collect(),
+        transactions: all.into_iter().map(shapes::transaction).collect(),
         next: None,
         more,
         unavailable_nodes: None,
@@ -172,14 +174,14 @@ pub(crate) async fn get_transaction(
         contents.push(Contents {
             queue: part.name.clone(),
             queue_id: part.queue.to_string(),
-            messages: page.messages.into_iter().map(Message::from).collect(),
+            messages: page.messages.into_iter().map(shapes::message).collect(),
         });
         if page.more {
             next = Some(format!("{}:{}", part.queue, from + found as u64));
             break;
         }
     }
-    Ok(Json(Shown { transaction: report.into(), contents, next }))
+    Ok(Json(Shown { transaction: shapes::transaction(report), contents, next }))
 }
 
 /// Heuristically commit an in-doubt branch
@@ -226,7 +228,7 @@ async fn decide(act: TxAct, request: DecisionRequest, body: Body) -> Result<Json
     let xid = xid(path)?;
     crate::api::parameters(&query, &[])?;
     json_only(&headers)?;
-    let DecisionArguments { who, reason } = DecisionArguments::parse(body)?.validated()?;
+    let DecisionArguments { who, reason } = audit_record(DecisionArguments::parse(body)?)?;
     if reason.is_none() && act != TxAct::Forget {
         let detail = "a decision needs a reason: send {\"reason\": \"…\"}; it is kept with the branch, and in the log";
         return Err(Problem::bad("reason-missing", detail));
@@ -235,7 +237,7 @@ async fn decide(act: TxAct, request: DecisionRequest, body: Body) -> Result<Json
     ready(&app)?;
     match app.gateway.ask(HOME, Command::TxDecide { xid: xid.clone(), act, by }).await? {
         Reply::Decided { branch } => {
-            Ok(Json(Decided { xid: xid.to_string(), transaction: branch.map(|branch| Transaction::from(*branch)) }))
+            Ok(Json(Decided { xid: xid.to_string(), transaction: branch.map(|branch| shapes::transaction(*branch)) }))
         }
         other => Err(refusal(other)),
     }

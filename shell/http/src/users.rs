@@ -16,8 +16,8 @@ use axum::{Json, Router};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Channel, Error, ErrorKind, Principal, Role, Token, Users};
+use packhorse_api::users::{PasswordArguments, User, UserArguments, UserPage};
 use packhorse_auth::{Accounts, hash_password, new_user_id};
-use shapes::{PasswordArguments, User, UserArguments, UserPage};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -59,14 +59,14 @@ fn names<T>(path: Names<T>, query: &BTreeMap<String, String>, known: &[&str]) ->
 }
 
 fn find(caller: &Caller, name: &str) -> Result<User, Problem> {
-    Ok(User::new(name, caller.accounts()?.access().user(name).ok_or_else(|| Users::not_found(name))?))
+    Ok(shapes::report(name, caller.accounts()?.access().user(name).ok_or_else(|| Users::not_found(name))?))
 }
 
 fn page(caller: &Caller, query: &BTreeMap<String, String>) -> Result<UserPage, Problem> {
     parameters(query, &["limit", "after"])?;
     let (access, after) = (caller.accounts()?.access(), query.get("after").map_or("", String::as_str));
     let mut rest = access.users().into_iter().flat_map(Users::iter).skip_while(|(name, _)| *name <= after);
-    let users: Vec<_> = rest.by_ref().take(limit(query)?).map(|(name, user)| User::new(name, user)).collect();
+    let users: Vec<_> = rest.by_ref().take(limit(query)?).map(|(name, user)| shapes::report(name, user)).collect();
     Ok(UserPage { next: rest.next().and(users.last()).map(|last| last.name.clone()), users })
 }
 
@@ -112,7 +112,7 @@ async fn edit_user(
     edit(caller, move |users| {
         let user = users.get_mut(&name)?;
         change(user)?;
-        Ok(Json(User::new(&name, user)))
+        Ok(Json(shapes::report(&name, user)))
     })
     .await
 }
@@ -165,14 +165,14 @@ pub(crate) async fn put_user(
     let exists = query.get("exists").map(|text| text.parse::<bool>()).transpose();
     let exists = exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
     let arguments = UserArguments::parse(body)?;
-    caller.record_change(arguments.describe());
+    caller.record_change(shapes::describe(&arguments));
     edit(caller, move |users| {
         let (status, user) = match exists.unwrap_or(users.get(&name).is_some()) {
             true => (StatusCode::OK, users.get_mut(&name)?),
             false => (StatusCode::CREATED, users.add(&name, new_user_id())?),
         };
-        arguments.apply(user)?;
-        Ok((status, Json(User::new(&name, user))))
+        shapes::apply(arguments, user)?;
+        Ok((status, Json(shapes::report(&name, user))))
     })
     .await
 }
@@ -187,7 +187,7 @@ pub(crate) async fn put_user(
 )]
 pub(crate) async fn delete_user(caller: Caller, path: Names<String>, Query(query): Parameters) -> Answer<User> {
     let name = names(path, &query, &[])?;
-    edit(caller, move |users| Ok(Json(User::new(&name, &users.remove(&name)?)))).await
+    edit(caller, move |users| Ok(Json(shapes::report(&name, &users.remove(&name)?)))).await
 }
 
 /// Change a password

@@ -9,7 +9,6 @@ use crate::value::Value;
 use crate::{addresses, logging, paths};
 use packhorse_model::AddressRule;
 use packhorse_sql::Database;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
@@ -339,19 +338,14 @@ impl Effective {
 
     /// The document of `GET /api/v1/config` and `config show --json`.
     pub fn to_json(&self) -> serde_json::Value {
-        let settings: Vec<_> = self
-            .iter()
-            .map(|(setting, value, origin)| {
-                let value = value.to_json();
-                let mut entry =
-                    json!({ "name": setting.name, "value": value, "origin": origin.word(), "help": setting.help });
-                if *origin != Origin::Default {
-                    entry["from"] = json!(origin.to_string());
-                }
-                entry
-            })
-            .collect();
-        json!({ "settings": settings })
+        let settings = self.iter().map(|(setting, value, origin)| packhorse_api::config::Setting {
+            name: setting.name.into(),
+            value: value.to_json(),
+            origin: origin.word().into(),
+            from: (*origin != Origin::Default).then(|| origin.to_string()),
+            help: setting.help.into(),
+        });
+        packhorse_api::to_json(&packhorse_api::config::Config { settings: settings.collect() })
     }
 
     pub(crate) fn number(&self, name: &str) -> u64 {

@@ -7,38 +7,11 @@ use crate::operations::Progress;
 use crate::problem::Problem;
 use axum::http::StatusCode;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{Command, MessageCommand, NetworkCommand, Reply, SettingsCommand, TopicCommand, TopicReply};
 use packhorse_model::PolicySetting;
-use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::Map;
 use std::collections::{BTreeMap, BTreeSet};
-use utoipa::ToSchema;
-
-/// What an import has changed, or would change.
-#[derive(Debug, Default, Serialize, ToSchema)]
-pub(super) struct Imported {
-    /// The kind and name of each new definition.
-    created: Vec<String>,
-    updated: Vec<String>,
-    unchanged: u64,
-    /// What differs in each updated definition.
-    changes: Vec<Difference>,
-    /// How doubtful values were understood.
-    pub(super) warnings: Vec<String>,
-    /// The id of the operation that is still making these changes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) operation: Option<String>,
-}
-
-/// One setting that an import changes. Null means that the definition does not set it.
-#[derive(Debug, Serialize, ToSchema)]
-struct Difference {
-    /// The kind and name, as in `updated`.
-    definition: String,
-    setting: String,
-    old: Value,
-    new: Value,
-}
 
 fn differences(existing: &Definition, wanted: &Definition) -> Vec<Difference> {
     let [old, new] = [existing, wanted].map(|definition| match definition {

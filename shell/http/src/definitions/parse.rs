@@ -2,10 +2,11 @@
 
 use super::{Definition, QueueState};
 use crate::arguments::Arguments;
-use crate::topics::SubscriptionArguments;
+use crate::topics::subscription_definition;
 use crate::upload::BOM;
 use crate::values::{find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of};
 use crate::{check_tls_files, has_credentials, parse_bridge};
+use packhorse_api::topics::SubscriptionArguments;
 use packhorse_broker::Selector;
 use packhorse_model::{Address, Pattern, SettingKind};
 use serde_json::{Map, Value};
@@ -115,7 +116,7 @@ impl Table {
     fn subscription(mut self) -> Result<Definition, Mistake> {
         let fields = self.fields.extract_if(.., |key, _| SubscriptionArguments::rule(key).is_some()).collect();
         let mut own = Table { start: self.start, fields };
-        let parsed = SubscriptionArguments::from_object(own.object()).and_then(SubscriptionArguments::into_definition);
+        let parsed = SubscriptionArguments::from_object(own.object()).and_then(subscription_definition);
         let mut subscription = parsed.map_err(|problem| own.locate(problem.detail))?;
         subscription.topic = own.take("topic", topic_pattern)?.to_string();
         if subscription.no_local && subscription.client_id.is_none() {

@@ -5,16 +5,16 @@ use super::handle::Changed;
 use super::{QueueHandle, QueuePath, QueueRequest, open};
 use crate::api::Parameters;
 use crate::arguments::{Arguments, Body};
-use crate::operations::{self, Operation, OperationKind, Progress, Started, Wait};
+use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
+use packhorse_api::messages::{BulkArguments, SequenceNumber};
+use packhorse_api::operations::{Operation, OperationKind};
 use packhorse_broker::{MessageReport, Removal, Scan};
 use packhorse_model::{QueueId, Sequence};
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
-use utoipa::ToSchema;
 
 /// Maximum origins to which a retry returns messages at once. Their commands share flushes.
 const CONCURRENT_ORIGINS: usize = 256;
@@ -22,44 +22,11 @@ const CONCURRENT_ORIGINS: usize = 256;
 const IN_USE: &str = "some messages were unacknowledged, in a transaction or otherwise not ready";
 const NO_ORIGIN: &str = "some messages are not dead letters, so they have no queue to return to; move them instead";
 
-/// Which messages to act on. Those that arrive after the operation has begun are left alone.
-#[derive(Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct BulkArguments {
-    /// The destination, which a move requires. For a retry it replaces each message's origin.
-    to: Option<String>,
-    /// Comma-separated states.
-    state: Option<String>,
-    /// A JMS selector.
-    selector: Option<String>,
-    /// Text that the body contains, in any case.
-    search: Option<String>,
-    /// The reason for which the message was dead-lettered.
-    reason: Option<String>,
-    /// The name of the queue from which it was dead-lettered.
-    origin: Option<String>,
-    sequences: Option<Vec<SequenceNumber>>,
-    /// Maximum number of messages, oldest first.
-    limit: Option<u64>,
-    /// Required to delete without any other field.
-    all: Option<bool>,
-}
-
-/// A sequence number.
-#[derive(Deserialize, ToSchema)]
-#[serde(untagged)]
-enum SequenceNumber {
-    Number(u64),
-    Text(String),
-}
-
-impl SequenceNumber {
-    fn parse(self) -> Result<Sequence, Problem> {
-        match self {
-            SequenceNumber::Number(number) => Ok(number),
-            SequenceNumber::Text(text) => {
-                text.parse().map_err(|_| invalid(format!("sequence {text:?}: must be a whole number")))
-            }
+fn sequence(number: SequenceNumber) -> Result<Sequence, Problem> {
+    match number {
+        SequenceNumber::Number(number) => Ok(number),
+        SequenceNumber::Text(text) => {
+            text.parse().map_err(|_| invalid(format!("sequence {text:?}: must be a whole number")))
         }
     }
 }
@@ -129,7 +96,7 @@ async fn start(kind: OperationKind, request: QueueRequest, Query(query): Paramet
     let text = body.as_ref().map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes))).unwrap_or_default();
     let arguments = BulkArguments::parse(body)?;
     caller.record_change(text);
-    let (target, mut job) = (arguments.to.clone(), Job::new(kind, arguments)?);
+    let (target, mut job) = (arguments.to.clone(), Job::new(&kind, arguments)?);
 
     // Empty commands check the queues and the rights before anything is changed.
     let mut probe = job.scan.clone();
@@ -160,7 +127,7 @@ struct Job {
 }
 
 impl Job {
-    fn new(kind: OperationKind, arguments: BulkArguments) -> Result<Job, Problem> {
+    fn new(kind: &OperationKind, arguments: BulkArguments) -> Result<Job, Problem> {
         let BulkArguments { to, state, selector, search, reason, origin, sequences, limit, all } = arguments;
         let conditions = Conditions { state, selector, search, reason, origin };
         // An unset shell variable must not select every message.
@@ -180,7 +147,7 @@ impl Job {
         };
         let (mut scan, mut filter) = conditions.parse()?;
         if let Some(sequences) = sequences {
-            let sequences: BTreeSet<_> = sequences.into_iter().map(SequenceNumber::parse).collect::<Result<_, _>>()?;
+            let sequences: BTreeSet<_> = sequences.into_iter().map(sequence).collect::<Result<_, _>>()?;
             scan.from = sequences.first().copied().unwrap_or(0);
             scan.below = sequences.last().map_or(0, |last| last.saturating_add(1));
             filter.sequences = Some(sequences);

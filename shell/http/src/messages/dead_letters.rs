@@ -7,42 +7,14 @@ use crate::problem::Problem;
 use axum::Json;
 use axum::extract::{Query, State};
 use packhorse_access::Principal;
+use packhorse_api::messages::{DeadLetterGroup, DeadLetterGroups, DeadLetterQueues};
 use packhorse_broker::{Command, Reply, Scan};
-use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
-use utoipa::ToSchema;
 
 /// A page ends once it has this many groups.
 const PAGE_GROUPS: usize = 10_000;
-
-/// The dead-letter and expiry queues that have messages.
-#[derive(Serialize, ToSchema)]
-pub(super) struct DeadLetterQueues {
-    queues: Vec<String>,
-}
-
-/// The dead letters of a queue.
-#[derive(Serialize, ToSchema)]
-pub(super) struct DeadLetterGroups {
-    /// The largest group comes first.
-    groups: Vec<DeadLetterGroup>,
-    /// Null if the whole queue was counted. Otherwise, pass it as `after` and add up the pages.
-    next: Option<String>,
-}
-
-/// Dead letters with the same reason and origin.
-#[derive(Serialize, ToSchema)]
-struct DeadLetterGroup {
-    reason: &'static str,
-    /// The queue that they came from.
-    origin: String,
-    messages: u64,
-    oldest_age_ms: u64,
-    /// The error that a consumer gave for the first of them.
-    detail: String,
-}
 
 /// List the dead-letter and expiry queues that have messages
 #[utoipa::path(
@@ -82,7 +54,7 @@ pub(super) async fn count(request: QueueRequest, Query(query): Parameters) -> An
         for message in slice.messages {
             let Some(letter) = message.overlay.dead_letter else { continue };
             let group = groups.entry((letter.reason, letter.address.clone())).or_insert_with(|| DeadLetterGroup {
-                reason: letter.reason.as_str(),
+                reason: letter.reason.as_str().into(),
                 origin: letter.address.to_string(),
                 messages: 0,
                 oldest_age_ms: 0,

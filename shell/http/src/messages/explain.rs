@@ -1,7 +1,6 @@
 //! Why a queue or a message does not move. The queue's shard finds the cause; other shards know who is behind it.
 
-use super::sentences::{Circumstances, Finding, dead_lettered};
-use super::shapes::Message;
+use super::sentences::{Circumstances, dead_lettered};
 use super::single::{MessagePath, MessageRequest, Subject};
 use super::{Answer, QueueHandle, QueuePath, QueueRequest, dead_letters, open, pause};
 use crate::api::App;
@@ -9,26 +8,12 @@ use crate::clients::Links;
 use crate::network;
 use crate::problem::Problem;
 use axum::Json;
+use packhorse_api::messages::Explanation;
 use packhorse_broker::{
     BridgeDirection, BridgeReport, Cause, Command, Diagnosis, LaneFilter, LaneReport, LinkState, MessageCommand,
     MessageReply, MessageReport, NetworkCommand, NetworkReply, Reply, Scan,
 };
 use packhorse_model::{Pattern, Sequence, ShardId};
-use serde::Serialize;
-use utoipa::ToSchema;
-
-/// Why a queue or a message does not move.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Explanation {
-    /// The queue. For the cause `dead-lettered`, the one that has the message now.
-    queue: String,
-    #[serde(flatten)]
-    main: Finding,
-    /// What other messages of the queue wait for.
-    also: Vec<Finding>,
-    /// The message that was asked about, with its history.
-    message: Option<Message>,
-}
 
 /// Explain why a queue does not move
 #[utoipa::path(
@@ -93,7 +78,7 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
     let circumstances = investigate(queue, &diagnosis).await?;
     let mut findings = circumstances.findings();
     findings.sort_by_key(|finding| !finding.stuck);
-    let message = diagnosis.message.as_ref().map(|message| Message::listed(message, &circumstances.links));
+    let message = diagnosis.message.as_ref().map(|message| super::shapes::listed(message, &circumstances.links));
     Ok(Explanation { queue: diagnosis.queue.name.clone(), main: findings.remove(0), also: findings, message })
 }
 

@@ -5,18 +5,10 @@ use crate::api::{App, refusal};
 use crate::problem::Problem;
 use crate::queues::resolve;
 use axum::Json;
+use packhorse_api::queues::Paused;
 use packhorse_broker::{Command, MessageCommand, Reply};
 use packhorse_model::QueueId;
-use serde::Serialize;
 use std::collections::BTreeSet;
-use utoipa::ToSchema;
-
-/// Whether a queue is paused.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Paused {
-    name: String,
-    paused: bool,
-}
 
 /// Pause a queue
 ///

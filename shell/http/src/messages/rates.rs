@@ -1,6 +1,7 @@
 //! Describes a backlog that consumers are working on: the two rates, and where they lead.
 
-use super::sentences::{Finding, duration, finding, quoted};
+use super::sentences::{duration, finding, quoted};
+use packhorse_api::messages::Finding;
 use packhorse_broker::{QueueReport, Rates};
 
 /// Rates within this factor of each other count as equal.

@@ -2,31 +2,17 @@
 
 use super::rates;
 use crate::clients::Links;
+use packhorse_api::messages::Finding;
 use packhorse_broker::{BridgeReport, Cause, ClientId, Diagnosis, Holder, LaneReport, Limit, LinkState, OnFull, View};
 use packhorse_model::{DeadLetter, Sequence, TxnId};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 /// A delivery or a transaction that has been open for this long counts as stuck.
 const STUCK_MS: u64 = 30_000;
 
 const PROGRESSING: &str = "the consumers are working steadily, so no action is needed";
 
-/// One reason why messages wait.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Finding {
-    /// `empty`, `delivering`, `paused`, `no-consumer`, `no-credit`, `slow-consumer`, `no-matching-selector`,
-    /// `refused`, `group-owner`, `exclusive-consumer`, `held`, `scheduled`, `in-transaction`, `in-doubt`, `moving`,
-    /// `bridge-down`, `target-full`, `full`, `damaged` or `dead-lettered`.
-    cause: &'static str,
-    /// Whether someone probably has to act.
-    pub(super) stuck: bool,
-    /// One sentence with the cause and the remedy.
-    explanation: String,
-}
-
 pub(super) fn finding(cause: &'static str, stuck: bool, why: String, remedy: &str) -> Finding {
-    Finding { cause, stuck, explanation: format!("{why}; {remedy}.") }
+    Finding { cause: cause.into(), stuck, explanation: format!("{why}; {remedy}.") }
 }
 
 /// A diagnosis, and what other shards know about its causes.

@@ -2,19 +2,19 @@
 
 use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
-use super::shapes::{Enqueued, Message, MessageFields};
 use super::{Answer, MILLIS, PREFIX_BYTES, QueueHandle, invalid_message, json};
 use crate::access::Caller;
 use crate::api::{Parameters, Shared, parameters};
 use crate::clients::Links;
 use crate::problem::Problem;
-use crate::render::Removed;
 use crate::upload;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use packhorse_api::messages::{Enqueued, Message, MessageFields};
+use packhorse_api::queues::Removed;
 use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
 use packhorse_model::{QueueId, Sequence};
 use serde::Deserialize;
@@ -100,7 +100,7 @@ pub(super) async fn get_message(request: MessageRequest) -> Answer<Message> {
     let subject = Subject::new(request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
-    Ok(Json(Message::whole(&message, &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?)))
+    Ok(Json(super::shapes::whole(&message, &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?)))
 }
 
 /// Delete a message

@@ -5,7 +5,7 @@ use super::{
     MAX_MESSAGE_BYTES, MILLIS, QueueHandle, QueuePath, QueueRequest, invalid_message, open, page_start, whole_number,
 };
 use crate::api::Parameters;
-use crate::operations::{self, Operation, OperationKind, Progress, Started, Wait};
+use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
 use crate::upload::{self, BOM};
 use axum::body::Body;
@@ -14,10 +14,13 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{self, StreamExt};
 use packhorse_access::Right;
+use packhorse_api::messages::ExportError;
+use packhorse_api::operations::{Operation, OperationKind};
+use packhorse_api::{field, to_json};
 use packhorse_broker::{MessageCommand, NewMessage, Scan};
 use packhorse_content::json;
 use packhorse_model::Sequence;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::convert::Infallible;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -37,7 +40,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
     let line = line.strip_prefix(BOM).unwrap_or(line).trim_ascii_end();
     let parsed = match serde_json::from_slice(line) {
         _ if line.is_empty() => return Ok(None),
-        Ok(Value::Object(object)) => match object.get("export_error") {
+        Ok(Value::Object(object)) => match object.get(field!(ExportError.export_error)) {
             Some(error) => Err(format!("the export is incomplete: {error}")),
             None => json::parse(object, MILLIS),
         },
@@ -118,7 +121,7 @@ impl Export {
 }
 
 fn error_line(detail: &str) -> String {
-    json!({ "export_error": detail }).to_string() + "\n"
+    to_json(&ExportError { export_error: detail.into() }).to_string() + "\n"
 }
 
 /// Import messages from JSON Lines

@@ -16,6 +16,8 @@ use axum::response::{IntoResponse, Response};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Channel, Principal};
+use packhorse_api::field;
+use packhorse_api::transactions::{Transaction, TransactionPage};
 use packhorse_model::Xid;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -93,7 +95,7 @@ pub(crate) async fn include_other_nodes(
             let mut page = Answer::read(local).await.body;
             match unless_unavailable(&app.node, ask(None)).await {
                 Ok(others) => page = merge(page, others, limit(&query)?),
-                Err(problem) => page["other_nodes_error"] = json!(problem.detail),
+                Err(problem) => page[field!(TransactionPage.other_nodes_error)] = json!(problem.detail),
             }
             Ok(Json(page).into_response())
         }
@@ -107,29 +109,35 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
     for (node, answer) in others {
         match Answer::parse(answer) {
             Some(Answer { status: 200, mut body }) => {
-                body["transactions"]
+                body[field!(TransactionPage.transactions)]
                     .as_array_mut()
                     .into_iter()
                     .flatten()
-                    .for_each(|branch| branch["node"] = json!(node));
+                    .for_each(|branch| branch[field!(Transaction.node)] = json!(node));
                 pages.push(body);
             }
             _ => unavailable.push(node),
         }
     }
     let parse = |xid: &Value| Xid::parse(xid.as_str()?).ok();
-    let mut next = pages.iter().filter_map(|page| parse(&page["next"])).min();
-    let mut branches: Vec<_> = pages.iter().filter_map(|page| page["transactions"].as_array()).flatten().collect();
-    branches.retain(|branch| next.is_none() || parse(&branch["xid"]) <= next);
-    branches.sort_by_cached_key(|branch| parse(&branch["xid"]));
+    let mut next = pages.iter().filter_map(|page| parse(&page[field!(TransactionPage.next)])).min();
+    let mut branches: Vec<_> =
+        pages.iter().filter_map(|page| page[field!(TransactionPage.transactions)].as_array()).flatten().collect();
+    branches.retain(|branch| next.is_none() || parse(&branch[field!(Transaction.xid)]) <= next);
+    branches.sort_by_cached_key(|branch| parse(&branch[field!(Transaction.xid)]));
     if branches.len() > limit {
         branches.truncate(limit);
-        next = branches.last().and_then(|last| parse(&last["xid"]));
+        next = branches.last().and_then(|last| parse(&last[field!(Transaction.xid)]));
     }
-    let mut page = json!({ "transactions": branches, "more": next.is_some(), "next": next.map(|xid| xid.to_string()) });
-    if !unavailable.is_empty() {
-        page["unavailable_nodes"] = json!(unavailable);
-    }
+    let mut page = packhorse_api::to_json(&TransactionPage {
+        transactions: Vec::new(),
+        more: next.is_some(),
+        next: next.map(|xid| xid.to_string()),
+        unavailable_nodes: Some(unavailable).filter(|nodes| !nodes.is_empty()),
+        other_nodes_error: None,
+    });
+    // The branches stay JSON, because a newer node may report fields that this one does not know.
+    page[field!(TransactionPage.transactions)] = branches.into_iter().cloned().collect();
     page
 }
 

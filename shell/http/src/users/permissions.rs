@@ -1,6 +1,6 @@
 //! `/api/v1/permissions`.
 
-use super::shapes::{self, Permission, User, UserPage};
+use super::shapes;
 use super::{Answer, Names, edit_user, find, names, page};
 use crate::access::Caller;
 use crate::api::Parameters;
@@ -8,46 +8,17 @@ use crate::arguments::{Arguments, Body};
 use axum::Json;
 use axum::extract::Query;
 use packhorse_access::Rights;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use packhorse_api::users::{GrantArguments, Permission, PermissionPage, User, UserPage, UserPermission};
 
-/// One permission of one user.
-#[derive(Serialize, ToSchema)]
-struct UserPermission {
-    user: String,
-    pattern: String,
-    rights: Vec<String>,
-}
-
-/// The permissions in force for one page of users.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct PermissionPage {
-    permissions: Vec<UserPermission>,
-    /// The `after` value for the next page; null on the last page.
-    next: Option<String>,
-}
-
-impl From<UserPage> for PermissionPage {
-    fn from(page: UserPage) -> PermissionPage {
-        let of_user = |User { name, permissions, .. }| {
-            permissions.into_iter().map(move |Permission { pattern, rights }| UserPermission {
-                user: name.clone(),
-                pattern,
-                rights,
-            })
-        };
-        PermissionPage { permissions: page.users.into_iter().flat_map(of_user).collect(), next: page.next }
-    }
-}
-
-/// Rights to grant.
-#[derive(Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct GrantArguments {
-    /// Any of `send`, `receive`, `browse`, `create`, `delete`, `manage` and `all`.
-    #[serde(default)]
-    #[schema(required = true)]
-    rights: Vec<String>,
+fn by_user(page: UserPage) -> PermissionPage {
+    let of_user = |User { name, permissions, .. }| {
+        permissions.into_iter().map(move |Permission { pattern, rights }| UserPermission {
+            user: name.clone(),
+            pattern,
+            rights,
+        })
+    };
+    PermissionPage { permissions: page.users.into_iter().flat_map(of_user).collect(), next: page.next }
 }
 
 impl Arguments for GrantArguments {
@@ -64,7 +35,7 @@ impl Arguments for GrantArguments {
     responses((status = 200, body = PermissionPage, description = "One page of permissions"))
 )]
 pub(crate) async fn list_permissions(caller: Caller, Query(query): Parameters) -> Answer<PermissionPage> {
-    Ok(Json(page(&caller, &query)?.into()))
+    Ok(Json(by_user(page(&caller, &query)?)))
 }
 
 /// List the permissions of a user
@@ -78,7 +49,7 @@ pub(crate) async fn get_permissions(
     path: Names<String>,
     Query(query): Parameters,
 ) -> Answer<PermissionPage> {
-    Ok(Json(UserPage { users: vec![find(&caller, &names(path, &query, &[])?)?], next: None }.into()))
+    Ok(Json(by_user(UserPage { users: vec![find(&caller, &names(path, &query, &[])?)?], next: None })))
 }
 
 /// Grant rights

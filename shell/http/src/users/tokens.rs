@@ -1,6 +1,5 @@
 //! `/api/v1/users/{user}/tokens`: bearer tokens, which act with their user's current rights.
 
-use super::shapes::User;
 use super::{Answer, Names, edit, edit_user, find, names};
 use crate::access::Caller;
 use crate::api::Parameters;
@@ -11,44 +10,7 @@ use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use packhorse_access::{ErrorKind, Token as StoredToken};
-use serde::{Deserialize, Serialize};
-use std::num::NonZeroU64;
-use utoipa::ToSchema;
-
-/// A bearer token, without its secret.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Token {
-    pub(super) name: String,
-    /// Expiry in milliseconds since 1970; null for never.
-    pub(super) expires_ms: Option<i64>,
-}
-
-/// All tokens of a user.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct TokenList {
-    tokens: Vec<Token>,
-}
-
-/// A token that was just created.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct NewToken {
-    name: String,
-    /// The secret, which cannot be retrieved again.
-    token: String,
-    /// Expiry in milliseconds since 1970; null for never.
-    expires_ms: Option<i64>,
-}
-
-/// The properties of a new token.
-#[derive(Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct TokenArguments {
-    /// A name to revoke the token by; generated if omitted.
-    name: Option<String>,
-    /// Lifetime in milliseconds; unlimited if omitted.
-    #[schema(value_type = Option<u64>, minimum = 1)]
-    ttl_ms: Option<NonZeroU64>,
-}
+use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
 
 impl Arguments for TokenArguments {
     const RULES: &[(&str, &str)] =
@@ -79,9 +41,13 @@ pub(crate) async fn create_token(
     body: Body,
 ) -> Result<(StatusCode, Json<NewToken>), Problem> {
     let (user, TokenArguments { name, ttl_ms }) = (names(path, &query, &[])?, TokenArguments::parse(body)?);
+    if ttl_ms == Some(0) {
+        let rule = TokenArguments::rule("ttl_ms").unwrap_or_default();
+        return Err(Problem::bad("invalid-argument", format!("ttl_ms = 0: must be {rule}")));
+    }
     let (token, now_ms) = (packhorse_auth::new_token(), wall_ms());
     let (digest @ [a, b, c, d, ..], expires_ms) =
-        (StoredToken::digest(&token), ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl.get())));
+        (StoredToken::digest(&token), ttl_ms.map(|ttl| now_ms.saturating_add_unsigned(ttl)));
     let name = name.unwrap_or_else(|| format!("token-{:08x}", u32::from_be_bytes([a, b, c, d])));
     caller.record_change(format!("create token {name:.255}"));
     edit(caller, move |users| {

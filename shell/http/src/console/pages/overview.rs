@@ -2,7 +2,6 @@
 
 use super::queue::Explanation;
 use crate::api::gathered;
-use crate::clients::BlockedProducers;
 use crate::console::chart::Chart;
 use crate::console::form::encode;
 use crate::console::format::{Number, Text};
@@ -12,6 +11,7 @@ use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use askama::Template;
 use futures_util::future::join_all;
+use packhorse_api::status::BlockedProducers;
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, ShardReport, Survey, SurveyQuery, SurveyedQueue};
 
 /// Maximum queues that are explained, and maximum alarms that are shown.
@@ -42,7 +42,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let explanations = join_all(survey.queues.iter().map(|queue| explain(visit, queue))).await;
     let stuck = survey.queues.iter().zip(explanations).filter_map(|(queue, why)| Some((queue, why?))).collect();
     let overview = Overview {
-        blocked: BlockedProducers::summarize(&status.blocked),
+        blocked: crate::clients::blocked_producers(&status.blocked),
         status,
         survey: &survey,
         stuck,

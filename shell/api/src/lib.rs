@@ -1,0 +1,57 @@
+//! The request and response bodies of the management API, for the server, the console and the command line.
+//!
+//! A client may be older or newer than its broker. It ignores the fields that it does not know, and keeps an unknown keyword
+//! as text. A field that the previous release lacks is an `Option`, or has `#[serde(default)]` and `#[schema(required)]`.
+#![expect(
+    missing_docs,
+    reason = "doc comments are the descriptions in the OpenAPI document, where a name often suffices"
+)]
+
+#[macro_use]
+mod macros;
+
+pub mod clients;
+pub mod config;
+pub mod definitions;
+pub mod messages;
+pub mod network;
+pub mod operations;
+pub mod problem;
+pub mod queues;
+pub mod settings;
+pub mod status;
+pub mod topics;
+pub mod transactions;
+pub mod users;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+/// A response body. Unlike `Deserialize`, this is not generic, so each decoder is compiled once for all clients.
+pub trait Response: Sized {
+    /// Decodes the body.
+    ///
+    /// # Errors
+    /// A required field is missing, or a field has another type.
+    fn from_json(json: &Value) -> serde_json::Result<Self>;
+}
+
+/// One page of a list.
+pub trait Page: Response {
+    type Item;
+
+    /// Returns the `after` value of the next page, unless this is the last.
+    fn next(&self) -> Option<&str>;
+
+    fn into_items(self) -> Vec<Self::Item>;
+}
+
+/// Returns a body as JSON, with its fields in alphabetical order.
+pub fn to_json(body: &impl Serialize) -> Value {
+    serde_json::to_value(body).expect("all keys of a body are strings")
+}
+
+/// Reads a field that may be omitted but must not be null.
+pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}

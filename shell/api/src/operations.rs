@@ -1,0 +1,60 @@
+//! Long operations on messages and definitions.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+keywords! {
+    /// What an operation does.
+    pub enum OperationKind {
+        Move = "move",
+        Retry = "retry",
+        Delete = "delete",
+        Import = "import",
+        Purge = "purge",
+        /// An import of definitions. It has no queue, and counts definitions instead of messages.
+        Definitions = "definitions",
+    }
+}
+
+keywords! {
+    /// Whether and how an operation has ended. What it has done stays done.
+    pub enum OperationState {
+        Running = "running",
+        Done = "done",
+        Canceled = "canceled",
+        Failed = "failed",
+    }
+}
+
+/// A move, retry, deletion, purge or import.
+#[derive(Clone, Deserialize, Serialize, ToSchema)]
+pub struct Operation {
+    pub id: String,
+    pub kind: OperationKind,
+    pub queue: String,
+    /// The destination, if the request named one.
+    pub target: Option<String>,
+    /// Who started it.
+    pub user: String,
+    pub state: OperationState,
+    /// Messages in the queue or in the import when it began.
+    pub total: u64,
+    /// Messages looked at so far.
+    pub scanned: u64,
+    /// Messages moved, retried, deleted or imported so far. These changes are durable.
+    pub messages: u64,
+    /// Matching messages that stayed where they were.
+    pub skipped: u64,
+    /// Why it failed, or why messages were skipped.
+    pub detail: Option<String>,
+    pub elapsed_ms: u64,
+}
+
+/// Running and recent operations.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct OperationList {
+    /// The newest comes first.
+    pub operations: Vec<Operation>,
+}
+
+responses!(Operation, OperationList);

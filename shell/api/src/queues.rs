@@ -1,0 +1,111 @@
+//! Queues and their statistics.
+
+use crate::settings::Settings;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+keywords! {
+    /// A limit of a queue.
+    pub enum QueueLimit {
+        Messages = "messages",
+        Bytes = "bytes",
+    }
+}
+
+/// Statistics and settings of a queue.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Queue {
+    pub name: String,
+    pub id: String,
+    /// The shard that owns the queue.
+    pub shard: u16,
+    #[serde(flatten)]
+    pub counts: Counts,
+    /// Age of the oldest message; null if the queue is empty.
+    pub oldest_age_ms: Option<u64>,
+    /// Whether an operator has paused delivery.
+    pub paused: bool,
+    /// Whether the queue has reached a limit.
+    pub full: bool,
+    /// The limit that was reached; null if the queue is not full.
+    pub full_limit: Option<QueueLimit>,
+    pub settings: Settings,
+}
+
+/// Statistics of one queue, or their sums over all queues.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Counts {
+    /// Messages ready for delivery.
+    pub ready: u64,
+    /// Messages waiting for their delivery time.
+    pub scheduled: u64,
+    /// Messages delivered to consumers and not yet settled.
+    pub acquired: u64,
+    /// Messages settled in a transaction that has not completed.
+    pub removing: u64,
+    /// Messages being moved to another queue.
+    pub moving: u64,
+    /// Messages set aside because they cannot be read.
+    pub damaged: u64,
+    /// Messages received but not yet durable or committed.
+    pub staged: u64,
+    /// The part of `staged` that in-doubt branches add.
+    pub prepared_in: u64,
+    /// The part of `removing` that in-doubt branches remove.
+    pub prepared_out: u64,
+    /// The sum of `ready`, `scheduled`, `acquired`, `removing`, `moving` and `damaged`.
+    pub depth: u64,
+    /// Size of queued messages in bytes.
+    pub bytes: u64,
+    /// Attached consumers.
+    pub consumers: u64,
+    /// Unused link credit of consumers.
+    pub credit: u64,
+    /// Producers that wait because a limit is reached.
+    #[serde(default)]
+    #[schema(required)]
+    pub blocked_producers: u64,
+    /// Messages enqueued.
+    pub enqueued_total: u64,
+    /// Messages acknowledged by consumers.
+    pub acknowledged_total: u64,
+    /// Repeated deliveries of messages.
+    pub redelivered_total: u64,
+    /// Messages discarded as duplicates.
+    pub duplicates_total: u64,
+    /// Messages expired.
+    pub expired_total: u64,
+    /// Messages moved to a dead-letter queue.
+    pub dead_lettered_total: u64,
+    /// Messages purged.
+    pub purged_total: u64,
+    /// Messages moved to another queue by an operator.
+    pub moved_total: u64,
+}
+
+/// One page of queues.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct QueuePage {
+    pub queues: Vec<Queue>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// The result of deleting or purging a queue.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Removed {
+    /// Name of the queue.
+    pub name: String,
+    /// Number of messages removed.
+    pub messages: u64,
+}
+
+/// Whether a queue is paused.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Paused {
+    pub name: String,
+    pub paused: bool,
+}
+
+responses!(Queue, QueuePage, Removed, Paused);
+pages!(QueuePage.queues: Queue);

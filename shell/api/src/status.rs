@@ -1,0 +1,160 @@
+//! The health and the status of the broker.
+
+use crate::queues::Counts;
+use crate::transactions::Figures;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// The result of a successful health check.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Word)]
+pub struct Health {
+    pub status: String,
+}
+
+keywords! {
+    /// The lifecycle state of the broker.
+    pub enum BrokerState {
+        Recovering = "recovering",
+        Ready = "ready",
+        Stopping = "stopping",
+        Standby = "standby",
+        Suspended = "suspended",
+    }
+}
+
+/// The status of the broker.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Status {
+    pub version: String,
+    pub name: String,
+    /// Stable ID of the data directory; null until the store is open.
+    pub broker_id: Option<String>,
+    pub state: BrokerState,
+    pub uptime_ms: u64,
+    pub shards: u16,
+    pub connections: u64,
+    pub sessions: u64,
+    pub links: u64,
+    pub queues: u64,
+    pub totals: Counts,
+    /// Messages removed without an acknowledgement since the start, by reason. Includes deleted queues.
+    #[serde(default)]
+    #[schema(required)]
+    pub discarded: BTreeMap<String, u64>,
+    /// Size of the message bodies held in memory.
+    pub memory_bytes: u64,
+    pub store: Store,
+    /// Null if the store is a database.
+    pub disk: Option<DiskStatus>,
+    /// Null if the store is a database.
+    pub compaction: Option<CompactionStatus>,
+    /// Null if the store is a database or the scrub is turned off.
+    pub scrub: Option<ScrubStatus>,
+    pub transactions: Figures,
+    /// Null if the store is the journal.
+    pub database: Option<DatabaseStatus>,
+    /// Blocked producers by cause, those with the most producers first; at most 100 causes.
+    #[serde(default)]
+    #[schema(required)]
+    pub blocked: Vec<BlockedProducers>,
+    /// Active alarms.
+    pub alarms: Vec<AlarmLine>,
+}
+
+/// Journal statistics.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Store {
+    /// Number of segment files.
+    pub segments: u64,
+    /// Total size of the segment files.
+    pub bytes: u64,
+    pub last_durable_block: String,
+    pub flushes: u64,
+    pub flush_latency_mean_us: u64,
+    pub flush_latency_max_us: u64,
+    /// Bytes written to the journal.
+    pub written_bytes: u64,
+    /// The part of `written_bytes` that is message content.
+    pub content_bytes: u64,
+}
+
+/// A condition that needs the attention of an operator.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[schema(as = Alarm)]
+pub struct AlarmLine {
+    /// Stable, machine-readable alarm code.
+    pub code: String,
+    /// Human-readable explanation.
+    pub text: String,
+}
+
+/// Producers that wait for the same reason.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct BlockedProducers {
+    /// The full queue or topic; null if the data disk is full.
+    pub address: Option<String>,
+    /// Number of producers.
+    pub producers: u64,
+    /// IDs of up to 10 of their connections.
+    pub connections: Vec<String>,
+}
+
+/// The background check of stored messages.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct ScrubStatus {
+    /// Complete passes since the start.
+    pub passes: u64,
+    /// Bytes read since the start.
+    pub read_bytes: u64,
+    /// Stored messages that were found damaged. At most 1000 messages or index pages are counted.
+    pub damaged_messages: u64,
+}
+
+/// Journal compaction since the start.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct CompactionStatus {
+    /// Number of segments that compaction has emptied.
+    pub segments: u64,
+    /// Total size of these segments.
+    pub emptied_bytes: u64,
+    /// Bytes written to copy what was live in them.
+    pub written_bytes: u64,
+    /// Message bodies and index pages that were left in place because they were damaged or unreadable.
+    pub read_errors: u64,
+}
+
+/// Space on the volume of the data directory.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct DiskStatus {
+    /// Space for new data, not counting the reserve.
+    pub free_bytes: u64,
+    /// Producers are paused when `free_bytes` falls below this.
+    pub watermark_bytes: u64,
+    /// Preallocated space that lets consumers continue on a full disk.
+    pub reserve_bytes: u64,
+}
+
+/// The PostgreSQL database that is the store.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct DatabaseStatus {
+    /// The URL, without password and options.
+    url: String,
+    /// `sync`, `external` or `async`.
+    replication: String,
+    /// What this kind of replication puts at risk; null if nothing.
+    warning: Option<String>,
+}
+
+impl DatabaseStatus {
+    /// `url` must contain no password.
+    pub fn new(url: String, replication: &'static str, warning: Option<&'static str>) -> DatabaseStatus {
+        DatabaseStatus { url, replication: replication.into(), warning: warning.map(Into::into) }
+    }
+}
+
+responses!(Status);

@@ -1,0 +1,78 @@
+//! Topics and subscriptions.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A topic. Totals count since the broker started.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Topic {
+    pub name: String,
+    /// Subscriptions on this broker that match the topic.
+    pub subscriptions: u64,
+    /// Messages published on this broker.
+    pub published_total: u64,
+    /// Published messages that no subscription took.
+    pub unrouted_total: u64,
+    /// Messages in undecided transactions, or on their way to the subscriptions.
+    pub pending: u64,
+    /// Copies that wait for other brokers.
+    pub forwarding: u64,
+}
+
+/// One page of topics.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct TopicPage {
+    pub topics: Vec<Topic>,
+    /// The `after` value for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// A subscription.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Subscription {
+    /// The queue that holds its messages. The queue routes accept this name.
+    pub queue: String,
+    /// The name of a topic, or a pattern.
+    pub topic: String,
+    /// Null if the subscription is neither durable nor shared.
+    pub name: Option<String>,
+    /// Null if all clients may use the name.
+    pub client_id: Option<String>,
+    pub durable: bool,
+    pub shared: bool,
+    pub selector: Option<String>,
+    pub no_local: bool,
+    pub consumers: u64,
+    /// Unacknowledged messages.
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+/// One page of subscriptions.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct SubscriptionPage {
+    pub subscriptions: Vec<Subscription>,
+    /// The `after` value for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// A new durable subscription.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SubscriptionArguments {
+    /// The name of a topic, or a pattern.
+    #[serde(default)]
+    #[schema(required, min_length = 1)]
+    pub topic: String,
+    #[serde(default)]
+    #[schema(required, min_length = 1)]
+    pub name: String,
+    /// Without it, the subscription is shared among the clients that set no client id.
+    pub client_id: Option<String>,
+    pub shared: Option<bool>,
+    pub selector: Option<String>,
+    pub no_local: Option<bool>,
+}
+
+responses!(Topic, TopicPage, Subscription, SubscriptionPage);
+pages!(TopicPage.topics: Topic, SubscriptionPage.subscriptions: Subscription);

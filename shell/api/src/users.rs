@@ -1,0 +1,142 @@
+//! Users, their permissions and their tokens.
+
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+/// A user. Null limits mean no limit.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct User {
+    pub name: String,
+    /// `admin`, `viewer` or `user`.
+    pub role: String,
+    pub has_password: bool,
+    /// The permissions in force, including those of the role.
+    pub permissions: Vec<Permission>,
+    /// Whether these are the default permissions, which the first grant replaces.
+    pub default_permissions: bool,
+    pub max_connections: Option<u32>,
+    pub max_links: Option<u32>,
+    pub max_queues: Option<u32>,
+    pub tokens: Vec<Token>,
+}
+
+/// One page of users.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct UserPage {
+    pub users: Vec<User>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// Rights on the queues whose names match a pattern.
+#[derive(Clone, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Permission {
+    /// `.` separates segments, `*` matches one segment and `#` any number.
+    /// A request may have several, separated by commas, and each may be written as an address.
+    pub pattern: String,
+    /// Any of `send`, `receive`, `browse`, `create`, `delete` and `manage`.
+    pub rights: Vec<String>,
+}
+
+/// Tells a null field from an omitted one.
+fn nullable<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<Option<T>>, D::Error> {
+    Option::deserialize(field).map(Some)
+}
+
+/// Changes to a user. Null removes a password or a limit.
+#[derive(Clone, Default, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct UserArguments {
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Password)]
+    pub password: Option<Option<String>>,
+    /// `admin`, `viewer` or `user`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// Replaces all permissions. Without this, a new user may send, receive, browse and create on every address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permissions: Option<Vec<Permission>>,
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u32>)]
+    pub max_connections: Option<Option<u32>>,
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u32>)]
+    pub max_links: Option<Option<u32>>,
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u32>)]
+    pub max_queues: Option<Option<u32>>,
+}
+
+/// A new password.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PasswordArguments {
+    #[serde(default)]
+    #[schema(required = true, format = Password)]
+    pub password: String,
+}
+
+/// One permission of one user.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct UserPermission {
+    pub user: String,
+    pub pattern: String,
+    pub rights: Vec<String>,
+}
+
+/// The permissions in force for one page of users.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct PermissionPage {
+    pub permissions: Vec<UserPermission>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// Rights to grant.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GrantArguments {
+    /// Any of `send`, `receive`, `browse`, `create`, `delete`, `manage` and `all`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub rights: Vec<String>,
+}
+
+/// A bearer token, without its secret.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct Token {
+    pub name: String,
+    /// Expiry in milliseconds since 1970; null for never.
+    pub expires_ms: Option<i64>,
+}
+
+/// All tokens of a user.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct TokenList {
+    pub tokens: Vec<Token>,
+}
+
+/// A token that was just created.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub struct NewToken {
+    pub name: String,
+    /// The secret, which cannot be retrieved again.
+    pub token: String,
+    /// Expiry in milliseconds since 1970; null for never.
+    pub expires_ms: Option<i64>,
+}
+
+/// The properties of a new token.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TokenArguments {
+    /// A name to revoke the token by; generated if omitted.
+    pub name: Option<String>,
+    /// Lifetime in milliseconds; unlimited if omitted.
+    #[schema(minimum = 1)]
+    pub ttl_ms: Option<u64>,
+}
+
+responses!(User, UserPage, PermissionPage, TokenList, NewToken);
+pages!(UserPage.users: User, PermissionPage.permissions: UserPermission);
