@@ -8,7 +8,7 @@ mod queues;
 mod users;
 
 use super::form::{Fields, url};
-use super::format::{Json, Number, Text};
+use super::format::{Number, Text};
 use super::layout::Page;
 use super::sessions::check_csrf;
 use super::visit::Visit;
@@ -19,6 +19,11 @@ use axum::extract::Path;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use input::{Input, Kind};
+use packhorse_api::Response as _;
+use packhorse_api::config::Reloaded;
+use packhorse_api::messages::Enqueued;
+use packhorse_api::operations::{Operation, OperationState};
+use packhorse_api::queues::Removed;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -105,7 +110,7 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
     let mut action = describe(visit, name, &form).await?;
     match action.submit(visit, &form).await {
         // A long or failed bulk operation.
-        Ok(answer) if answer.get("scanned").is_some() && answer["state"] != "done" => {
+        Ok(answer) if Operation::from_json(&answer).is_ok_and(|operation| operation.state != OperationState::Done) => {
             Ok(Redirect::to("/console/operations").into_response())
         }
         Ok(answer) => {
@@ -133,15 +138,19 @@ impl Action {
     }
 
     fn notice(&self, answer: &Value) -> String {
-        let restart = answer["restart_required"].as_array().filter(|names| !names.is_empty());
-        let details = [
-            answer["messages"].as_u64().map(|count| count.of("message")),
-            answer["skipped"].as_u64().filter(|count| *count > 0).map(|count| format!("{} skipped", count.grouped())),
-            answer["detail"].as_str().filter(|detail| !detail.is_empty()).map(Into::into),
-            restart
-                .map(|names| format!("restart to apply {}", Vec::from_iter(names.iter().map(Json::plain)).join(", "))),
-        ];
-        let details = Vec::from_iter(details.into_iter().flatten()).join("; ");
+        let mut details = Vec::new();
+        if let Ok(Operation { messages, skipped, detail, .. }) = Operation::from_json(answer) {
+            details.push(messages.of("message"));
+            details.extend((skipped > 0).then(|| format!("{} skipped", skipped.grouped())));
+            details.extend(detail.filter(|detail| !detail.is_empty()));
+        } else if let Ok(Removed { messages, .. }) = Removed::from_json(answer) {
+            details.push(messages.of("message"));
+        } else if let Ok(Enqueued { messages, .. }) = Enqueued::from_json(answer) {
+            details.push(messages.of("message"));
+        } else if let Ok(Reloaded { restart_required: names }) = Reloaded::from_json(answer) {
+            details.extend((!names.is_empty()).then(|| format!("restart to apply {}", names.join(", "))));
+        }
+        let details = details.join("; ");
         if details.is_empty() { format!("{}.", self.done) } else { format!("{}: {details}.", self.done) }
     }
 }

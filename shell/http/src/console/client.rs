@@ -7,7 +7,7 @@ use crate::problem::Problem;
 use axum::http::{Method, Request, StatusCode, header};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use serde::de::DeserializeOwned;
+use packhorse_api::{Page, Response, problem};
 use serde_json::Value;
 
 /// One page of a list.
@@ -33,35 +33,35 @@ impl Visit {
         let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.map_err(unreadable)?;
         let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if !status.is_success() {
-            return Err(Problem::new(status, "refused", answer["detail"].as_str().unwrap_or("the request is invalid")));
+            let detail = problem::Problem::from_json(&answer).map(|problem| problem.detail);
+            return Err(Problem::new(status, "refused", detail.unwrap_or_else(|_| "the request is invalid".into())));
         }
         Ok(answer)
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
-        serde_json::from_value(self.call(Method::GET, path, &Value::Null).await?).map_err(unreadable)
+    pub(super) async fn get<T: Response>(&self, path: &str) -> Result<T, Problem> {
+        T::from_json(&self.call(Method::GET, path, &Value::Null).await?).map_err(unreadable)
     }
 
     /// Gets something that may have disappeared since it was listed.
-    pub(super) async fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Problem> {
+    pub(super) async fn find<T: Response>(&self, path: &str) -> Result<Option<T>, Problem> {
         match self.get(path).await {
             Err(problem) if problem.status == StatusCode::NOT_FOUND => Ok(None),
             result => result.map(Some),
         }
     }
 
-    /// Gets a page whose items are in the field `key`.
-    pub(super) async fn list<T: DeserializeOwned>(&self, path: &str, key: &str) -> Result<List<T>, Problem> {
-        let mut page = self.call(Method::GET, path, &Value::Null).await?;
-        let items = serde_json::from_value(page[key].take()).map_err(unreadable)?;
-        Ok(List { items, next: page["next"].as_str().map(Into::into) })
+    /// Gets one page of a list.
+    pub(super) async fn list<P: Page>(&self, path: &str) -> Result<List<P::Item>, Problem> {
+        let page: P = self.get(path).await?;
+        Ok(List { next: page.next().map(Into::into), items: page.into_items() })
     }
 
     /// Gets all pages of a list.
-    pub(super) async fn list_all<T: DeserializeOwned>(&self, path: &str, key: &str) -> Result<Vec<T>, Problem> {
+    pub(super) async fn list_all<P: Page>(&self, path: &str) -> Result<Vec<P::Item>, Problem> {
         let (mut items, mut next) = (Vec::new(), Some(String::new()));
         while let Some(after) = next {
-            let page: List<T> = self.list(&url(path, &[("after", &after)]), key).await?;
+            let page = self.list::<P>(&url(path, &[("after", &after)])).await?;
             items.extend(page.items);
             next = page.next;
         }

@@ -3,6 +3,8 @@
 use super::{Action, Input, Kind};
 use crate::console::form::{Fields, encode};
 use axum::http::Method;
+use packhorse_api::field;
+use packhorse_api::transactions::DecisionArguments;
 
 fn on_branch(query: &Fields, verb: &str, button: &'static str) -> Action {
     Action {
@@ -13,7 +15,9 @@ fn on_branch(query: &Fields, verb: &str, button: &'static str) -> Action {
         button,
         destructive: true,
         inputs: vec![
-            Input::new("reason", "Reason", Kind::Text).required().hint("Stored with the branch and your name."),
+            Input::new(field!(DecisionArguments.reason), "Reason", Kind::Text)
+                .required()
+                .hint("Stored with the branch and your name."),
         ],
         request: (Method::POST, format!("/transactions/{}/{verb}", encode(query.get("xid")))),
         back: "/console/transactions".into(),

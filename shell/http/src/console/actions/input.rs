@@ -2,7 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value, json};
+use packhorse_api::messages::Binary;
+use packhorse_api::to_json;
+use serde_json::{Map, Value};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
@@ -75,8 +77,8 @@ impl Input {
             Kind::Properties | Kind::JsonBody => {
                 serde_json::from_str(word).map_err(|error| format!("be JSON: {error}"))?
             }
-            Kind::Utf8Body => json!({ "base64": STANDARD.encode(&text) }),
-            Kind::Base64Body => json!({ "base64": String::from_iter(text.split_whitespace()) }),
+            Kind::Utf8Body => to_json(&Binary { base64: STANDARD.encode(&text) }),
+            Kind::Base64Body => to_json(&Binary { base64: String::from_iter(text.split_whitespace()) }),
         }))
     }
 }
@@ -93,6 +95,7 @@ fn assignments(text: &str) -> Result<Map<String, Value>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn editing_keeps_line_endings_and_sends_only_changes() {

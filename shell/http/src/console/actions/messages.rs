@@ -3,17 +3,20 @@
 use super::queues::on_queue;
 use super::{Action, Input, Kind};
 use crate::console::form::Fields;
-use crate::console::pages::message::{FILTERS, Message};
+use crate::console::pages::message::{self, Body, FILTERS};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use axum::http::Method;
-use serde_json::{Value, json};
+use packhorse_api::messages::{BulkArguments, MessageFields, SequenceNumber};
+use packhorse_api::{field, to_json};
+use serde_json::Value;
 
 /// How long a bulk operation may run before its progress is shown instead of its result.
 const WAIT_MS: u32 = 2000;
 
 fn properties() -> Input {
-    Input::new("properties", "Properties", Kind::Properties).hint("A JSON object, or one name=value per line.")
+    Input::new(field!(MessageFields.properties), "Properties", Kind::Properties)
+        .hint("A JSON object, or one name=value per line.")
 }
 
 pub(super) fn send(query: &Fields) -> Action {
@@ -21,26 +24,30 @@ pub(super) fn send(query: &Fields) -> Action {
         title: format!("Send a message to {}", query.get("name")),
         button: "Send",
         inputs: vec![
-            Input::new("body", "Body", Kind::TextBody),
+            Input::new(field!(MessageFields.body), "Body", Kind::TextBody),
             properties(),
-            Input::new("message_id", "Message ID", Kind::Text),
-            Input::new("content_type", "Content type", Kind::Text),
-            Input::new("priority", "Priority", Kind::Count).hint("0 to 9. The default is 4."),
+            Input::new(field!(MessageFields.message_id), "Message ID", Kind::Text),
+            Input::new(field!(MessageFields.content_type), "Content type", Kind::Text),
+            Input::new(field!(MessageFields.priority), "Priority", Kind::Count).hint("0 to 9. The default is 4."),
         ],
-        body: json!({ "body": "" }),
+        body: Value::from_iter([(field!(MessageFields.body), "")]),
         done: "Sent",
         ..on_queue(query, Method::POST, "/messages")
     }
 }
 
 pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
-    let message = Message::of(visit).await?;
-    let origin = message.dead_letter.as_ref().map_or("its original queue", |letter| &letter.origin);
+    let message = message::get(visit).await?;
+    let fields = message.content();
+    let origin = fields.dead_letter.as_ref().map_or("its original queue", |letter| &letter.origin);
     let (note, inputs) = if message.truncated {
         ("It is too large to edit.", Vec::new())
     } else {
-        let current = Value::Object(message.properties.clone());
-        ("Edits replace the original.", vec![body(&message), properties().value(format!("{current:#}"))])
+        let current = Value::Object(fields.properties.clone().unwrap_or_default());
+        (
+            "Edits replace the original.",
+            vec![body(&Body::new(&message, &fields)), properties().value(format!("{current:#}"))],
+        )
     };
     Ok(Action {
         title: format!("Edit and retry message {}", message.sequence),
@@ -53,15 +60,15 @@ pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
 }
 
 /// Chooses a notation that keeps the body's type.
-fn body(message: &Message) -> Input {
-    let input = |kind| Input::new("body", "Body", kind);
-    match (&message.body, message.text()) {
+fn body(body: &Body<'_>) -> Input {
+    let input = |kind| Input::new(field!(MessageFields.body), "Body", kind);
+    match (body.value, body.text()) {
         (Value::String(text), _) => input(Kind::TextBody).value(text),
-        (body, _) if message.is_structured() => {
-            input(Kind::JsonBody).value(format!("{body:#}")).hint("An AMQP value as JSON.")
+        (value, _) if body.is_structured() => {
+            input(Kind::JsonBody).value(format!("{value:#}")).hint("An AMQP value as JSON.")
         }
         (_, Some(text)) => input(Kind::Utf8Body).value(text),
-        (_, None) => input(Kind::Base64Body).value(&message.body_base64).hint("Binary data in Base64."),
+        (_, None) => input(Kind::Base64Body).value(body.base64).hint("Binary data in Base64."),
     }
 }
 
@@ -72,7 +79,13 @@ fn bulk(query: &Fields, verb: &'static str) -> Action {
         Vec::from_iter(filters.clone().map(|(name, value)| format!(" with {name} “{value}”"))).join(" and");
     let (subject, body) = match (query.get("sequence"), query.get("name")) {
         ("", queue) => (format!("all messages in {queue}{conditions}"), Value::from_iter(filters)),
-        (sequence, queue) => (format!("message {sequence} in {queue}"), json!({ "sequences": [sequence] })),
+        (sequence, queue) => {
+            let sequences = Some(vec![SequenceNumber::Text(sequence.into())]);
+            (
+                format!("message {sequence} in {queue}"),
+                to_json(&BulkArguments { sequences, ..BulkArguments::default() }),
+            )
+        }
     };
     let path = format!("/messages/{}?wait={WAIT_MS}", verb.to_lowercase());
     Action { title: format!("{verb} {subject}?"), button: verb, body, ..on_queue(query, Method::POST, &path) }
@@ -91,7 +104,7 @@ pub(super) fn relocate(query: &Fields) -> Action {
     Action {
         consequence: "Messages go to the end of the target queue. Those that a consumer or transaction holds stay."
             .into(),
-        inputs: vec![Input::new("to", "Target queue", Kind::Text).required()],
+        inputs: vec![Input::new(field!(BulkArguments.to), "Target queue", Kind::Text).required()],
         done: "Moved",
         ..bulk(query, "Move")
     }

@@ -6,16 +6,7 @@ use crate::console::format::{Json, Number};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use axum::http::Method;
-use serde::Deserialize;
-use serde_json::Value;
-
-#[derive(Deserialize)]
-struct Queue {
-    name: String,
-    depth: u64,
-    consumers: u64,
-    settings: Value,
-}
+use packhorse_api::queues::{Counts, Queue};
 
 /// Begins an action on the queue that the query names. `path` is relative to the queue.
 pub(super) fn on_queue(query: &Fields, method: Method, path: &str) -> Action {
@@ -41,7 +32,8 @@ pub(super) fn create(form: &Fields) -> Action {
 
 pub(super) async fn limit(visit: &Visit) -> Result<Action, Problem> {
     let Queue { name, settings, .. } = current(visit).await?;
-    let input = |name, label, kind| Input::new(name, label, kind).value(settings[name].plain());
+    let input =
+        |name, label, kind| Input::new(name, label, kind).value(settings.0.get(name).unwrap_or_default().plain());
     Ok(Action {
         title: format!("Change the limits of {name}"),
         button: "Save",
@@ -74,7 +66,7 @@ pub(super) fn resume(query: &Fields) -> Action {
 }
 
 pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
-    let Queue { name, depth, .. } = current(visit).await?;
+    let Queue { name, counts: Counts { depth, .. }, .. } = current(visit).await?;
     Ok(Action {
         title: format!("Purge {name}?"),
         consequence: format!(
@@ -89,7 +81,7 @@ pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Action, Problem> {
-    let Queue { name, depth, consumers, .. } = current(visit).await?;
+    let Queue { name, counts: Counts { depth, consumers, .. }, .. } = current(visit).await?;
     let (messages, consumers) = (depth.of("message"), consumers.of("consumer"));
     Ok(Action {
         title: format!("Delete the queue {name}?"),

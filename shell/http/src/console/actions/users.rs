@@ -2,11 +2,11 @@
 
 use super::{Action, Input, Kind};
 use crate::console::form::{Fields, encode};
-use crate::console::format::Json;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use axum::http::Method;
-use serde_json::Value;
+use packhorse_api::field;
+use packhorse_api::users::{User, UserArguments};
 
 const ROLES: &[&str] = &["user", "viewer", "admin"];
 
@@ -31,8 +31,8 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
         button: "Add",
         inputs: vec![
             Input::new("name", "Name", Kind::Parameter).required(),
-            Input::new("password", "Password", Kind::Password).required(),
-            Input::new("role", "Role", Kind::Choice(roles)),
+            Input::new(field!(UserArguments.password), "Password", Kind::Password).required(),
+            Input::new(field!(UserArguments.role), "Role", Kind::Choice(roles)),
         ],
         done: "User added",
         ..on_user(Method::PUT, form.get("name").trim(), "?exists=false")
@@ -41,13 +41,14 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
 
 pub(super) async fn edit(visit: &Visit) -> Result<Action, Problem> {
     let name = visit.query.get("name");
-    let user: Value = visit.get(&format!("/users/{}", encode(name))).await?;
+    let user: User = visit.get(&format!("/users/{}", encode(name))).await?;
     Ok(Action {
         title: format!("Edit the user {name}"),
         button: "Save",
         inputs: vec![
-            Input::new("role", "Role", Kind::Choice(ROLES)).value(user["role"].plain()),
-            Input::new("password", "New password", Kind::Password).hint("Empty to keep the password."),
+            Input::new(field!(UserArguments.role), "Role", Kind::Choice(ROLES)).value(user.role),
+            Input::new(field!(UserArguments.password), "New password", Kind::Password)
+                .hint("Empty to keep the password."),
         ],
         done: "User changed",
         ..on_user(Method::PUT, name, "?exists=true")

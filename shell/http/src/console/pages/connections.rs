@@ -8,37 +8,7 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
-
-#[derive(Deserialize)]
-struct Connection {
-    id: String,
-    peer: String,
-    user: String,
-    container: String,
-    protocol: String,
-    encrypted: bool,
-    age_ms: u64,
-    sessions: u64,
-    links: u64,
-    blocked: bool,
-    blocked_by: Vec<String>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Link {
-    pub(super) id: String,
-    pub(super) connection: String,
-    pub(super) role: String,
-    pub(super) address: Option<String>,
-    pub(super) queue: Option<String>,
-    pub(super) selector: Option<String>,
-    pub(super) credit: u64,
-    pub(super) unsettled: u64,
-    pub(super) blocked: bool,
-    pub(super) container: String,
-    pub(super) peer: String,
-}
+use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
 
 #[derive(Template)]
 #[template(path = "connections.html")]
@@ -58,15 +28,16 @@ struct Detail<'a> {
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
-    let mut all: Vec<Connection> = visit.list_all("/connections?limit=1000", "connections").await?;
-    all.retain(|one| table.matches(&[&one.container, &one.peer, &one.user]));
-    all.sort_by_key(|one| !one.blocked);
+    let mut all = visit.list_all::<ConnectionPage>("/connections?limit=1000").await?;
+    all.retain(|one| table.matches(&[&one.client.container, &one.client.peer, &one.client.user]));
+    all.sort_by_key(|one| !one.blocked.blocked);
     Ok(Page::new("Connections", &Connections { visit, connections: table.page(all), table }))
 }
 
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let id = visit.query.get("id");
     let connection = visit.get(&format!("/connections/{}", encode(id))).await?;
-    let links = visit.list(&url("/links", &[("connection", id), ("after", visit.query.get("after"))]), "links").await?;
+    let links =
+        visit.list::<LinkPage>(&url("/links", &[("connection", id), ("after", visit.query.get("after"))])).await?;
     Ok(Page::new(&format!("Connection {id}"), &Detail { visit, connection, links }))
 }

@@ -7,18 +7,9 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
+use packhorse_api::messages::{DeadLetterGroup as Group, DeadLetterGroups, DeadLetterQueues};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-
-#[derive(Deserialize)]
-struct Group {
-    reason: String,
-    origin: String,
-    messages: u64,
-    oldest_age_ms: u64,
-    detail: String,
-}
 
 /// The dead letters of one reason in one queue.
 struct Reason {
@@ -45,8 +36,8 @@ struct DeadLetters<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (mut table, mut reasons) = (Table::new(visit), Vec::new());
-    for queue in table.page(visit.list_all::<String>("/dead-letters", "queues").await?) {
-        let groups = visit.list_all(&format!("/queues/{}/dead-letters", encode(&queue)), "groups").await?;
+    for queue in table.page(visit.get::<DeadLetterQueues>("/dead-letters").await?.queues) {
+        let groups = visit.list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue))).await?;
         reasons.extend(by_reason(&queue, groups));
     }
     reasons.sort_by_key(|reason| Reverse(reason.messages));

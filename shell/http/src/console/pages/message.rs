@@ -1,6 +1,5 @@
 //! One message, with its body as text, JSON or hex.
 
-use super::queue::Explanation;
 use crate::console::form::encode;
 use crate::console::format::{Json, Number, Text, hex_dump, indent_json};
 use crate::console::layout::Page;
@@ -10,80 +9,67 @@ use crate::problem::Problem;
 use askama::Template;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
+use packhorse_api::field;
+use packhorse_api::messages::{Binary, Explanation, Message, MessageFields};
 use serde_json::{Map, Value};
 
 /// The parameters that select messages, in the console and in the API.
 pub(crate) const FILTERS: &[&str] = &["state", "search", "selector", "reason", "origin"];
 const HEX_BYTES: usize = 64 << 10;
 
-#[derive(Deserialize)]
-pub(crate) struct Message {
-    pub(crate) sequence: String,
-    pub(super) state: String,
-    pub(super) bytes: u64,
-    pub(super) age_ms: u64,
-    pub(super) due_in_ms: Option<u64>,
-    pub(super) delivery_count: u64,
-    pub(super) holder: Option<Holder>,
-    pub(crate) dead_letter: Option<DeadLetter>,
-    pub(super) preview: String,
-    pub(super) binary_bytes: Option<u64>,
-    pub(crate) truncated: bool,
-    #[serde(default)]
-    pub(crate) body: Value,
-    #[serde(default)]
-    pub(crate) body_base64: String,
-    #[serde(default)]
-    pub(crate) properties: Map<String, Value>,
-    #[serde(default)]
-    annotations: Map<String, Value>,
-    /// The header and the standard properties.
-    #[serde(flatten)]
-    fields: Map<String, Value>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Holder {
-    pub(super) connection: String,
-    pub(super) container: Option<String>,
-    pub(super) held_ms: u64,
-}
-
-#[derive(Deserialize)]
-pub(crate) struct DeadLetter {
-    pub(super) reason: String,
-    detail: String,
-    pub(crate) origin: String,
-    deliveries: u64,
-}
-
 fn path(visit: &Visit) -> String {
     format!("/queues/{}/messages/{}", encode(visit.query.get("name")), encode(visit.query.get("sequence")))
 }
 
-impl Message {
-    /// Gets the message that the query names.
-    pub(in crate::console) async fn of(visit: &Visit) -> Result<Message, Problem> {
-        unless_unavailable(&visit.console.app.node, visit.get(&path(visit))).await
+/// Gets the message that the query names.
+pub(in crate::console) async fn get(visit: &Visit) -> Result<Message, Problem> {
+    unless_unavailable(&visit.console.app.node, visit.get(&path(visit))).await
+}
+
+/// The body of a message, as JSON and as bytes.
+pub(crate) struct Body<'a> {
+    pub(crate) value: &'a Value,
+    pub(crate) base64: &'a str,
+}
+
+impl<'a> Body<'a> {
+    pub(crate) fn new(message: &'a Message, fields: &'a MessageFields) -> Body<'a> {
+        Body {
+            value: fields.body.as_ref().unwrap_or_default(),
+            base64: message.body_base64.as_deref().unwrap_or_default(),
+        }
     }
 
     /// Returns whether the body is an AMQP value other than a string or binary.
     pub(crate) fn is_structured(&self) -> bool {
-        !(self.body.is_null() || self.body.is_string() || self.body["base64"] == *self.body_base64)
+        !(self.value.is_null() || self.value.is_string() || self.value[field!(Binary.base64)] == self.base64)
     }
 
     fn raw(&self) -> Vec<u8> {
-        STANDARD.decode(&self.body_base64).unwrap_or_default()
+        STANDARD.decode(self.base64).unwrap_or_default()
     }
 
     /// Returns the body if it is readable text.
     pub(crate) fn text(&self) -> Option<String> {
-        if self.body.is_string() || self.is_structured() {
-            return Some(self.body.plain());
+        if self.value.is_string() || self.is_structured() {
+            return Some(self.value.plain());
         }
         String::from_utf8(self.raw()).ok().filter(|text| text.chars().all(|c| c.is_whitespace() || !c.is_control()))
     }
+}
+
+/// Returns the fields that have no place of their own on the page: the header and the standard properties.
+fn facts(message: &Message) -> Map<String, Value> {
+    const SHOWN_ELSEWHERE: [&str; 5] = [
+        field!(MessageFields.annotations),
+        field!(MessageFields.body),
+        field!(MessageFields.dead_letter),
+        field!(MessageFields.delivery_count),
+        field!(MessageFields.properties),
+    ];
+    let others = message.fields.iter().filter(|(name, _)| !SHOWN_ELSEWHERE.contains(&name.as_str()));
+    let attempts = (field!(Message.attempts).into(), message.attempts.into());
+    others.map(|(name, value)| (name.clone(), value.clone())).chain([attempts]).collect()
 }
 
 #[derive(Template)]
@@ -91,6 +77,7 @@ impl Message {
 struct Detail<'a> {
     visit: &'a Visit,
     message: &'a Message,
+    fields: &'a MessageFields,
     why: Option<Explanation>,
     view: &'a str,
     /// `None` if the body is not JSON but that view was chosen.
@@ -99,9 +86,11 @@ struct Detail<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let message = Message::of(visit).await?;
+    let message = get(visit).await?;
+    let fields = message.content();
+    let body = Body::new(&message, &fields);
     let why = visit.find(&format!("{}/explain", path(visit))).await?;
-    let (raw, text) = (message.raw(), message.text());
+    let (raw, text) = (body.raw(), body.text());
     let json = text.as_deref().and_then(indent_json);
     let (view, content) = match (visit.query.get("view"), json, text) {
         ("json", json, _) | ("", json @ Some(_), _) => ("json", json),
@@ -112,6 +101,6 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let is_partial = message.truncated || (view == "hex" && raw.len() > HEX_BYTES);
     Ok(Page::new(
         &format!("Message {}", message.sequence),
-        &Detail { visit, message: &message, why, view, content, is_partial },
+        &Detail { visit, message: &message, fields: &fields, why, view, content, is_partial },
     ))
 }

@@ -6,25 +6,20 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
+use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, LanePage, Progress};
 use std::collections::BTreeMap;
 
 /// The height that the map gives each neighbor, in SVG units.
 const ROW_HEIGHT: usize = 76;
 
-#[derive(Clone, Deserialize)]
-struct Progress {
-    state: String,
-    reason: Option<String>,
-    lanes: u64,
-    stalled: u64,
-    backlog: u64,
-    moving: u64,
-    confirmed_total: u64,
-    received_total: u64,
+/// How the page shows the state of a lane, a bridge or a node.
+trait Badge {
+    fn label(&self) -> &str;
+
+    fn tone(&self) -> &'static str;
 }
 
-impl Progress {
+impl Badge for Progress {
     fn label(&self) -> &str {
         match self.state.as_str() {
             "up" if self.stalled > 0 => "stalled",
@@ -40,52 +35,15 @@ impl Progress {
             _ => "bad",
         }
     }
-
-    /// Adds a lane whose state is no worse.
-    fn add(&mut self, lane: &Progress) {
-        self.lanes += lane.lanes;
-        self.backlog += lane.backlog;
-        self.moving += lane.moving;
-        self.confirmed_total += lane.confirmed_total;
-        self.received_total += lane.received_total;
-    }
 }
 
-#[derive(Deserialize)]
-struct Cluster {
-    name: Option<String>,
-    node: String,
-    draining: bool,
-    peers: Vec<Node>,
-}
-
-#[derive(Deserialize)]
-struct Node {
-    node: Option<String>,
-    address: Option<String>,
-    #[serde(flatten)]
-    progress: Progress,
-}
-
-#[derive(Deserialize)]
-struct Bridge {
-    name: String,
-    peer: String,
-    peer_name: Option<String>,
-    direction: String,
-    enabled: bool,
-    #[serde(flatten)]
-    progress: Progress,
-}
-
-#[derive(Deserialize)]
-struct Lane {
-    queue: String,
-    direction: String,
-    peer: String,
-    bridge: Option<String>,
-    #[serde(flatten)]
-    progress: Progress,
+/// Adds a lane whose state is no worse.
+fn add(sum: &mut Progress, lane: &Progress) {
+    sum.lanes += lane.lanes;
+    sum.backlog += lane.backlog;
+    sum.moving += lane.moving;
+    sum.confirmed_total += lane.confirmed_total;
+    sum.received_total += lane.received_total;
 }
 
 /// Another broker, and how it is connected to this one.
@@ -109,8 +67,8 @@ struct Network<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let cluster: Cluster = visit.get("/cluster").await?;
-    let bridges: Vec<Bridge> = visit.list_all("/bridges?limit=1000", "bridges").await?;
-    let mut lanes: Vec<Lane> = visit.list_all("/lanes?limit=1000", "lanes").await?;
+    let bridges = visit.list_all::<BridgePage>("/bridges?limit=1000").await?;
+    let mut lanes = visit.list_all::<LanePage>("/lanes?limit=1000").await?;
     lanes.sort_by_key(|lane| lane.progress.label() == "up");
     let (mut table, neighbors) = (Table::new(visit), neighbors(&cluster, &bridges, &lanes));
     let matching = lanes.iter().filter(|lane| table.matches(&[&lane.queue, &lane.peer])).collect();
@@ -136,7 +94,7 @@ fn neighbors<'a>(cluster: &'a Cluster, bridges: &'a [Bridge], lanes: &'a [Lane])
         if let Some(name) = lane.bridge.as_deref().filter(|name| bridges.iter().all(|own| own.name != *name)) {
             foreign
                 .entry((&lane.peer, name))
-                .and_modify(|sum| sum.add(&lane.progress))
+                .and_modify(|sum| add(sum, &lane.progress))
                 .or_insert_with(|| lane.progress.clone());
         }
     }

@@ -5,23 +5,7 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
-
-#[derive(Deserialize)]
-struct Operation {
-    id: String,
-    kind: String,
-    queue: String,
-    target: Option<String>,
-    user: String,
-    state: String,
-    total: u64,
-    scanned: u64,
-    messages: u64,
-    skipped: u64,
-    detail: Option<String>,
-    elapsed_ms: u64,
-}
+use packhorse_api::operations::{Operation, OperationList, OperationState};
 
 #[derive(Template)]
 #[template(path = "operations.html")]
@@ -31,6 +15,6 @@ struct Operations<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let operations = visit.list_all("/operations", "operations").await?;
+    let OperationList { operations } = visit.get("/operations").await?;
     Ok(Page::new("Operations", &Operations { visit, operations }))
 }

@@ -1,6 +1,6 @@
 //! The overview: alarms, stuck queues with their causes, rates and depth.
 
-use super::queue::Explanation;
+use super::queue::unexplained;
 use crate::api::gathered;
 use crate::console::chart::Chart;
 use crate::console::form::encode;
@@ -11,6 +11,7 @@ use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use askama::Template;
 use futures_util::future::join_all;
+use packhorse_api::messages::Explanation;
 use packhorse_api::status::BlockedProducers;
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, ShardReport, Survey, SurveyQuery, SurveyedQueue};
 
@@ -56,7 +57,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
 async fn explain(visit: &Visit, queue: &SurveyedQueue) -> Option<Explanation> {
     let path = format!("/queues/{}/explain", encode(&queue.name));
     let found = unless_unavailable(&visit.console.app.node, visit.find(&path)).await;
-    found.unwrap_or_else(|problem| Some(Explanation::unknown(&problem)))
+    found.unwrap_or_else(|problem| Some(unexplained(&problem)))
 }
 
 /// Returns the page on which to follow up an alarm.

@@ -1,7 +1,6 @@
 //! One queue: why it is stuck, its statistics, its links and its messages.
 
-use super::connections::Link;
-use super::message::{FILTERS, Message};
+use super::message::FILTERS;
 use crate::console::chart::Chart;
 use crate::console::client::List;
 use crate::console::form::{encode, url};
@@ -12,8 +11,10 @@ use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
 use askama::Template;
 use axum::http::StatusCode;
+use packhorse_api::clients::{Link, LinkPage};
+use packhorse_api::messages::{Explanation, Finding, Message, MessagePage};
+use packhorse_api::queues;
 use packhorse_broker::{Alarm, QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
 const MESSAGES: usize = 25;
@@ -29,27 +30,11 @@ const STATES: [(&str, &str); 7] = [
     ("damaged", "Damaged"),
 ];
 
-#[derive(Deserialize)]
-pub(super) struct Explanation {
-    pub(super) cause: String,
-    pub(super) stuck: bool,
-    pub(super) explanation: String,
-    #[serde(default)]
-    also: Vec<Explanation>,
-}
-
-impl Explanation {
-    /// Stands in for an explanation that failed, so that the rest of the page is still shown.
-    pub(super) fn unknown(problem: &Problem) -> Explanation {
-        let explanation = format!("the queue cannot be explained now: {}", problem.detail.replace('`', "'"));
-        Explanation { cause: "unknown".into(), stuck: true, explanation, also: Vec::new() }
-    }
-}
-
-#[derive(Deserialize)]
-struct Definition {
-    name: String,
-    settings: Map<String, Value>,
+/// Stands in for an explanation that failed, so that the rest of the page is still shown.
+pub(super) fn unexplained(problem: &Problem) -> Explanation {
+    let explanation = format!("the queue cannot be explained now: {}", problem.detail.replace('`', "'"));
+    let main = Finding { cause: "unknown".into(), stuck: true, explanation };
+    Explanation { queue: String::new(), main, also: Vec::new(), message: None }
 }
 
 #[derive(Template)]
@@ -81,23 +66,23 @@ impl Queue<'_> {
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let (console, query) = (&visit.console, &visit.query);
     let path = format!("/queues/{}", encode(query.get("name")));
-    let Definition { name, settings } = visit.get(&path).await?;
+    let queues::Queue { name, settings, .. } = visit.get(&path).await?;
     let survey = console.survey(SurveyQuery::new(QueueFilter::Named(name.clone()), QueueOrder::Name, 1), 0).await?;
     let deleted = || Problem::new(StatusCode::NOT_FOUND, "queue-not-found", format!("there is no queue {name:?}"));
     let queue = survey.queues.first().ok_or_else(deleted)?;
     let browse = query.forward(&format!("{path}/messages?limit={MESSAGES}"), &[FILTERS, &["after"]].concat());
     let (node, explain) = (&console.app.node, format!("{path}/explain"));
     let (why, messages) = tokio::join!(unless_unavailable(node, visit.get(&explain)), async {
-        if visit.is_refresh { None } else { Some(unless_unavailable(node, visit.list(&browse, "messages")).await) }
+        if visit.is_refresh { None } else { Some(unless_unavailable(node, visit.list::<MessagePage>(&browse)).await) }
     });
     let page = Queue {
         visit,
         queue,
-        settings,
+        settings: settings.0,
         outage: outage(node),
-        why: why.unwrap_or_else(|problem| Explanation::unknown(&problem)),
+        why: why.unwrap_or_else(|problem| unexplained(&problem)),
         charts: Chart::pair(&console.history.samples(Some(queue.id))),
-        links: visit.list(&url("/links", &[("queue", &name)]), "links").await?,
+        links: visit.list::<LinkPage>(&url("/links", &[("queue", &name)])).await?,
         messages,
     };
     Ok(Page::new(&name, &page))

@@ -6,25 +6,14 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
-use serde_json::Value;
+use packhorse_api::config::{Config, Origin, Setting};
 
-#[derive(Deserialize)]
-struct Setting {
-    name: String,
-    value: Value,
-    origin: String,
-    help: String,
-}
-
-impl Setting {
-    /// Returns a large size or duration with a unit.
-    fn rounded(&self) -> Option<String> {
-        match (self.name.rsplit('_').next()?, self.value.as_u64()?) {
-            ("bytes", bytes @ 1024..) => Some(bytes.as_size()),
-            ("ms", ms @ 1000..) => Some(ms.as_age()),
-            _ => None,
-        }
+/// Returns a large size or duration with a unit.
+fn rounded(setting: &Setting) -> Option<String> {
+    match (setting.name.rsplit('_').next()?, setting.value.as_u64()?) {
+        ("bytes", bytes @ 1024..) => Some(bytes.as_size()),
+        ("ms", ms @ 1000..) => Some(ms.as_age()),
+        _ => None,
     }
 }
 
@@ -37,8 +26,8 @@ struct Settings<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
-    let mut settings: Vec<Setting> = visit.list_all("/config", "settings").await?;
+    let Config { mut settings } = visit.get("/config").await?;
     settings.retain(|setting| table.matches(&[&setting.name, &setting.help]));
-    settings.sort_by_key(|setting| setting.origin == "default");
+    settings.sort_by_key(|setting| setting.origin == Origin::Default);
     Ok(Page::new("Settings", &Settings { visit, settings }))
 }

@@ -8,27 +8,8 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
+use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
 use std::cmp::Reverse;
-
-#[derive(Deserialize)]
-struct Topic {
-    name: String,
-    subscriptions: u64,
-    published_total: u64,
-    unrouted_total: u64,
-    pending: u64,
-}
-
-#[derive(Deserialize)]
-struct Subscription {
-    queue: String,
-    durable: bool,
-    shared: bool,
-    selector: Option<String>,
-    consumers: u64,
-    messages: u64,
-}
 
 #[derive(Template)]
 #[template(path = "topics.html")]
@@ -48,7 +29,7 @@ struct Detail<'a> {
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
-    let mut topics: Vec<Topic> = visit.list_all("/topics?limit=1000", "topics").await?;
+    let mut topics = visit.list_all::<TopicPage>("/topics?limit=1000").await?;
     topics.retain(|topic| table.matches(&[&topic.name]));
     topics.sort_by_key(|topic| match table.sort {
         "subscriptions" => Reverse(topic.subscriptions),
@@ -63,6 +44,6 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let topic: Topic = visit.get(&format!("/topics/{}", encode(visit.query.get("name")))).await?;
     let path = url("/subscriptions", &[("topic", &topic.name), ("after", visit.query.get("after"))]);
-    let subscriptions = visit.list(&path, "subscriptions").await?;
+    let subscriptions = visit.list::<SubscriptionPage>(&path).await?;
     Ok(Page::new(&topic.name, &Detail { visit, topic: &topic, subscriptions }))
 }

@@ -5,20 +5,7 @@ use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
-use serde::Deserialize;
-
-#[derive(Deserialize)]
-struct User {
-    name: String,
-    role: String,
-    permissions: Vec<Permission>,
-}
-
-#[derive(Deserialize)]
-struct Permission {
-    pattern: String,
-    rights: Vec<String>,
-}
+use packhorse_api::users::{User, UserPage};
 
 #[derive(Template)]
 #[template(path = "users.html")]
@@ -28,6 +15,6 @@ struct Users<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let users = visit.list(&visit.query.forward("/users", &["after"]), "users").await?;
+    let users = visit.list::<UserPage>(&visit.query.forward("/users", &["after"])).await?;
     Ok(Page::new("Users", &Users { visit, users }))
 }
