@@ -2,12 +2,14 @@
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, encode, get, request, text};
+use crate::http::{Answer, Method, body, encode, get, request, text};
 use crate::online::queue_path;
+use crate::output::escape;
 use crate::table::Table;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
-use packhorse_http::settings_json;
+use packhorse_api::queues::Queue;
+use packhorse_api::settings::{AddressPatterns, AddressSettings, Settings, settings_json};
 use packhorse_model::{PolicyPatch, PolicySetting, SettingKind};
 use packhorse_runtime::{find_address_setting, parse_address_setting};
 use serde_json::{Map, Value};
@@ -90,21 +92,21 @@ pub(crate) struct Update {
 }
 
 pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> End {
-    let body = Value::Object(settings_json(&settings.0)).to_string();
-    request(online, Method::PUT, &queue_path(name), &body, |status, queue| {
-        let name = text(&queue["name"]);
-        outln!("queue {name} {}", if status == 201 { "created" } else { "already exists with these settings" });
+    let body = body(&Settings(settings_json(&settings.0)));
+    request(online, Method::PUT, &queue_path(name), &body, |queue: Answer<Queue>| {
+        let name = escape(&queue.name);
+        outln!("queue {name} {}", if queue.status == 201 { "created" } else { "already exists with these settings" });
     })
 }
 
 pub(crate) fn queue_update(Update { name, settings, unset, online }: &Update) -> End {
-    let mut body: Map<_, _> = unset.iter().map(|setting| (setting.name.to_string(), Value::Null)).collect();
-    body.extend(settings_json(&settings.0));
-    if body.is_empty() {
+    let mut changes: Map<_, _> = unset.iter().map(|setting| (setting.name.to_string(), Value::Null)).collect();
+    changes.extend(settings_json(&settings.0));
+    if changes.is_empty() {
         return End::Usage("give a setting to change; see `packhorse queue update --help`".into());
     }
-    request(online, Method::PATCH, &queue_path(name), &Value::Object(body).to_string(), |_, queue| {
-        outln!("queue {} updated", text(&queue["name"]));
+    request(online, Method::PATCH, &queue_path(name), &body(&Settings(changes)), |queue: Answer<Queue>| {
+        outln!("queue {} updated", escape(&queue.name));
     })
 }
 
@@ -124,25 +126,23 @@ fn shown(value: &Value) -> String {
     if value.is_null() { "none".into() } else { text(value) }
 }
 
-fn list(answer: &Value) {
+fn list(answer: Answer<AddressPatterns>) {
     let mut table = Table::new(&["MATCH", "SETTINGS"]);
-    for rule in answer["addresses"].as_array().into_iter().flatten() {
-        table.row([text(&rule["match"]), rule["settings"].as_object().map(summary).unwrap_or_default()]);
+    for rule in &answer.addresses {
+        table.row(cells![rule.pattern, summary(&rule.settings.0)]);
     }
     table.print();
 }
 
-fn show(address: &Value) {
+fn show(address: Answer<AddressSettings>) {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
-    for (name, value) in address["settings"].as_object().into_iter().flatten() {
-        let mut rules = address["matches"].as_array().into_iter().flatten();
-        let origin = match rules.rfind(|rule| rule["settings"].get(name) == Some(value)) {
-            _ if address["own"].get(name) == Some(value) => "queue".into(),
-            _ if let Some(own) = address["own"].get(name) => {
-                format!("default, because the user who chose {} may not send there", text(own))
-            }
-            Some(rule) => format!("[[address]] {}", text(&rule["match"])),
-            None => "default".into(),
+    for (name, value) in &address.settings.0 {
+        let rule = address.matches.iter().rfind(|rule| rule.settings.0.get(name) == Some(value));
+        let origin = match (address.own.0.get(name), rule) {
+            (Some(own), _) if own == value => "queue".into(),
+            (Some(own), _) => format!("default, because the user who chose {} may not send there", text(own)),
+            (None, Some(rule)) => format!("[[address]] {}", rule.pattern),
+            (None, None) => "default".into(),
         };
         table.row([name.clone(), shown(value), origin]);
     }

@@ -2,20 +2,13 @@
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, encode, get, get_pages, query, request, text};
-use crate::network::print_fields;
-use crate::table::Table;
+use crate::http::{Answer, Method, encode, get, get_pages, query, request};
+use crate::output::escape;
+use crate::table::{Table, print_fields};
+use crate::tx::age;
 use clap::{Args, Subcommand};
-use serde_json::Value;
-
-/// A resource's name, and the fields that its list shows.
-type Resource = (&'static str, &'static [&'static str]);
-
-pub(crate) const CONNECTION: Resource =
-    ("connection", &["id", "peer", "user", "container", "encrypted", "age_ms", "sessions", "links"]);
-pub(crate) const SESSION: Resource = ("session", &["id", "connection", "user", "container", "links"]);
-pub(crate) const LINK: Resource =
-    ("link", &["id", "role", "address", "credit", "unsettled", "user", "container", "selector", "name"]);
+use packhorse_api::clients::{BlockedState, Client, Connection, Link, Session};
+use packhorse_api::{Page, Response, field};
 
 /// `F` has the filters that only one resource takes.
 #[derive(Subcommand)]
@@ -82,36 +75,93 @@ impl Filters for LinkFilters {
     }
 }
 
-fn blocked_state(item: &Value) -> Option<String> {
-    let addresses: Vec<_> = item["blocked_by"].as_array()?.iter().map(text).collect();
-    let cause = if addresses.is_empty() { "the full data disk".into() } else { addresses.join(", ") };
-    (item["blocked"] == true).then(|| format!("blocked by {cause}"))
+/// A connection, a session or a link.
+pub(crate) trait Resource: Response {
+    const NOUN: &str;
+    const ID_FIELD: &str;
+    const HEADINGS: &[&str];
+
+    fn identity(&self) -> (&str, &Client);
+
+    /// Returns its cells, and what blocks it.
+    fn row(&self) -> (Vec<String>, Option<String>);
 }
 
-pub(crate) fn run((noun, fields): Resource, verb: &Verb<impl Filters>) -> End {
+impl Resource for Connection {
+    const NOUN: &str = "connection";
+    const ID_FIELD: &str = field!(Connection.id);
+    const HEADINGS: &[&str] = &["ID", "PEER", "USER", "CONTAINER", "ENCRYPTED", "AGE", "SESSIONS", "LINKS"];
+
+    fn identity(&self) -> (&str, &Client) {
+        (&self.id, &self.client)
+    }
+
+    fn row(&self) -> (Vec<String>, Option<String>) {
+        let Connection { id, client: Client { peer, user, container }, encrypted, sessions, links, .. } = self;
+        (cells![id, peer, user, container, encrypted, age(self.age_ms), sessions, links], cause(&self.blocked))
+    }
+}
+
+impl Resource for Session {
+    const NOUN: &str = "session";
+    const ID_FIELD: &str = field!(Session.id);
+    const HEADINGS: &[&str] = &["ID", "CONNECTION", "USER", "CONTAINER", "LINKS"];
+
+    fn identity(&self) -> (&str, &Client) {
+        (&self.id, &self.client)
+    }
+
+    fn row(&self) -> (Vec<String>, Option<String>) {
+        (cells![self.id, self.connection, self.client.user, self.client.container, self.links], None)
+    }
+}
+
+impl Resource for Link {
+    const NOUN: &str = "link";
+    const ID_FIELD: &str = field!(Link.id);
+    const HEADINGS: &[&str] =
+        &["ID", "ROLE", "ADDRESS", "CREDIT", "UNSETTLED", "USER", "CONTAINER", "SELECTOR", "NAME"];
+
+    fn identity(&self) -> (&str, &Client) {
+        (&self.id, &self.client)
+    }
+
+    fn row(&self) -> (Vec<String>, Option<String>) {
+        let Link { id, role, address, credit, unsettled, client: Client { user, container, .. }, selector, .. } = self;
+        (cells![id, role, address, credit, unsettled, user, container, selector, self.name], cause(&self.blocked))
+    }
+}
+
+fn cause(BlockedState { blocked, blocked_by }: &BlockedState) -> Option<String> {
+    let addresses = Vec::from_iter(blocked_by.iter().map(String::as_str));
+    let cause = if addresses.is_empty() { "the full data disk".into() } else { addresses.join(", ") };
+    blocked.then(|| format!("blocked by {cause}"))
+}
+
+pub(crate) fn run<P: Page<Item: Resource>>(verb: &Verb<impl Filters>) -> End {
+    let noun = P::Item::NOUN;
     let path = format!("/api/v1/{noun}s");
     match verb {
         Verb::List { filters, connection, of_user, limit, after, online } => {
             let filters =
                 [("connection", connection.as_deref()), ("user", of_user.as_deref()), ("queue", filters.queue())];
             let mut rows = Vec::new();
-            let end = get_pages(online, &path, &filters, *limit, after.as_deref(), |page| {
-                let items = page[format!("{noun}s")].as_array().into_iter().flatten();
-                rows.extend(items.map(|item| (Table::cells(fields, item), blocked_state(item))));
+            let end = get_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
+                rows.extend(page.into_items().iter().map(Resource::row));
             });
             if matches!(end, End::Done) && !online.json {
-                Table::blocked_first(&Table::headings(fields).iter().map(String::as_str).collect::<Vec<_>>(), rows)
-                    .print();
+                Table::blocked_first(P::Item::HEADINGS, rows).print();
             }
             end
         }
-        Verb::Show { id, online } => {
-            get(online, &format!("{path}/{}", encode(id)), |item| print_fields(("ID", "id"), item))
-        }
+        Verb::Show { id, online } => get(online, &format!("{path}/{}", encode(id)), |item: Answer<P::Item>| {
+            print_fields("ID", P::Item::ID_FIELD, &item.json);
+        }),
         Verb::Close { id, reason, online } => {
             let path = format!("{path}/{}{}", encode(id), query(&[("reason", reason.as_deref())]));
-            request(online, Method::DELETE, &path, "", |_, closed| {
-                outln!("{noun} {} of {} closed", text(&closed["id"]), text(&closed["container"]));
+            request(online, Method::DELETE, &path, "", |closed: Answer<P::Item>| {
+                let (id, client) = closed.identity();
+                outln!("{noun} {} of {} closed", escape(id), escape(&client.container));
             })
         }
     }

@@ -1,10 +1,12 @@
 //! `packhorse definitions`.
 
 use crate::cli::Online;
-use crate::http::{Method, download, text};
-use crate::output::Destination;
+use crate::http::{Answer, Method, download, text};
+use crate::output::{Destination, escape};
 use crate::{End, input, operation};
 use clap::Subcommand;
+use packhorse_api::definitions::Imported;
+use packhorse_api::field;
 use serde_json::Value;
 use std::io::read_to_string;
 use std::path::PathBuf;
@@ -44,32 +46,29 @@ pub(crate) fn run(verb: &Verb) -> Result<End, End> {
         }
         Verb::Import { file, dry_run, online } => {
             let document = input::read_text(file)?;
-            let mut summary = operation::begin(online, Method::POST, &format!("{PATH}?dry_run={dry_run}"), &document)?;
-            if let Some(id) = summary.as_object_mut().and_then(|summary| summary.remove("operation")) {
-                operation::complete(online, &id)?;
+            let reply = operation::begin(online, Method::POST, &format!("{PATH}?dry_run={dry_run}"), &document)?;
+            let Answer::<Imported> { mut json, body: summary, .. } = reply.decode()?;
+            if let Some(id) = &summary.operation {
+                operation::complete(online, id)?;
+                json.as_object_mut().and_then(|fields| fields.remove(field!(Imported.operation)));
             }
-            for warning in summary["warnings"].as_array().into_iter().flatten() {
-                errln!("packhorse: warning: {}", text(warning));
+            for warning in &summary.warnings {
+                errln!("packhorse: warning: {}", escape(warning));
             }
             if online.json {
-                outln!("{summary}");
+                outln!("{json}");
                 return Ok(End::Done);
             }
-            let mut changes = summary["changes"].as_array().into_iter().flatten().peekable();
-            for action in ["created", "updated"] {
-                for name in summary[action].as_array().into_iter().flatten() {
-                    outln!("{} {}{action}", text(name), if *dry_run { "would be " } else { "" });
-                    while let Some(change) = changes.next_if(|change| change["definition"] == *name) {
-                        outln!(
-                            "  {}: {} -> {}",
-                            text(&change["setting"]),
-                            shown(&change["old"]),
-                            shown(&change["new"])
-                        );
+            let mut changes = summary.changes.iter().peekable();
+            for (action, names) in [("created", &summary.created), ("updated", &summary.updated)] {
+                for name in names {
+                    outln!("{} {}{action}", escape(name), if *dry_run { "would be " } else { "" });
+                    while let Some(change) = changes.next_if(|change| change.definition == *name) {
+                        outln!("  {}: {} -> {}", escape(&change.setting), shown(&change.old), shown(&change.new));
                     }
                 }
             }
-            outln!("{} unchanged", summary["unchanged"]);
+            outln!("{} unchanged", summary.unchanged);
             Ok(End::Done)
         }
     }

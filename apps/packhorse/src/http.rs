@@ -6,16 +6,20 @@ use crate::endpoint::Endpoint;
 use crate::tls;
 use crate::{End, output};
 use packhorse_access::Policy;
+use packhorse_api::problem::Problem;
+use packhorse_api::{Page, Response, to_json};
 use packhorse_auth::{Accounts, UserStore};
 use packhorse_runtime::{UsersDatabase, UsersFile};
 use packhorse_sql::{Database, ErrorKind};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use serde::Serialize;
 use serde_json::Value;
 use std::io::Read;
+use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 pub(crate) use ureq::http::Method;
-use ureq::http::{Request, Response, header};
+use ureq::http::{self, Request, header};
 use ureq::{Agent, Body};
 
 /// Time limit of a request. The broker's own limit is shorter.
@@ -43,61 +47,119 @@ pub(crate) fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| output::escape(text).into())
 }
 
-pub(crate) fn get(online: &Online, path: &str, show: impl FnOnce(&Value)) -> End {
-    request(online, Method::GET, path, "", |_, answer| show(answer))
+/// A successful response. It dereferences to the decoded body.
+pub(crate) struct Answer<T> {
+    pub(crate) status: u16,
+    /// The body as it came, with any fields that this version does not know.
+    pub(crate) json: Value,
+    pub(crate) body: T,
+}
+
+impl<T> Deref for Answer<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.body
+    }
+}
+
+/// A successful response that is not yet decoded.
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    json: Value,
+}
+
+impl Reply {
+    pub(crate) fn decode<T: Response>(self) -> Result<Answer<T>, End> {
+        let body = T::from_json(&self.json).map_err(unexpected)?;
+        Ok(Answer { status: self.status, json: self.json, body })
+    }
+}
+
+fn unexpected(error: serde_json::Error) -> End {
+    End::Unreachable(format!("the response cannot be read: {error}; --url must name the HTTP port of a broker"))
+}
+
+pub(crate) fn body(arguments: &impl Serialize) -> String {
+    to_json(arguments).to_string()
+}
+
+pub(crate) fn get<T: Response>(online: &Online, path: &str, show: impl FnOnce(Answer<T>)) -> End {
+    request(online, Method::GET, path, "", show)
 }
 
 /// Calls `show` for each page of a list. With `--limit` or `--json` there is only one page.
-pub(crate) fn get_pages(
+pub(crate) fn get_pages<P: Page>(
     online: &Online,
     path: &str,
     filters: &[(&str, Option<&str>)],
     limit: Option<u32>,
     after: Option<&str>,
-    mut show: impl FnMut(&Value),
+    mut show: impl FnMut(P),
 ) -> End {
+    let mut visit = |reply: Reply| {
+        let page = reply.decode::<P>()?.body;
+        let next = page.next().map(Into::into);
+        show(page);
+        Ok(next)
+    };
+    visit_pages(online, path, filters, limit, after, &mut visit).err().unwrap_or(End::Done)
+}
+
+/// `visit` returns the `after` value of the next page.
+fn visit_pages(
+    online: &Online,
+    path: &str,
+    filters: &[(&str, Option<&str>)],
+    limit: Option<u32>,
+    after: Option<&str>,
+    visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
+) -> Result<(), End> {
     let size = limit.or((!online.json).then_some(MAX_PAGE)).map(|size| size.to_string());
     let mut after = after.map(str::to_string);
     loop {
-        let query = query(&[filters, &[("limit", size.as_deref()), ("after", after.take().as_deref())]].concat());
-        let end = get(online, &format!("{path}{query}"), |page| {
-            show(page);
-            after = page["next"].as_str().map(str::to_string);
-        });
+        let query = query(&[filters, &[("limit", size.as_deref()), ("after", after.as_deref())]].concat());
+        let Some(reply) = fetch(online, &Method::GET, &format!("{path}{query}"), "")? else { return Ok(()) };
+        after = visit(reply)?;
         if limit.is_some() || after.is_none() {
-            return end;
+            return Ok(());
         }
     }
 }
 
 /// Sends a request. With `--json` it prints the response body; otherwise it passes a successful response to `show`.
-pub(crate) fn request(online: &Online, method: Method, path: &str, body: &str, show: impl FnOnce(u16, &Value)) -> End {
-    let response = match (&online.data, &online.store) {
+pub(crate) fn request<T: Response>(
+    online: &Online,
+    method: Method,
+    path: &str,
+    body: &str,
+    show: impl FnOnce(Answer<T>),
+) -> End {
+    let shown = match fetch(online, &method, path, body) {
+        Ok(Some(reply)) => reply.decode().map(show),
+        printed => printed.map(drop),
+    };
+    shown.err().unwrap_or(End::Done)
+}
+
+/// Sends a request. With `--json` it prints the response body and returns none.
+pub(crate) fn fetch(online: &Online, method: &Method, path: &str, body: &str) -> Result<Option<Reply>, End> {
+    let (status, bytes) = match (&online.data, &online.store) {
         (Some(dir), _) => {
             let is_new = !UsersFile::new(dir).dir().exists();
-            offline(users_file(dir, path), &method, path, body)
-                .inspect(|_| warn_if_unused(&UsersFile::new(dir), is_new))
+            offline(users_file(dir, path), method, path, body).inspect(|_| warn_if_unused(&UsersFile::new(dir), is_new))
         }
-        (_, Some(url)) => offline(users_database(url), &method, path, body),
-        _ => exchange(online, &method, path, body, TIMEOUT),
-    };
-    let (status, bytes) = match response {
-        Ok(response) => response,
-        Err(end) => return end,
-    };
+        (_, Some(url)) => offline(users_database(url), method, path, body),
+        _ => exchange(online, method, path, body, TIMEOUT),
+    }?;
     if online.json {
         output::write(&bytes);
     }
-    match parse(status, &bytes) {
-        Ok(answer) if !online.json => show(status, &answer),
-        Ok(_) => {}
-        Err(end) => return end,
-    }
-    End::Done
+    parse(status, &bytes).map(|reply| (!online.json).then_some(reply))
 }
 
 /// Sends a request that is one step of a command. With `--json` it prints only a failure.
-pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> Result<Value, End> {
+pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     let (status, bytes) = exchange(online, &method, path, body, TIMEOUT)?;
     parse(status, &bytes).inspect_err(|_| {
         if online.json {
@@ -120,20 +182,21 @@ pub(crate) fn stream(online: &Online, method: &Method, path: &str) -> Result<imp
     Ok(body.into_reader())
 }
 
-fn parse(status: u16, bytes: &[u8]) -> Result<Value, End> {
-    let answer: Value = serde_json::from_slice(bytes).unwrap_or_default();
-    if answer["code"] == "login-required" {
-        return Err(End::Refused(format!("the broker requires a login; {ADVICE}, or set PACKHORSE_TOKEN")));
-    }
+fn parse(status: u16, bytes: &[u8]) -> Result<Reply, End> {
+    let json: Value = serde_json::from_slice(bytes).unwrap_or_default();
     if !(200..300).contains(&status) {
-        return Err(End::Refused(
-            answer["detail"].as_str().map_or_else(|| format!("HTTP status {status}"), str::to_string),
-        ));
+        return Err(End::Refused(match Problem::from_json(&json) {
+            Ok(problem) if problem.code == "login-required" => {
+                format!("the broker requires a login; {ADVICE}, or set PACKHORSE_TOKEN")
+            }
+            Ok(problem) => problem.detail,
+            Err(_) => format!("HTTP status {status}"),
+        }));
     }
-    if !answer.is_object() {
+    if !json.is_object() {
         return Err(End::Unreachable("the response is not JSON; --url must name the HTTP port of a broker".into()));
     }
-    Ok(answer)
+    Ok(Reply { status, json })
 }
 
 fn users_database(url: &str) -> Result<UsersDatabase, End> {
@@ -206,7 +269,7 @@ fn send<T>(
     path: &str,
     body: &str,
     timeout: Option<Duration>,
-    read: impl FnOnce(Response<Body>) -> Result<T, ureq::Error>,
+    read: impl FnOnce(http::Response<Body>) -> Result<T, ureq::Error>,
 ) -> Result<T, End> {
     let endpoint = Endpoint::http(&online.url)?;
     let base = format!("{}://{endpoint}", if endpoint.tls { "https" } else { "http" });

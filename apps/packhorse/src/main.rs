@@ -2,6 +2,8 @@
 
 #[macro_use]
 mod output;
+#[macro_use]
+mod table;
 
 mod address;
 mod amqp;
@@ -29,7 +31,6 @@ mod reference;
 mod send;
 mod server;
 mod store;
-mod table;
 mod tls;
 mod topics;
 mod tx;
@@ -37,6 +38,7 @@ mod users;
 
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Queue, Tx, Verb};
+use packhorse_api::clients::{ConnectionPage, LinkPage, SessionPage};
 use std::process::ExitCode;
 
 /// Under churn its memory does not creep, unlike the C library's.
@@ -128,9 +130,9 @@ fn run(verb: Verb) -> End {
         Verb::Message(verb) => messages::run(verb).unwrap_or_else(|end| end),
         Verb::Definitions(verb) => definitions::run(&verb).unwrap_or_else(|end| end),
         Verb::Operation(verb) => operation::run(&verb),
-        Verb::Connection(verb) => clients::run(clients::CONNECTION, &verb),
-        Verb::Session(verb) => clients::run(clients::SESSION, &verb),
-        Verb::Link(verb) => clients::run(clients::LINK, &verb),
+        Verb::Connection(verb) => clients::run::<ConnectionPage>(&verb),
+        Verb::Session(verb) => clients::run::<SessionPage>(&verb),
+        Verb::Link(verb) => clients::run::<LinkPage>(&verb),
         Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
         Verb::Topic(verb) => topics::topic(&verb),

@@ -5,11 +5,13 @@ mod edit;
 mod transfer;
 
 use crate::cli::Online;
-use crate::http::{Method, encode, get, request, text};
+use crate::http::{Answer, Method, body, encode, get, request};
 use crate::online::queue_path;
+use crate::output::escape;
 use crate::{End, operation};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use packhorse_api::messages::{BulkArguments, SequenceNumber};
+use packhorse_api::queues::{Paused, Removed};
 
 /// The part of `packhorse queue` that works on messages.
 #[derive(Subcommand)]
@@ -155,8 +157,8 @@ pub(crate) fn run_queue(verb: QueueVerb) -> Result<End, End> {
             browse.run()
         }
         QueueVerb::DeadLetters(queue) => browse::dead_letters(&queue),
-        QueueVerb::Move { bulk, to } => bulk.run("move", json!({ "to": to })),
-        QueueVerb::Retry { bulk, to } => bulk.run("retry", json!({ "to": to })),
+        QueueVerb::Move { bulk, to } => bulk.run("move", Some(to), None),
+        QueueVerb::Retry { bulk, to } => bulk.run("retry", to, None),
         QueueVerb::Pause(queue) => Ok(queue.change("pause", "paused")),
         QueueVerb::Resume(queue) => Ok(queue.change("resume", "resumed")),
         QueueVerb::Transfer(verb) => transfer::run(&verb),
@@ -171,13 +173,13 @@ pub(crate) fn run(verb: Verb) -> Result<End, End> {
         Verb::Show(message) => Ok(get(&message.queue.online, &message.path(), browse::print_message)),
         Verb::Delete { bulk, mut messages, .. } if messages.len() == 1 => {
             let message = Message { queue: bulk.queue, message: messages.remove(0) };
-            Ok(request(&message.queue.online, Method::DELETE, &message.path(), "", |_, removed| {
-                outln!("1 message deleted from {}", text(&removed["name"]));
+            Ok(request(&message.queue.online, Method::DELETE, &message.path(), "", |removed: Answer<Removed>| {
+                outln!("1 message deleted from {}", escape(&removed.name));
             }))
         }
         Verb::Delete { mut bulk, messages, all } => {
             bulk.sequence.extend(messages);
-            bulk.run("delete", json!({ "all": all }))
+            bulk.run("delete", None, Some(all))
         }
         Verb::Retry(retry) => retry.run(),
         Verb::Transfer(verb) => transfer::run(&verb),
@@ -190,8 +192,8 @@ impl Queue {
     }
 
     fn change(&self, action: &str, done: &str) -> End {
-        request(&self.online, Method::POST, &self.path(action), "{}", |_, queue| {
-            outln!("queue {} {done}", text(&queue["name"]))
+        request(&self.online, Method::POST, &self.path(action), "{}", |queue: Answer<Paused>| {
+            outln!("queue {} {done}", escape(&queue.name))
         })
     }
 }
@@ -213,14 +215,14 @@ impl Filter {
 }
 
 impl Bulk {
-    fn run(&self, action: &str, own: Value) -> Result<End, End> {
-        let mut body = own.as_object().cloned().unwrap_or_default();
-        body.extend(self.filter.parameters().map(|(name, value)| (name.into(), value.into())));
-        body.insert("limit".into(), self.limit.into());
-        body.insert("sequences".into(), json!(Some(&self.sequence).filter(|sequences| !sequences.is_empty())));
-        body.retain(|_, value| !value.is_null());
+    fn run(self, action: &str, to: Option<String>, all: Option<bool>) -> Result<End, End> {
+        let Filter { state, selector, search, reason, origin } = self.filter;
+        let sequences =
+            (!self.sequence.is_empty()).then(|| self.sequence.into_iter().map(SequenceNumber::Text).collect());
+        let arguments =
+            BulkArguments { to, state, selector, search, reason, origin, sequences, limit: self.limit, all };
         let (online, path) = (&self.queue.online, self.queue.path(&format!("messages/{action}")));
-        let mut operation = operation::start(online, &path, &Value::from(body).to_string())?;
+        let mut operation = operation::start(online, &path, &body(&arguments))?;
         if !self.no_wait {
             operation = operation::follow(online, operation, &mut operation::Meter::new())?;
         }

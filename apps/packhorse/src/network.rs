@@ -6,25 +6,15 @@ pub(crate) mod lane;
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{get_pages, text};
+use crate::http::get_pages;
 use crate::table::Table;
 use clap::Args;
-use serde_json::Value;
+use packhorse_api::Page;
+use packhorse_api::network::Progress;
 use std::time::Duration;
 
-/// The heading of a column, and the field that it shows.
-pub(crate) type Column = (&'static str, &'static str);
-
 /// The last columns of the tables of bridges, lanes and nodes.
-const PROGRESS: [Column; 7] = [
-    ("STATE", "state"),
-    ("BACKLOG", "backlog"),
-    ("MOVING", "moving"),
-    ("SENT", "confirmed_total"),
-    ("RECEIVED", "received_total"),
-    ("LAST PROGRESS", "last_progress_ms"),
-    ("REASON", "reason"),
-];
+const PROGRESS: [&str; 7] = ["STATE", "BACKLOG", "MOVING", "SENT", "RECEIVED", "LAST PROGRESS", "REASON"];
 
 /// The flags of a paged list.
 #[derive(Args)]
@@ -40,10 +30,16 @@ pub(crate) struct Paging {
 }
 
 impl Paging {
-    pub(crate) fn print(&self, resource: &str, filters: &[(&str, Option<&str>)], columns: &[Column]) -> End {
-        let (path, mut table) = (format!("/api/v1/{resource}"), table(columns));
-        let end = get_pages(&self.online, &path, filters, self.limit, self.after.as_deref(), |page| {
-            add_rows(&mut table, columns, &page[resource]);
+    pub(crate) fn print<P: Page>(
+        &self,
+        path: &str,
+        filters: &[(&str, Option<&str>)],
+        headings: &[&str],
+        row: fn(&P::Item) -> Vec<String>,
+    ) -> End {
+        let mut table = Table::new(headings);
+        let end = get_pages(&self.online, path, filters, self.limit, self.after.as_deref(), |page: P| {
+            page.into_items().iter().for_each(|item| table.row(row(item)));
         });
         if matches!(end, End::Done) && !self.online.json {
             table.print();
@@ -52,35 +48,16 @@ impl Paging {
     }
 }
 
-fn with_progress(columns: &[Column]) -> Vec<Column> {
-    [columns, &PROGRESS].concat()
+/// Appends the headings of [`PROGRESS`].
+fn progress_headings(first: &[&'static str]) -> Vec<&'static str> {
+    [first, &PROGRESS].concat()
 }
 
-fn table(columns: &[Column]) -> Table {
-    Table::new(&columns.iter().map(|(heading, _)| *heading).collect::<Vec<_>>())
-}
-
-fn add_rows(table: &mut Table, columns: &[Column], items: &Value) {
-    for item in items.as_array().into_iter().flatten() {
-        let cells = columns.iter().map(|&(_, field)| match item[field].as_u64() {
-            Some(ms) if field == "last_progress_ms" => format!("{} ago", crate::tx::age(ms)),
-            _ => cell(&item[field]),
-        });
-        table.row(cells.collect::<Vec<_>>());
-    }
-}
-
-/// Prints every field of an object.
-pub(crate) fn print_fields((heading, key): Column, item: &Value) {
-    let mut table = Table::new(&[heading, &text(&item[key])]);
-    for (field, value) in item.as_object().into_iter().flatten().filter(|(field, _)| *field != key) {
-        table.row([field.clone(), cell(value)]);
-    }
-    table.print();
-}
-
-fn cell(value: &Value) -> String {
-    if value.is_null() { "-".into() } else { text(value) }
+/// Appends the cells of [`PROGRESS`].
+fn with_progress(first: Vec<String>, progress: &Progress) -> Vec<String> {
+    let Progress { state, backlog, moving, confirmed_total, received_total, reason, .. } = progress;
+    let last = progress.last_progress_ms.map(|ms| format!("{} ago", crate::tx::age(ms)));
+    [first, cells![state, backlog, moving, confirmed_total, received_total, last, reason]].concat()
 }
 
 #[expect(clippy::disallowed_methods, reason = "the API has no notifications, so commands poll it")]

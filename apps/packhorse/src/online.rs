@@ -1,61 +1,55 @@
 //! Verbs that speak HTTP to a running broker, and the screens they show.
 
 use crate::cli::Online;
-use crate::http::{Method, encode, get, get_pages, query, request, text};
-use crate::table::Table;
+use crate::http::{Answer, Method, encode, get, get_pages, query, request, text};
+use crate::operation::count;
+use crate::output::escape;
+use crate::table::{Table, entries};
 use crate::{End, operation};
-use serde_json::{Value, json};
+use packhorse_api::operations::Operation;
+use packhorse_api::queues::{Counts, Queue, QueuePage, Removed};
+use packhorse_api::status::Status;
+use packhorse_api::{field, to_json};
+use serde_json::Value;
 
 pub(crate) fn status(online: &Online) -> End {
-    get(online, "/api/v1/status", |status| {
+    get(online, "/api/v1/status", |status: Answer<Status>| {
         let mut table = Table::new(&["STATUS", ""]);
-        for cause in status["blocked"].as_array().into_iter().flatten() {
+        for cause in &status.blocked {
             let (producers, full) =
-                (blocked_producers(&cause["producers"]), cause["address"].as_str().unwrap_or("the data disk"));
-            let ids: Vec<_> = cause["connections"].as_array().into_iter().flatten().map(text).collect();
-            table.row([
-                "BLOCKED".into(),
-                format!("{producers} because {full} is full (connections: {})", ids.join(", ")),
-            ]);
+                (blocked_producers(cause.producers), cause.address.as_deref().unwrap_or("the data disk"));
+            let ids = cause.connections.join(", ");
+            table.row(cells!["BLOCKED", format!("{producers} because {full} is full (connections: {ids})")]);
         }
-        for name in [
-            "version",
-            "name",
-            "broker_id",
-            "state",
-            "uptime_ms",
-            "shards",
-            "connections",
-            "sessions",
-            "links",
-            "queues",
+        // Each row has the name of its field.
+        macro_rules! rows {
+            ($object:expr, $($field:ident),+) => {
+                $(table.row(cells![stringify!($field), $object.$field.to_string()]);)+
+            };
+        }
+        rows!(status, version, name);
+        table.row(cells![field!(Status.broker_id), status.broker_id.as_deref().unwrap_or("null")]);
+        rows!(status, state, uptime_ms, shards, connections, sessions, links, queues);
+        rows!(status.totals, ready, scheduled, acquired, depth, bytes);
+        rows!(status.totals, enqueued_total, acknowledged_total, dead_lettered_total, expired_total);
+        for (reason, count) in status.discarded.iter().filter(|(_, count)| **count != 0) {
+            table.row(cells![format!("discarded.{reason}"), count]);
+        }
+        rows!(status, memory_bytes);
+        for part in [
+            field!(Status.transactions),
+            field!(Status.store),
+            field!(Status.disk),
+            field!(Status.compaction),
+            field!(Status.scrub),
+            field!(Status.database),
         ] {
-            table.row([name.to_string(), text(&status[name])]);
-        }
-        for name in [
-            "ready",
-            "scheduled",
-            "acquired",
-            "depth",
-            "bytes",
-            "enqueued_total",
-            "acknowledged_total",
-            "dead_lettered_total",
-            "expired_total",
-        ] {
-            table.row([name.to_string(), text(&status["totals"][name])]);
-        }
-        for (reason, count) in status["discarded"].as_object().into_iter().flatten().filter(|(_, count)| **count != 0) {
-            table.row([format!("discarded.{reason}"), text(count)]);
-        }
-        table.row(["memory_bytes".into(), text(&status["memory_bytes"])]);
-        for part in ["transactions", "store", "disk", "compaction", "scrub", "database"] {
-            for (name, value) in status[part].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+            for (name, value) in entries(&status.json[part]).filter(|(_, value)| !value.is_null()) {
                 table.row([format!("{part}.{name}"), text(value)]);
             }
         }
-        for alarm in status["alarms"].as_array().into_iter().flatten() {
-            table.row([format!("ALARM {}", text(&alarm["code"])), text(&alarm["text"])]);
+        for alarm in &status.alarms {
+            table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
         }
         table.print();
     })
@@ -64,11 +58,14 @@ pub(crate) fn status(online: &Online) -> End {
 pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Online) -> End {
     let header = ["QUEUE", "READY", "ACQUIRED", "DEPTH", "BYTES", "CONSUMERS", "ENQUEUED", "ACKNOWLEDGED"];
     let mut rows = Vec::new();
-    let fields = ["name", "ready", "acquired", "depth", "bytes", "consumers", "enqueued_total", "acknowledged_total"];
-    let end = get_pages(online, "/api/v1/queues", &[], limit, after, |page| {
-        for queue in page["queues"].as_array().into_iter().flatten() {
-            let blocked = Some(&queue["blocked_producers"]).filter(|count| count.as_u64() > Some(0));
-            rows.push((fields.map(|field| text(&queue[field])).into(), blocked.map(blocked_producers)));
+    let end = get_pages(online, "/api/v1/queues", &[], limit, after, |page: QueuePage| {
+        for Queue { name, counts, .. } in page.queues {
+            let Counts { ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total, .. } = counts;
+            let blocked = (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
+            rows.push((
+                cells![name, ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total],
+                blocked,
+            ));
         }
     });
     if matches!(end, End::Done) && !online.json {
@@ -77,24 +74,24 @@ pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Onlin
     end
 }
 
-fn blocked_producers(count: &Value) -> String {
-    format!("{count} {} blocked", if *count == 1 { "producer" } else { "producers" })
+fn blocked_producers(count: u64) -> String {
+    format!("{count} {} blocked", if count == 1 { "producer" } else { "producers" })
 }
 
 pub(crate) fn queue_show(name: &str, online: &Online) -> End {
     get(online, &queue_path(name), show)
 }
 
-fn show(queue: &Value) {
-    let mut table = Table::new(&["QUEUE", queue["name"].as_str().unwrap_or("?")]);
-    for (name, value) in queue.as_object().into_iter().flatten() {
+fn show(queue: Answer<Queue>) {
+    let mut table = Table::new(&["QUEUE", &queue.name]);
+    for (name, value) in entries(&queue.json) {
         match value {
             Value::Object(settings) => {
                 for (key, value) in settings {
                     table.row([format!("{name}.{key}"), value.to_string()]);
                 }
             }
-            _ if name == "name" => {}
+            _ if name == field!(Queue.name) => {}
             _ => table.row([name.clone(), text(value)]),
         }
     }
@@ -103,9 +100,9 @@ fn show(queue: &Value) {
 
 pub(crate) fn queue_delete(name: &str, force: bool, reason: Option<&str>, who: Option<String>, online: &Online) -> End {
     let path = queue_path(name) + &forced(force, reason, who);
-    request(online, Method::DELETE, &path, "", |_, answer| {
-        let name = text(&answer["name"]);
-        outln!("queue {name} deleted with {}", operation::count_of(&answer["messages"]));
+    request(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
+        let name = escape(&answer.name);
+        outln!("queue {name} deleted with {}", count(answer.messages));
     })
 }
 
@@ -117,15 +114,18 @@ pub(crate) fn queue_purge(
     online: &Online,
 ) -> Result<End, End> {
     let path = queue_path(name) + "/messages" + &forced(force, reason, who);
-    let mut answer = operation::begin(online, Method::DELETE, &path, "")?;
-    if let Some(id) = answer.get("id") {
-        let done = operation::complete(online, id)?;
-        answer = json!({ "name": done["queue"], "messages": done["messages"] });
-    }
-    if online.json {
-        outln!("{answer}");
+    let reply = operation::begin(online, Method::DELETE, &path, "")?;
+    let answer: Answer<Removed> = if reply.status == 202 {
+        let done = operation::complete(online, &reply.decode::<Operation>()?.id)?;
+        let body = Removed { name: done.queue, messages: done.messages };
+        Answer { status: 200, json: to_json(&body), body }
     } else {
-        outln!("{} of queue {} removed", operation::count_of(&answer["messages"]), text(&answer["name"]));
+        reply.decode()?
+    };
+    if online.json {
+        outln!("{}", answer.json);
+    } else {
+        outln!("{} of queue {} removed", count(answer.messages), escape(&answer.name));
     }
     Ok(End::Done)
 }

@@ -2,10 +2,11 @@
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, call, get, request, text};
+use crate::http::{Answer, Method, Reply, call, get, request};
+use crate::output::escape;
 use crate::table::Table;
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use packhorse_api::operations::{Operation, OperationKind, OperationList, OperationState};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -43,21 +44,25 @@ pub(crate) struct Target {
 pub(crate) fn run(verb: &Verb) -> End {
     let (method, Target { id, online }) = match verb {
         Verb::List(online) => {
-            return get(online, "/api/v1/operations", |list| {
-                print(list["operations"].as_array().into_iter().flatten())
-            });
+            return get(online, "/api/v1/operations", |list: Answer<OperationList>| print(&list.operations));
         }
         Verb::Show(target) => (Method::GET, target),
         Verb::Cancel(target) => (Method::DELETE, target),
     };
-    request(online, method, &format!("/api/v1/operations/{id}"), "", |_, operation| print([operation]))
+    request(online, method, &format!("/api/v1/operations/{id}"), "", |operation: Answer<Operation>| {
+        print(&[operation.body])
+    })
 }
 
-fn print<'a>(operations: impl IntoIterator<Item = &'a Value>) {
-    let fields =
-        ["id", "kind", "queue", "target", "user", "state", "scanned", "total", "messages", "skipped", "detail"];
-    let mut table = Table::of_fields(&fields);
-    operations.into_iter().for_each(|operation| table.fields(&fields, operation));
+fn print(operations: &[Operation]) {
+    let mut table = Table::new(&[
+        "ID", "KIND", "QUEUE", "TARGET", "USER", "STATE", "SCANNED", "TOTAL", "MESSAGES", "SKIPPED", "DETAIL",
+    ]);
+    for Operation { id, kind, queue, target, user, state, scanned, total, messages, skipped, detail, .. } in operations
+    {
+        let (kind, state) = (kind.as_str(), state.as_str());
+        table.row(cells![id, kind, queue, target, user, state, scanned, total, messages, skipped, detail]);
+    }
     table.print();
 }
 
@@ -66,95 +71,87 @@ pub(crate) fn is_interrupted() -> bool {
 }
 
 /// Sends a request from another thread. The kernel gives signals to this one, so they do not break off the request.
-fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Result<Value, End> {
+fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     LazyLock::force(&INTERRUPTED);
     std::thread::scope(|scope| {
         scope.spawn(|| call(online, method, path, body)).join().expect("a request does not panic")
     })
 }
 
-pub(crate) fn start(online: &Online, path: &str, body: &str) -> Result<Value, End> {
-    begin(online, Method::POST, path, body)
+pub(crate) fn start(online: &Online, path: &str, body: &str) -> Result<Answer<Operation>, End> {
+    begin(online, Method::POST, path, body)?.decode()
 }
 
 /// Sends a request that is answered soon, even if its work continues.
-pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> Result<Value, End> {
+pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     let separator = if path.contains('?') { '&' } else { '?' };
     call_shielded(online, method, &format!("{path}{separator}wait=100"), body)
 }
 
 /// Follows an operation, and fails unless it does all its work.
-pub(crate) fn complete(online: &Online, id: &Value) -> Result<Value, End> {
-    let operation = call_shielded(online, Method::GET, &format!("/api/v1/operations/{}", text(id)), "")?;
-    let operation = follow(online, operation, &mut Meter::new())?;
-    if operation["state"] == "done" {
+pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
+    let operation = call_shielded(online, Method::GET, &format!("/api/v1/operations/{id}"), "")?.decode()?;
+    let Answer { json, body: operation, .. } = follow(online, operation, &mut Meter::new())?;
+    if operation.state == OperationState::Done {
         return Ok(operation);
     }
     if online.json {
-        outln!("{operation}");
+        outln!("{json}");
     }
-    let canceled = || format!("operation {} was canceled: {}", text(id), summary(&operation));
-    Err(End::Refused(operation["detail"].as_str().map_or_else(canceled, Into::into)))
+    let canceled = || format!("operation {id} was canceled: {}", summary(&operation));
+    Err(End::Refused(operation.detail.clone().unwrap_or_else(canceled)))
 }
 
 /// Waits for the end of an operation, and cancels it on Ctrl-C.
-pub(crate) fn follow(online: &Online, mut operation: Value, meter: &mut Meter) -> Result<Value, End> {
-    while operation["state"] == "running" {
-        let id = text(&operation["id"]);
-        meter.show(|| {
-            format!(
-                "operation {id}: {} of {} scanned, {}",
-                operation["scanned"],
-                operation["total"],
-                summary(&operation)
-            )
-        });
+pub(crate) fn follow(
+    online: &Online,
+    mut operation: Answer<Operation>,
+    meter: &mut Meter,
+) -> Result<Answer<Operation>, End> {
+    while operation.state == OperationState::Running {
+        let (id, Operation { scanned, total, .. }) = (escape(&operation.id), &*operation);
+        meter.show(|| format!("operation {id}: {scanned} of {total} scanned, {}", summary(&operation)));
         let method = if is_interrupted() { Method::DELETE } else { Method::GET };
-        operation = call_shielded(online, method, &format!("/api/v1/operations/{id}?wait=100"), "")?;
+        operation = call_shielded(online, method, &format!("/api/v1/operations/{id}?wait=100"), "")?.decode()?;
     }
     Ok(operation)
 }
 
 /// Prints the result of an operation. One that has failed or was canceled fails the command.
-pub(crate) fn conclude(online: &Online, operation: &Value) -> End {
-    let (id, detail) = (text(&operation["id"]), text(&operation["detail"]));
-    match operation["state"].as_str() {
-        _ if online.json => outln!("{operation}"),
-        Some("running") => outln!("operation {id} is running; see `packhorse operation show {id}`"),
+pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> End {
+    let (id, detail) = (escape(&operation.id), escape(operation.detail.as_deref().unwrap_or_default()));
+    match operation.state {
+        _ if online.json => outln!("{}", operation.json),
+        OperationState::Running => outln!("operation {id} is running; see `packhorse operation show {id}`"),
         _ => outln!("{}", summary(operation)),
     }
-    match (operation["state"].as_str(), operation["skipped"].as_u64()) {
-        (Some("failed"), _) => return End::Refused(format!("the other messages stay where they are: {detail}")),
-        (Some("canceled"), _) => {
+    match operation.state {
+        OperationState::Failed => return End::Refused(format!("the other messages stay where they are: {detail}")),
+        OperationState::Canceled => {
             return End::Refused(format!("operation {id} was canceled; the other messages stay where they are"));
         }
-        (_, Some(skipped @ 1..)) => errln!("packhorse: warning: {skipped} skipped: {detail}"),
+        _ if operation.skipped > 0 => errln!("packhorse: warning: {} skipped: {detail}", operation.skipped),
         _ => {}
     }
     End::Done
 }
 
-fn summary(operation: &Value) -> String {
-    let action = match operation["kind"].as_str() {
-        Some("move") => "moved from",
-        Some("retry") => "retried from",
-        Some("definitions") if operation["messages"] == 1 => return "1 definition imported".into(),
-        Some("definitions") => return format!("{} definitions imported", operation["messages"]),
-        Some("purge") if operation["state"] == "running" => return format!("purging {}", text(&operation["queue"])),
-        Some("import") => "imported into",
+fn summary(Operation { kind, state, queue, target, messages, .. }: &Operation) -> String {
+    let action = match kind {
+        OperationKind::Move => "moved from",
+        OperationKind::Retry => "retried from",
+        OperationKind::Definitions if *messages == 1 => return "1 definition imported".into(),
+        OperationKind::Definitions => return format!("{messages} definitions imported"),
+        OperationKind::Purge if *state == OperationState::Running => return format!("purging {}", escape(queue)),
+        OperationKind::Import => "imported into",
         _ => "deleted from",
     };
-    let to = if operation["target"].is_null() { String::new() } else { format!(" to {}", text(&operation["target"])) };
-    format!("{} {action} {}{to}", count_of(&operation["messages"]), text(&operation["queue"]))
+    let to = target.as_ref().map(|target| format!(" to {}", escape(target))).unwrap_or_default();
+    format!("{} {action} {}{to}", count(*messages), escape(queue))
 }
 
 pub(crate) fn count(messages: u64) -> String {
     format!("{messages} message{}", if messages == 1 { "" } else { "s" })
-}
-
-/// Like [`count`], for a field of a response.
-pub(crate) fn count_of(messages: &Value) -> String {
-    count(messages.as_u64().unwrap_or(0))
 }
 
 /// Returns "1 message is" or "2 messages are".

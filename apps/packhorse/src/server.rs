@@ -2,9 +2,11 @@
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{self, Method};
+use crate::http::{self, Answer, Method};
+use crate::output::escape;
 use crate::table::Table;
 use clap::{Args, Subcommand};
+use packhorse_api::config::Reloaded;
 use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
 use std::path::{Path, PathBuf};
 
@@ -139,7 +141,7 @@ pub(crate) fn config_show(args: &Serve, json: bool) -> End {
             table.row([setting.name.to_string(), value.to_string(), origin.to_string()]);
         }
         for (rule, origin) in effective.addresses() {
-            let summary = crate::address::summary(&packhorse_http::settings_json(&rule.settings));
+            let summary = crate::address::summary(&packhorse_api::settings::settings_json(&rule.settings));
             table.row([format!("[[address]] {}", rule.pattern), summary, origin.to_string()]);
         }
         for (bridge, origin) in effective.bridges() {
@@ -178,10 +180,10 @@ pub(crate) fn config_check(file: &Path) -> End {
 }
 
 pub(crate) fn config_reload(online: &Online) -> End {
-    http::request(online, Method::POST, "/api/v1/config/reload", "", |_, answer| {
+    http::request(online, Method::POST, "/api/v1/config/reload", "", |answer: Answer<Reloaded>| {
         outln!("reloaded");
-        for setting in answer["restart_required"].as_array().into_iter().flatten() {
-            outln!("restart the broker to apply {}", http::text(setting));
+        for setting in &answer.restart_required {
+            outln!("restart the broker to apply {}", escape(setting));
         }
     })
 }

@@ -1,10 +1,56 @@
 //! Borderless tables. Every cell is escaped, and columns of numbers are right-aligned.
 
+use crate::http::text;
 use crate::output::{self, escape};
 use serde_json::Value;
 use tabled::builder::Builder;
 use tabled::settings::object::Columns;
 use tabled::settings::{Alignment, Padding, Style};
+
+/// Returns the cells of a row.
+macro_rules! cells {
+    ($($value:expr),* $(,)?) => {{
+        use $crate::table::Cell as _;
+        vec![$($value.cell()),*]
+    }};
+}
+
+/// A value as a table shows it. A missing one is `-`.
+pub(crate) trait Cell {
+    fn cell(&self) -> String;
+}
+
+macro_rules! displayed_cells {
+    ($($type:ty),+) => {$(
+        impl Cell for $type {
+            fn cell(&self) -> String {
+                self.to_string()
+            }
+        }
+    )+};
+}
+
+displayed_cells!(&str, String, bool, u8, u32, u64);
+
+impl<T: Cell> Cell for Option<T> {
+    fn cell(&self) -> String {
+        self.as_ref().map_or_else(|| "-".into(), T::cell)
+    }
+}
+
+/// Prints every field of an object, also those that this version does not know. The field `key` is the heading's value.
+pub(crate) fn print_fields(heading: &str, key: &str, object: &Value) {
+    let mut table = Table::new(&[heading, &text(&object[key])]);
+    for (field, value) in entries(object).filter(|(field, _)| *field != key) {
+        table.row(cells![field, (!value.is_null()).then(|| text(value))]);
+    }
+    table.print();
+}
+
+/// Returns the fields of an object in alphabetical order, and nothing for any other value.
+pub(crate) fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
 
 pub(crate) struct Table {
     rows: Builder,
@@ -19,11 +65,6 @@ impl Table {
         Table { rows, numeric: vec![true; header.len()] }
     }
 
-    /// Returns a table with a column for each of these fields of JSON objects.
-    pub(crate) fn of_fields(fields: &[&str]) -> Table {
-        Table::new(&Table::headings(fields).iter().map(String::as_str).collect::<Vec<_>>())
-    }
-
     /// Returns a table with the blocked rows first. If there are any, a last column says what blocks them.
     pub(crate) fn blocked_first(header: &[&str], mut rows: Vec<(Vec<String>, Option<String>)>) -> Table {
         rows.sort_by_key(|(_, blocked)| blocked.is_none());
@@ -34,23 +75,6 @@ impl Table {
             table.row(cells);
         }
         table
-    }
-
-    pub(crate) fn fields(&mut self, fields: &[&str], object: &Value) {
-        self.row(Table::cells(fields, object));
-    }
-
-    pub(crate) fn headings(fields: &[&str]) -> Vec<String> {
-        fields.iter().map(|field| field.trim_end_matches("_ms").to_uppercase()).collect()
-    }
-
-    pub(crate) fn cells(fields: &[&str], object: &Value) -> Vec<String> {
-        let cells = fields.iter().map(|field| match &object[field] {
-            Value::Null => "-".into(),
-            value if field.ends_with("_ms") => crate::tx::age(value.as_u64().unwrap_or(0)),
-            value => crate::http::text(value),
-        });
-        cells.collect()
     }
 
     pub(crate) fn row(&mut self, cells: impl AsRef<[String]>) {

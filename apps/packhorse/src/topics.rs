@@ -2,31 +2,19 @@
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, encode, get, query, request, text};
-use crate::network::{Column, Paging, print_fields};
-use crate::operation::count_of;
+use crate::http::{Answer, Method, body, encode, get, query, request};
+use crate::network::Paging;
+use crate::operation::count;
+use crate::output::escape;
+use crate::table::print_fields;
 use clap::{Args, Subcommand};
-use serde_json::json;
+use packhorse_api::field;
+use packhorse_api::queues::Removed;
+use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
 
-const TOPIC_COLUMNS: [Column; 6] = [
-    ("TOPIC", "name"),
-    ("SUBSCRIPTIONS", "subscriptions"),
-    ("PUBLISHED", "published_total"),
-    ("UNROUTED", "unrouted_total"),
-    ("PENDING", "pending"),
-    ("FORWARDING", "forwarding"),
-];
-
-const SUBSCRIPTION_COLUMNS: [Column; 8] = [
-    ("QUEUE", "queue"),
-    ("NAME", "name"),
-    ("CLIENT ID", "client_id"),
-    ("DURABLE", "durable"),
-    ("SHARED", "shared"),
-    ("CONSUMERS", "consumers"),
-    ("MESSAGES", "messages"),
-    ("SELECTOR", "selector"),
-];
+const TOPIC_HEADINGS: [&str; 6] = ["TOPIC", "SUBSCRIPTIONS", "PUBLISHED", "UNROUTED", "PENDING", "FORWARDING"];
+const SUBSCRIPTION_HEADINGS: [&str; 8] =
+    ["QUEUE", "NAME", "CLIENT ID", "DURABLE", "SHARED", "CONSUMERS", "MESSAGES", "SELECTOR"];
 
 #[derive(Subcommand)]
 pub(crate) enum TopicVerb {
@@ -119,11 +107,18 @@ impl Subscription {
 
 pub(crate) fn topic(verb: &TopicVerb) -> End {
     match verb {
-        TopicVerb::List(list) => list.print("topics", &[], &TOPIC_COLUMNS),
-        TopicVerb::Show(topic) => get(&topic.online, &topic.path(), |fields| print_fields(("TOPIC", "name"), fields)),
-        TopicVerb::Create(topic) => request(&topic.online, Method::PUT, &topic.path(), "", |status, topic| {
-            outln!("topic {} {}", text(&topic["name"]), creation(status));
+        TopicVerb::List(list) => list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, |topic| {
+            let api::Topic { name, subscriptions, published_total, unrouted_total, pending, forwarding } = topic;
+            cells![name, subscriptions, published_total, unrouted_total, pending, forwarding]
         }),
+        TopicVerb::Show(topic) => get(&topic.online, &topic.path(), |topic: Answer<api::Topic>| {
+            print_fields("TOPIC", field!(api::Topic.name), &topic.json)
+        }),
+        TopicVerb::Create(topic) => {
+            request(&topic.online, Method::PUT, &topic.path(), "", |topic: Answer<api::Topic>| {
+                outln!("topic {} {}", escape(&topic.name), creation(topic.status));
+            })
+        }
         TopicVerb::Delete { topic, force } => delete(&topic.online, "topic", topic.path(), *force),
     }
 }
@@ -131,23 +126,33 @@ pub(crate) fn topic(verb: &TopicVerb) -> End {
 pub(crate) fn subscription(verb: &SubscriptionVerb) -> End {
     match verb {
         SubscriptionVerb::List { topic, list } => {
-            list.print("subscriptions", &[("topic", topic.as_deref())], &SUBSCRIPTION_COLUMNS)
-        }
-        SubscriptionVerb::Show(named) => {
-            get(&named.online, &named.path(), |fields| print_fields(("SUBSCRIPTION", "queue"), fields))
-        }
-        SubscriptionVerb::Create { subscription, topic, selector, shared, no_local } => {
-            let body = json!({
-                "name": subscription.name,
-                "client_id": subscription.client_id,
-                "topic": topic,
-                "selector": selector,
-                "shared": shared,
-                "no_local": no_local,
-            });
-            request(&subscription.online, Method::POST, "/api/v1/subscriptions", &body.to_string(), |status, answer| {
-                outln!("subscription {} {}", text(&answer["queue"]), creation(status));
+            let filters = [("topic", topic.as_deref())];
+            list.print::<SubscriptionPage>("/api/v1/subscriptions", &filters, &SUBSCRIPTION_HEADINGS, |one| {
+                let api::Subscription { queue, name, client_id, durable, shared, consumers, messages, .. } = one;
+                cells![queue, name, client_id, durable, shared, consumers, messages, one.selector]
             })
+        }
+        SubscriptionVerb::Show(named) => get(&named.online, &named.path(), |one: Answer<api::Subscription>| {
+            print_fields("SUBSCRIPTION", field!(api::Subscription.queue), &one.json)
+        }),
+        SubscriptionVerb::Create { subscription, topic, selector, shared, no_local } => {
+            let body = body(&SubscriptionArguments {
+                name: subscription.name.clone(),
+                client_id: subscription.client_id.clone(),
+                topic: topic.clone(),
+                selector: selector.clone(),
+                shared: Some(*shared),
+                no_local: Some(*no_local),
+            });
+            request(
+                &subscription.online,
+                Method::POST,
+                "/api/v1/subscriptions",
+                &body,
+                |answer: Answer<api::Subscription>| {
+                    outln!("subscription {} {}", escape(&answer.queue), creation(answer.status));
+                },
+            )
         }
         SubscriptionVerb::Delete { subscription, force } => {
             delete(&subscription.online, "subscription", subscription.path(), *force)
@@ -160,7 +165,13 @@ fn creation(status: u16) -> &'static str {
 }
 
 fn delete(online: &Online, noun: &str, path: String, force: bool) -> End {
-    request(online, Method::DELETE, &(path + &query(&[("force", force.then_some("true"))])), "", |_, answer| {
-        outln!("{noun} {} deleted with {}", text(&answer["name"]), count_of(&answer["messages"]));
-    })
+    request(
+        online,
+        Method::DELETE,
+        &(path + &query(&[("force", force.then_some("true"))])),
+        "",
+        |answer: Answer<Removed>| {
+            outln!("{noun} {} deleted with {}", escape(&answer.name), count(answer.messages));
+        },
+    )
 }

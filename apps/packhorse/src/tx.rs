@@ -4,11 +4,13 @@ mod prepare;
 
 use crate::End;
 use crate::cli::{Decision, Online, Tx};
-use crate::http::{Method, encode, get, get_pages, query, request, text};
+use crate::http::{Answer, Method, body, encode, get, get_pages, query, request};
 use crate::online::operator;
-use crate::table::Table;
+use crate::output::escape;
+use crate::table::{Cell, Table};
 use chrono::{DateTime, SecondsFormat};
-use serde_json::{Value, json};
+use packhorse_api::transactions::{Decided, DecisionArguments, ForgetArguments, Shown, Transaction, TransactionPage};
+use serde_json::Value;
 
 pub(crate) fn run(verb: &Tx) -> End {
     match verb {
@@ -20,10 +22,9 @@ pub(crate) fn run(verb: &Tx) -> End {
         Tx::Commit(decision) => decide("commit", decision),
         Tx::Rollback(decision) => decide("rollback", decision),
         Tx::Forget { xid, who, online } => {
-            let mut body = serde_json::Map::new();
-            body.extend(who.clone().or_else(operator).map(|who| ("who".to_string(), json!(who))));
-            request(online, Method::POST, &path(xid, "/forget"), &Value::Object(body).to_string(), |_, answer| {
-                outln!("branch {} forgotten", text(&answer["xid"]));
+            let body = body(&ForgetArguments { reason: None, who: who.clone().or_else(operator) });
+            request(online, Method::POST, &path(xid, "/forget"), &body, |answer: Answer<Decided>| {
+                outln!("branch {} forgotten", escape(&answer.xid));
             })
         }
         Tx::Unknown(_) => End::Usage("unknown subcommand; see `packhorse tx --help`".into()),
@@ -40,25 +41,17 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
     let state = state.map(str::to_ascii_lowercase);
     let filters = [("kind", local.then_some("local")), ("state", state.as_deref())];
     let (mut next, mut more) = (None, false);
-    let end = get_pages(online, "/api/v1/transactions", &filters, limit, after, |page| {
-        for tx in page["transactions"].as_array().into_iter().flatten() {
-            table.row([
-                text(if local { &tx["id"] } else { &tx["xid"] }),
-                text(&tx["state"]),
-                age(tx["age_ms"].as_u64().unwrap_or(0)),
-                text(&tx["client"]),
-                tx["adds"].to_string(),
-                tx["removes"].to_string(),
-                if tx["decision"].is_null() { "-".into() } else { text(&tx["decision"]["who"]) },
-            ]);
+    let end = get_pages(online, "/api/v1/transactions", &filters, limit, after, |page: TransactionPage| {
+        for tx in page.transactions {
+            let (name, who) = (if local { Some(tx.id) } else { tx.xid }, tx.decision.map(|decision| decision.who));
+            table.row(cells![name, tx.state, age(tx.age_ms), tx.client, tx.adds, tx.removes, who]);
         }
-        next = page["next"].as_str().map(str::to_string);
-        more = page["more"] == true;
-        for node in page["unavailable_nodes"].as_array().into_iter().flatten() {
+        (next, more) = (page.next, page.more);
+        for node in page.unavailable_nodes.into_iter().flatten().map(Value::String) {
             errln!("packhorse: warning: node {node} does not answer, so its branches are not listed");
         }
-        if let Some(error) = page.get("other_nodes_error") {
-            errln!("packhorse: warning: only this node's branches are listed: {}", text(error));
+        if let Some(error) = page.other_nodes_error {
+            errln!("packhorse: warning: only this node's branches are listed: {}", escape(&error));
         }
     });
     if matches!(end, End::Done) && !online.json {
@@ -75,76 +68,68 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
 
 fn show(xid: &str, queue: Option<&str>, limit: Option<u32>, after: Option<&str>, online: &Online) -> End {
     let given = query(&[("queue", queue), ("limit", limit.map(|n| n.to_string()).as_deref()), ("after", after)]);
-    get(online, &path(xid, &given), |tx| {
-        facts(tx).print();
+    get(online, &path(xid, &given), |shown: Answer<Shown>| {
+        facts(&shown.transaction).print();
         let mut table = Table::new(&["QUEUE", "DOES", "SEQUENCE", "BYTES", "PRIORITY", "PERSISTENT"]);
-        for contents in tx["contents"].as_array().into_iter().flatten() {
-            for message in contents["messages"].as_array().into_iter().flatten() {
-                table.row([
-                    place(contents),
-                    text(&message["does"]),
-                    if message["sequence"].is_null() { "-".into() } else { text(&message["sequence"]) },
-                    message["bytes"].to_string(),
-                    message["priority"].to_string(),
-                    if message["persistent"] == true { "yes".into() } else { "no".into() },
-                ]);
+        for contents in &shown.contents {
+            for message in &contents.messages {
+                let queue = place(contents.queue.as_deref(), &contents.queue_id);
+                let (does, persistent) = (message.does.as_str(), if message.persistent { "yes" } else { "no" });
+                table.row(cells![queue, does, message.sequence, message.bytes, message.priority, persistent]);
             }
         }
         if !table.is_empty() {
             outln!("");
             table.print();
         }
-        if let Some(next) = tx["next"].as_str() {
+        if let Some(next) = &shown.next {
             let queue = queue.map_or(String::new(), |name| format!(" --queue {}", quoted(name)));
-            outln!("next page: packhorse tx show {}{queue} --after {next}", quoted(&text(&tx["xid"])));
+            outln!(
+                "next page: packhorse tx show {}{queue} --after {next}",
+                quoted(&escape(&shown.transaction.xid.cell()))
+            );
         }
     })
 }
 
-fn facts(tx: &Value) -> Table {
-    let mut table = Table::new(&["BRANCH", &text(&tx["xid"])]);
+fn facts(tx: &Transaction) -> Table {
+    let mut table = Table::new(&["BRANCH", &tx.xid.cell()]);
     let mut row = |name: &str, value: String| table.row([name.to_string(), value]);
-    row("xid (JDBC format)", text(&tx["xid_base64"]));
-    row("xid (SQL format)", text(&tx["xid_sql"]));
-    row("state", text(&tx["state"]));
-    row("age", age(tx["age_ms"].as_u64().unwrap_or(0)));
-    row("client", text(&tx["client"]));
-    if tx["user"].is_string() {
-        row("user", text(&tx["user"]));
+    row("xid (JDBC format)", tx.xid_base64.cell());
+    row("xid (SQL format)", tx.xid_sql.cell());
+    row("state", tx.state.clone());
+    row("age", age(tx.age_ms));
+    row("client", tx.client.clone());
+    if let Some(user) = &tx.user {
+        row("user", user.clone());
     }
-    if !tx["cause"].is_null() {
-        row("rollback-only", text(&tx["cause"]));
+    if let Some(cause) = &tx.cause {
+        row("rollback-only", cause.clone());
     }
-    for part in tx["queues"].as_array().into_iter().flatten() {
-        let what = format!("adds {} ({} bytes), removes {}", part["adds"], part["bytes"], part["removes"]);
-        row(&format!("queue {}", place(part)), what);
+    for part in &tx.queues {
+        let what = format!("adds {} ({} bytes), removes {}", part.adds, part.bytes, part.removes);
+        row(&format!("queue {}", place(part.queue.as_deref(), &part.queue_id)), what);
     }
-    if tx["volatile"].as_u64().unwrap_or(0) > 0 {
-        row("not persistent", format!("{} of these messages would not survive a broker restart", tx["volatile"]));
+    if tx.volatile > 0 {
+        row("not persistent", format!("{} of these messages would not survive a broker restart", tx.volatile));
     }
-    for lost in tx["lost"].as_array().into_iter().flatten() {
-        let what = format!("rolled back separately by {}: {}", text(&lost["who"]), text(&lost["reason"]));
-        row(&format!("queue {}", place(lost)), what);
+    for lost in &tx.lost {
+        let what = format!("rolled back separately by {}: {}", lost.who, lost.reason);
+        row(&format!("queue {}", place(lost.queue.as_deref(), &lost.queue_id)), what);
     }
-    let decision = &tx["decision"];
-    if !decision.is_null() {
-        row(
-            "decided",
-            format!("{} by {}: {}", text(&decision["act"]), text(&decision["who"]), text(&decision["reason"])),
-        );
-        row("decided at", utc(decision["at_unix_ms"].as_i64().unwrap_or(0)));
+    if let Some(decision) = &tx.decision {
+        row("decided", format!("{} by {}: {}", decision.act, decision.who, decision.reason));
+        row("decided at", utc(decision.at_unix_ms));
     }
     table
 }
 
 fn decide(what: &str, decision: &Decision) -> End {
-    let mut body = json!({ "reason": decision.reason });
-    if let Some(who) = decision.who.clone().or_else(operator) {
-        body["who"] = json!(who);
-    }
+    let who = decision.who.clone().or_else(operator);
+    let body = body(&DecisionArguments { reason: Some(decision.reason.clone()), who });
     let path = path(&decision.xid, &format!("/{what}"));
-    request(&decision.online, Method::POST, &path, &body.to_string(), |_, answer| {
-        let (xid, state) = (text(&answer["xid"]), text(&answer["transaction"]["state"]));
+    request(&decision.online, Method::POST, &path, &body, |answer: Answer<Decided>| {
+        let (xid, state) = (escape(&answer.xid), escape(answer.transaction.as_ref().map_or("null", |tx| &tx.state)));
         outln!(
             "branch {xid} is {state}, and the decision is durable; it stays listed until its transaction manager \
              forgets it or you run: packhorse tx forget {}",
@@ -153,9 +138,9 @@ fn decide(what: &str, decision: &Decision) -> End {
     })
 }
 
-/// A queue's name; of one that is gone its id.
-fn place(part: &Value) -> String {
-    part["queue"].as_str().map_or_else(|| format!("id {} (deleted)", text(&part["queue_id"])), str::to_string)
+/// Returns the name of a queue, or the id of one that was deleted.
+fn place(name: Option<&str>, id: &str) -> String {
+    name.map_or_else(|| format!("id {id} (deleted)"), Into::into)
 }
 
 /// As a shell takes it.

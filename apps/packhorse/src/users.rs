@@ -6,14 +6,16 @@ pub(crate) mod token;
 
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, encode, get_pages, request, text};
+use crate::http::{Answer, Method, body, encode, get_pages, request};
+use crate::output::escape;
 use crate::table::Table;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use packhorse_access::{Rights, Role, shell_word};
+use packhorse_api::Response;
+use packhorse_api::users::{self as api, PasswordArguments, UserArguments, UserPage};
 use packhorse_model::{Pattern, PatternError};
 use password::NewPassword;
-use serde_json::{Value, json};
 use std::path::PathBuf;
 
 /// The user commands.
@@ -93,51 +95,49 @@ pub(crate) struct UserSettings {
     role: Option<Role>,
     /// Allow only this, such as 'orders.#=send,create'; may be repeated
     #[arg(long, value_name = "PATTERN=RIGHTS", value_parser = parse_permission)]
-    allow: Vec<Value>,
+    allow: Vec<api::Permission>,
     /// Allow nothing until `packhorse permission grant`
     #[arg(long, conflicts_with = "allow")]
     no_permissions: bool,
     /// Maximum AMQP, OpenWire and STOMP connections, or none for no limit
     #[arg(long, value_name = "N", value_parser = parse_limit)]
-    max_connections: Option<Value>,
+    max_connections: Option<Limit>,
     /// Maximum producers and consumers on all connections, or none
     #[arg(long, value_name = "N", value_parser = parse_limit)]
-    max_links: Option<Value>,
+    max_links: Option<Limit>,
     /// Maximum queues created by the user, or none
     #[arg(long, value_name = "N", value_parser = parse_limit)]
-    max_queues: Option<Value>,
+    max_queues: Option<Limit>,
 }
 
-fn parse_permission(text: &str) -> Result<Value, Box<dyn std::error::Error + Send + Sync>> {
+/// `None` means no limit. As an alias, this is a single value to clap.
+type Limit = Option<u32>;
+
+fn parse_permission(text: &str) -> Result<api::Permission, Box<dyn std::error::Error + Send + Sync>> {
     let (pattern, rights) = text.rsplit_once('=').ok_or("must be PATTERN=RIGHTS, such as 'orders.#=send,create'")?;
     if pattern.split(',').filter_map(|item| item.rsplit_once('=')).any(|(_, rights)| rights.parse::<Rights>().is_ok()) {
         return Err("must have one PATTERN=RIGHTS; repeat --allow for each".into());
     }
-    Ok(json!({ "pattern": check_patterns(pattern)?, "rights": rights.parse::<Rights>()?.names() }))
+    Ok(api::Permission { pattern: check_patterns(pattern)?, rights: rights.parse::<Rights>()?.names() })
 }
 
 fn check_patterns(text: &str) -> Result<String, PatternError> {
     Pattern::parse_list(text).map(|_| text.into())
 }
 
-fn parse_limit(text: &str) -> Result<Value, &'static str> {
+fn parse_limit(text: &str) -> Result<Limit, &'static str> {
     match text {
-        "none" | "unlimited" => Ok(Value::Null),
-        _ => text.parse::<u32>().map(Value::from).map_err(|_| "must be a whole number, or none for no limit"),
+        "none" | "unlimited" => Ok(None),
+        _ => text.parse::<u32>().map(Some).map_err(|_| "must be a whole number, or none for no limit"),
     }
 }
 
 impl UserSettings {
-    fn body(&self, password: Option<Value>) -> Value {
-        let fields = [
-            ("password", password),
-            ("role", self.role.map(|role| role.to_string().into())),
-            ("permissions", (self.no_permissions || !self.allow.is_empty()).then(|| json!(self.allow))),
-            ("max_connections", self.max_connections.clone()),
-            ("max_links", self.max_links.clone()),
-            ("max_queues", self.max_queues.clone()),
-        ];
-        fields.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+    fn body(&self, password: Option<Option<String>>) -> String {
+        let UserSettings { role, ref allow, no_permissions, max_connections, max_links, max_queues } = *self;
+        let (role, permissions) =
+            (role.map(|role| role.to_string()), (no_permissions || !allow.is_empty()).then(|| allow.clone()));
+        body(&UserArguments { password, role, permissions, max_connections, max_links, max_queues })
     }
 }
 
@@ -165,69 +165,64 @@ impl Subject {
         format!("/api/v1/{resource}/{}{rest}", encode(&self.name))
     }
 
-    fn request(&self, method: Method, path: &str, body: Option<Value>, show: impl FnOnce(&Value)) -> End {
-        let body = body.map(|body| body.to_string()).unwrap_or_default();
-        self.target.run(|online| request(online, method, path, &body, |_, answer| show(answer)))
+    fn request<T: Response>(&self, method: Method, path: &str, body: &str, show: impl FnOnce(&T)) -> End {
+        self.target.run(|online| request(online, method, path, body, |answer: Answer<T>| show(&answer)))
     }
 
-    fn put(&self, rest: &str, body: Value, show: impl FnOnce(&Value)) -> End {
-        self.request(Method::PUT, &self.path("users", rest), Some(body), show)
+    fn put(&self, rest: &str, body: &str, show: &dyn Fn(&api::User)) -> End {
+        self.request(Method::PUT, &self.path("users", rest), body, show)
     }
 }
 
 pub(crate) fn run(verb: &User) -> Result<End, End> {
     Ok(match verb {
         User::Add { subject, password, settings } => {
-            subject.put("?exists=false", settings.body(Some(password.read()?.into())), |user| describe("added", user))
+            subject.put("?exists=false", &settings.body(Some(password.read()?)), &|user| describe("added", user))
         }
         User::Set { subject, settings } => {
-            subject.put("?exists=true", settings.body(None), |user| describe("updated", user))
+            subject.put("?exists=true", &settings.body(None), &|user| describe("updated", user))
         }
         User::Password { subject, password } => {
-            let password = password.read()?;
-            let (rest, done) = if password.is_some() { ("/password", "changed") } else { ("?exists=true", "removed") };
-            subject.put(rest, json!({ "password": password }), |user| {
-                outln!("password of user {} {done}", text(&user["name"]))
-            })
+            let (rest, body, done) = match password.read()? {
+                Some(password) => ("/password", body(&PasswordArguments { password }), "changed"),
+                None => {
+                    ("?exists=true", body(&UserArguments { password: Some(None), ..Default::default() }), "removed")
+                }
+            };
+            subject.put(rest, &body, &|user| outln!("password of user {} {done}", escape(&user.name)))
         }
-        User::Remove(subject) => subject.request(Method::DELETE, &subject.path("users", ""), None, |user| {
-            outln!("user {} removed", text(&user["name"]));
+        User::Remove(subject) => subject.request(Method::DELETE, &subject.path("users", ""), "", |user: &api::User| {
+            outln!("user {} removed", escape(&user.name));
         }),
         User::List { limit, after, target } => list(*limit, after.as_deref(), target),
     })
 }
 
 fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> End {
-    let fields = ["name", "role", "has_password", "max_connections", "max_links", "max_queues"];
     target.list(&["USER", "ROLE", "HAS_PASSWORD", "MAX_CONNECTIONS", "MAX_LINKS", "MAX_QUEUES"], |online, table| {
-        get_pages(online, "/api/v1/users", &[], limit, after, |page| {
-            for user in items(&page["users"]) {
-                table.row(fields.map(|field| if user[field].is_null() { "-".into() } else { text(&user[field]) }));
+        get_pages(online, "/api/v1/users", &[], limit, after, |page: UserPage| {
+            for api::User { name, role, has_password, max_connections, max_links, max_queues, .. } in page.users {
+                table.row(cells![name, role, has_password, max_connections, max_links, max_queues]);
             }
         })
     })
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn rights(permission: &Value) -> String {
-    items(&permission["rights"]).map(text).collect::<Vec<_>>().join(",")
-}
-
 /// Prints everything that a user may do after a change.
-fn describe(done: &str, user: &Value) {
-    let (name, role) = (text(&user["name"]), text(&user["role"]));
+fn describe(done: &str, user: &api::User) {
+    let (name, role) = (escape(&user.name), escape(&user.role));
     if role != "user" {
         return outln!("user {name} {done} with the role {role}");
     }
     let grant = format!("`packhorse permission grant {} PATTERN RIGHTS`", shell_word(&name));
-    let all: Vec<_> =
-        items(&user["permissions"]).map(|one| format!("{} on {}", rights(one), text(&one["pattern"]))).collect();
+    let all: Vec<_> = user
+        .permissions
+        .iter()
+        .map(|one| escape(&format!("{} on {}", one.rights.join(","), one.pattern)).into_owned())
+        .collect();
     if all.is_empty() {
         outln!("user {name} {done} with no permissions; add some with {grant}");
-    } else if user["default_permissions"] == true {
+    } else if user.default_permissions {
         outln!("user {name} {done} with the default permissions: {} (every address)", all.join("; "));
         outln!("the first {grant} replaces them; managing the broker needs --role admin");
     } else {

@@ -4,8 +4,8 @@
 /// It does not compile unless the type has the field, which must not be renamed by an attribute.
 #[macro_export]
 macro_rules! field {
-    ($type:ident.$field:ident) => {{
-        const _: usize = ::std::mem::offset_of!($type, $field);
+    ($($type:ident)::+.$field:ident) => {{
+        const _: usize = ::std::mem::offset_of!($($type)::+, $field);
         stringify!($field)
     }};
 }

@@ -128,9 +128,17 @@ pub struct Binary {
 }
 
 /// The last line of an export that lacks some messages.
-#[derive(Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 pub struct ExportError {
     pub export_error: String,
+}
+
+impl ExportError {
+    /// Returns `None` for a line with a message, without parsing it.
+    pub fn parse(line: &str) -> Option<ExportError> {
+        let is_error = line.strip_prefix("{\"")?.starts_with(crate::field!(ExportError.export_error));
+        is_error.then(|| ExportError::deserialize(&line.parse::<Value>().unwrap_or_default()).unwrap_or_default())
+    }
 }
 
 /// Which messages to act on. Those that arrive after the operation has begun are left alone.
@@ -226,5 +234,5 @@ pub struct Finding {
     pub explanation: String,
 }
 
-responses!(Message, MessagePage, Enqueued, ExportError, DeadLetterQueues, DeadLetterGroups, Explanation);
+responses!(Message, MessagePage, Enqueued, DeadLetterQueues, DeadLetterGroups, Explanation);
 pages!(MessagePage.messages: Message, DeadLetterGroups.groups: DeadLetterGroup);

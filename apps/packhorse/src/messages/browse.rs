@@ -2,50 +2,49 @@
 
 use super::{Filter, Queue};
 use crate::End;
-use crate::http::{Method, call, get, query, text};
+use crate::http::{Answer, Method, call, fetch, query, text};
 use crate::operation::Meter;
-use crate::output::escape_lines;
-use crate::table::Table;
+use crate::output::{escape, escape_lines};
+use crate::table::{Table, entries};
 use crate::tx::age;
 use clap::Args;
+use packhorse_api::field;
+use packhorse_api::messages::{DeadLetterGroups, Explanation, Holder, Message, MessageFields, MessagePage};
 use packhorse_http::{MAX_EXPORT_BYTES, message_date};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A heading, and the cell for a message. A column without any cell is left out.
-type Column = (&'static str, fn(&Value) -> Option<String>);
+type Column = (&'static str, fn(&Message, &MessageFields) -> Option<String>);
 
 const COLUMNS: [Column; 12] = [
-    ("SEQUENCE", |message| cell(&message["sequence"])),
-    ("STATE", |message| cell(&message["state"])),
-    ("AGE", |message| message["age_ms"].as_u64().map(age)),
-    ("BYTES", |message| cell(&message["bytes"])),
-    ("DELIVERIES", |message| cell(&message["delivery_count"])),
-    ("DUE IN", |message| message["due_in_ms"].as_u64().map(age)),
-    ("HELD FOR", |message| message["holder"]["held_ms"].as_u64().map(age)),
-    ("HOLDER", |message| holder(&message["holder"])),
-    ("REASON", |message| cell(&message["dead_letter"]["reason"])),
-    ("ORIGIN", |message| cell(&message["dead_letter"]["origin"])),
-    ("MESSAGE ID", |message| cell(&message["message_id"]).map(shorten)),
-    ("BODY", |message| binary(message).or_else(|| cell(&message["preview"]).map(shorten))),
+    ("SEQUENCE", |message, _| Some(message.sequence.clone())),
+    ("STATE", |message, _| Some(message.state.clone())),
+    ("AGE", |message, _| Some(age(message.age_ms))),
+    ("BYTES", |message, _| Some(message.bytes.to_string())),
+    ("DELIVERIES", |_, content| Some(content.delivery_count?.to_string())),
+    ("DUE IN", |message, _| message.due_in_ms.map(age)),
+    ("HELD FOR", |message, _| Some(age(message.holder.as_ref()?.held_ms))),
+    ("HOLDER", |message, _| message.holder.as_ref().map(holder)),
+    ("REASON", |_, content| Some(content.dead_letter.as_ref()?.reason.clone())),
+    ("ORIGIN", |_, content| Some(content.dead_letter.as_ref()?.origin.clone())),
+    ("MESSAGE ID", |_, content| content.message_id.as_ref().map(text).map(shorten)),
+    ("BODY", |message, _| binary(message).or_else(|| Some(shorten(escape(&message.preview).into())))),
 ];
 
-fn cell(value: &Value) -> Option<String> {
-    (!value.is_null()).then(|| text(value))
-}
-
-fn binary(message: &Value) -> Option<String> {
-    message["binary_bytes"].as_u64().map(|bytes| format!("binary, {bytes} B"))
+fn binary(message: &Message) -> Option<String> {
+    message.binary_bytes.map(|bytes| format!("binary, {bytes} B"))
 }
 
 fn shorten(text: String) -> String {
     if text.chars().count() > 80 { format!("{text:.79}…") } else { text }
 }
 
-fn holder(holder: &Value) -> Option<String> {
-    let link = format!("link {}", cell(&holder["link"])?);
-    let Some(container) = cell(&holder["container"]) else { return Some(link) };
-    Some(format!("{container} ({}, {}, {link})", text(&holder["user"]), text(&holder["peer"])))
+fn holder(Holder { link, container, user, peer, .. }: &Holder) -> String {
+    match (container, user, peer) {
+        (Some(container), Some(user), Some(peer)) => format!("{container} ({user}, {peer}, link {link})"),
+        _ => format!("link {link}"),
+    }
 }
 
 #[derive(Args)]
@@ -65,15 +64,17 @@ pub(crate) struct Browse {
 impl Browse {
     pub(super) fn run(mut self) -> Result<End, End> {
         if self.queue.online.json {
-            return Ok(get(&self.queue.online, &self.path(self.limit), |_| {}));
+            return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(|_| End::Done);
         }
         let (mut rows, mut meter) = (Vec::new(), Meter::new());
         loop {
             let page = call(&self.queue.online, Method::GET, &self.path((self.limit - rows.len()).min(1000)), "")?;
-            rows.extend(
-                page["messages"].as_array().into_iter().flatten().map(|message| COLUMNS.map(|(_, cell)| cell(message))),
-            );
-            self.after = cell(&page["next"]);
+            let MessagePage { messages, next } = page.decode()?.body;
+            for message in &messages {
+                let content = message.content();
+                rows.push(COLUMNS.map(|(_, cell)| cell(message, &content)));
+            }
+            self.after = next.map(|next| escape(&next).into());
             match &self.after {
                 Some(after) if rows.len() < self.limit => {
                     meter.show(|| format!("{} found up to sequence {after}", rows.len()))
@@ -106,18 +107,20 @@ impl Browse {
 
 pub(super) fn dead_letters(queue: &Queue) -> Result<End, End> {
     if queue.online.json {
-        return Ok(get(&queue.online, &queue.path("dead-letters"), |_| {}));
+        return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(|_| End::Done);
     }
     let (mut groups, mut next) = (BTreeMap::new(), Some(String::new()));
     while let Some(after) = next {
         let page = call(&queue.online, Method::GET, &queue.path(&format!("dead-letters?after={after}")), "")?;
-        for group in page["groups"].as_array().into_iter().flatten() {
-            let key = (text(&group["reason"]), text(&group["origin"]));
-            let (messages, oldest_ms, _) = groups.entry(key).or_insert((0, 0, text(&group["detail"])));
-            *messages += group["messages"].as_u64().unwrap_or(0);
-            *oldest_ms = group["oldest_age_ms"].as_u64().unwrap_or(0).max(*oldest_ms);
+        let page: DeadLetterGroups = page.decode()?.body;
+        for group in page.groups {
+            let [reason, origin, detail] =
+                [&group.reason, &group.origin, &group.detail].map(|text| escape(text).into_owned());
+            let (messages, oldest_ms, _) = groups.entry((reason, origin)).or_insert((0, 0, detail));
+            *messages += group.messages;
+            *oldest_ms = group.oldest_age_ms.max(*oldest_ms);
         }
-        next = cell(&page["next"]);
+        next = page.next;
     }
     let mut table = Table::new(&["REASON", "ORIGIN", "MESSAGES", "OLDEST", "FIRST ERROR"]);
     for ((reason, origin), (messages, oldest_ms, detail)) in groups {
@@ -127,33 +130,46 @@ pub(super) fn dead_letters(queue: &Queue) -> Result<End, End> {
     Ok(End::Done)
 }
 
-pub(super) fn print_explanation(answer: &Value) {
-    outln!("{}", text(&answer["explanation"]));
-    for other in answer["also"].as_array().into_iter().flatten() {
-        outln!("Also: {}", text(&other["explanation"]));
+pub(super) fn print_explanation(answer: Answer<Explanation>) {
+    outln!("{}", escape(&answer.main.explanation));
+    for other in &answer.also {
+        outln!("Also: {}", escape(&other.explanation));
     }
-    let message = &answer["message"];
-    let Some(age_ms) = message["age_ms"].as_u64() else { return };
-    let history = match &message["dead_letter"] {
-        Value::Null => {
-            format!("earlier deliveries {}, failed attempts {}", message["delivery_count"], message["attempts"])
-        }
-        letter => {
-            let error =
-                if letter["detail"] == "" { String::new() } else { format!(", error \"{}\"", text(&letter["detail"])) };
-            format!("deliveries before it was dead-lettered {}{error}", letter["deliveries"])
+    let Some(message) = &answer.message else { return };
+    let MessageFields { dead_letter, delivery_count, .. } = message.content();
+    let history = match dead_letter {
+        None => format!("earlier deliveries {}, failed attempts {}", delivery_count.unwrap_or(0), message.attempts),
+        Some(letter) => {
+            let error = if letter.detail.is_empty() {
+                String::new()
+            } else {
+                format!(", error \"{}\"", escape(&letter.detail))
+            };
+            format!("deliveries before it was dead-lettered {}{error}", letter.deliveries)
         }
     };
-    outln!("History: {} in queue {}, {history}, age {}", text(&message["state"]), text(&answer["queue"]), age(age_ms));
+    outln!(
+        "History: {} in queue {}, {history}, age {}",
+        escape(&message.state),
+        escape(&answer.queue),
+        age(message.age_ms)
+    );
 }
 
-pub(super) fn print_message(message: &Value) {
-    let mut table = Table::new(&["MESSAGE", &text(&message["sequence"])]);
+pub(super) fn print_message(message: Answer<Message>) {
+    const SHOWN_ELSEWHERE: [&str; 6] = [
+        field!(Message.sequence),
+        field!(MessageFields.body),
+        field!(Message.body_base64),
+        field!(Message.binary_bytes),
+        field!(Message.preview),
+        field!(Message.truncated),
+    ];
+    let mut table = Table::new(&["MESSAGE", &message.sequence]);
     let shown = |field: &str, value| message_date(field, value).unwrap_or_else(|| text(value));
-    for (name, value) in message.as_object().into_iter().flatten() {
+    for (name, value) in entries(&message.json) {
         match value {
-            _ if value.is_null()
-                || ["sequence", "body", "body_base64", "binary_bytes", "preview", "truncated"].contains(&&**name) => {}
+            _ if value.is_null() || SHOWN_ELSEWHERE.contains(&name.as_str()) => {}
             Value::Object(fields) => {
                 fields.iter().for_each(|(key, value)| table.row([format!("{name}.{key}"), shown(key, value)]))
             }
@@ -161,17 +177,20 @@ pub(super) fn print_message(message: &Value) {
         }
     }
     table.print();
-    match (message.get("body"), binary(message)) {
+    let body = (!message.truncated).then(|| match message.content().body.unwrap_or_default() {
+        Value::String(text) => text,
+        other => other.to_string(),
+    });
+    match (body, binary(&message)) {
         (None, Some(binary)) => outln!("\n{binary}"),
         (body, binary) => {
-            let body = body.unwrap_or(&message["preview"]);
-            let body = body.as_str().map_or_else(|| body.to_string(), Into::into);
-            outln!("\n{}{}", binary.map(|binary| binary + "\n").unwrap_or_default(), escape_lines(&body));
+            let body = escape_lines(body.as_ref().unwrap_or(&message.preview));
+            outln!("\n{}{body}", binary.map(|binary| binary + "\n").unwrap_or_default());
         }
     }
-    if message["bytes"].as_u64().is_some_and(|bytes| bytes > MAX_EXPORT_BYTES) {
+    if message.bytes > MAX_EXPORT_BYTES {
         errln!("packhorse: the body is too large to show or export; `packhorse receive --raw` consumes and prints it");
-    } else if message["truncated"] == true {
+    } else if message.truncated {
         errln!("packhorse: the body is too large to show or cannot be read; try `packhorse queue export`");
     }
 }

@@ -1,11 +1,14 @@
 //! `packhorse message retry`, and the edits that it takes.
 
 use super::Message;
-use crate::http::{Method, call, request, text};
+use crate::http::{Answer, Method, body, call, request};
+use crate::output::escape;
 use crate::{End, input};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
-use serde_json::{Map, Value, json};
+use packhorse_api::messages::{self, Binary, Enqueued, MessageFields};
+use packhorse_api::{field, to_json};
+use serde_json::{Map, Value};
 use std::path::PathBuf;
 
 #[derive(Args)]
@@ -36,33 +39,37 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 impl Retry {
     pub(super) fn run(self) -> Result<End, End> {
         let (online, path) = (&self.message.queue.online, self.message.path());
-        let fields = self
-            .set
-            .iter()
-            .map(|(field, value)| (field.replace('-', "_"), json!((!value.is_empty()).then_some(value))));
+        let fields = self.set.iter().map(|(field, value)| {
+            (field.replace('-', "_"), Value::from((!value.is_empty()).then_some(value.as_str())))
+        });
         let mut changes: Map<_, _> = fields.collect();
         if let Some(file) = &self.body_file {
-            let binary =
-                |error: std::string::FromUtf8Error| json!({ "base64": BASE64_STANDARD.encode(error.as_bytes()) });
-            changes.insert("body".into(), String::from_utf8(input::read(file)?).map_or_else(binary, Value::from));
+            let binary = |error: std::string::FromUtf8Error| {
+                to_json(&Binary { base64: BASE64_STANDARD.encode(error.as_bytes()) })
+            };
+            changes.insert(
+                field!(MessageFields.body).into(),
+                String::from_utf8(input::read(file)?).map_or_else(binary, Value::from),
+            );
         } else if let Some(body) = &self.body {
-            changes.insert("body".into(), json!(body));
+            changes.insert(field!(MessageFields.body).into(), body.as_str().into());
         }
         if !self.property.is_empty() || !self.remove_property.is_empty() {
-            changes.insert("properties".into(), self.properties(&call(online, Method::GET, &path, "")?)?.into());
+            let current = call(online, Method::GET, &path, "")?.decode::<messages::Message>()?.content();
+            changes.insert(field!(MessageFields.properties).into(), self.properties(current)?.into());
         }
         let action = if changes.is_empty() { "returned" } else { "edited and returned" };
-        Ok(request(online, Method::POST, &(path + "/retry"), &Value::from(changes).to_string(), |_, target| {
-            outln!("1 message {action} to {}", text(&target["name"]));
+        Ok(request(online, Method::POST, &(path + "/retry"), &body(&changes), |target: Answer<Enqueued>| {
+            outln!("1 message {action} to {}", escape(&target.name));
         }))
     }
 
-    fn properties(&self, message: &Value) -> Result<Map<String, Value>, End> {
-        let mut properties = message["properties"].as_object().cloned().unwrap_or_default();
+    fn properties(&self, current: MessageFields) -> Result<Map<String, Value>, End> {
+        let mut properties = current.properties.unwrap_or_default();
         for key in &self.remove_property {
             properties.remove(key).ok_or_else(|| End::Refused(format!("the message has no property {key}")))?;
         }
-        properties.extend(self.property.iter().map(|(key, value)| (key.clone(), json!(value))));
+        properties.extend(self.property.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
         Ok(properties)
     }
 }

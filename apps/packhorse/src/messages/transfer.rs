@@ -1,13 +1,15 @@
 //! Export and import of messages as JSON Lines. Neither holds the whole file in memory.
 
 use super::{Filter, Queue};
-use crate::http::{download, query, text};
+use crate::http::{Answer, download, query};
 use crate::operation::{self, Meter, count};
-use crate::output::Destination;
+use crate::output::{Destination, escape};
 use crate::{End, input};
 use clap::{Args, Subcommand};
+use packhorse_api::field;
+use packhorse_api::messages::ExportError;
+use packhorse_api::operations::{Operation, OperationState};
 use packhorse_http::{MAX_IMPORT_BYTES, parse_message_line};
-use serde_json::Value;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::PathBuf;
@@ -68,8 +70,8 @@ impl Export {
         for line in lines {
             let incomplete = |why| format!("the export is incomplete, with {}: {why}", count(exported));
             let line = line.map_err(|error| End::Unreachable(incomplete(error.to_string())))?;
-            if line.starts_with(r#"{"export_error""#) {
-                return Err(End::Refused(incomplete(text(&line.parse::<Value>().unwrap_or_default()["export_error"]))));
+            if let Some(ExportError { export_error }) = ExportError::parse(&line) {
+                return Err(End::Refused(incomplete(escape(&export_error).into())));
             }
             sink.write(&(line + "\n"))?;
             exported += 1;
@@ -141,24 +143,25 @@ impl Upload<'_> {
         Ok(())
     }
 
-    fn send(&mut self) -> Result<Value, End> {
+    fn send(&mut self) -> Result<Answer<Operation>, End> {
         let mut operation = self.exchange().map_err(|end| match end {
             End::Refused(why) if self.imported > 0 => self.stopped(&why),
             End::Unreachable(why) => End::Unreachable(format!("{why}; at least {} imported", count(self.imported))),
             other => other,
         })?;
-        self.imported += operation["messages"].as_u64().unwrap_or(0);
-        for (field, value) in [("messages", self.imported), ("scanned", self.imported), ("total", self.total)] {
-            operation[field] = value.into();
-        }
-        if operation["state"] != "done" || operation::is_interrupted() && self.imported < self.total {
-            return Err(self.stopped(operation["detail"].as_str().unwrap_or("canceled")));
+        self.imported += operation.messages;
+        operation.body.messages = self.imported;
+        operation.json[field!(Operation.messages)] = self.imported.into();
+        operation.json[field!(Operation.scanned)] = self.imported.into();
+        operation.json[field!(Operation.total)] = self.total.into();
+        if operation.state != OperationState::Done || operation::is_interrupted() && self.imported < self.total {
+            return Err(self.stopped(operation.detail.as_deref().unwrap_or("canceled")));
         }
         self.meter.show(|| format!("{} of {} imported", self.imported, count(self.total)));
         Ok(operation)
     }
 
-    fn exchange(&mut self) -> Result<Value, End> {
+    fn exchange(&mut self) -> Result<Answer<Operation>, End> {
         let queue = &self.import.queue;
         let operation =
             operation::start(&queue.online, &queue.path("messages/import"), &std::mem::take(&mut self.request))?;

@@ -1,13 +1,16 @@
 //! `packhorse bridge`.
 
-use super::{Paging, pause, print_fields, with_progress};
+use super::{Paging, pause, progress_headings, with_progress};
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, encode, get, request, text};
+use crate::http::{Answer, Method, body, encode, get, request};
 use crate::operation::count_is;
+use crate::output::escape;
+use crate::table::print_fields;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use packhorse_api::field;
+use packhorse_api::network::{Bridge, BridgeArguments, BridgePage, Patterns, Progress, RemovedBridge};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -118,19 +121,20 @@ fn absolute(path: &str) -> std::io::Result<String> {
 
 pub(crate) fn run(verb: &Verb) -> End {
     match verb {
-        Verb::List(list) => list.print(
-            "bridges",
-            &[],
-            &with_progress(&[("BRIDGE", "name"), ("PEER", "peer"), ("MODE", "mode"), ("DIRECTION", "direction")]),
-        ),
-        Verb::Show(target) => get(&target.online, &target.path(), |bridge| print_fields(("BRIDGE", "name"), bridge)),
-        Verb::Add(add) => match add.body() {
-            Ok(body) => add.target.change(Method::PUT, "", &body.to_string(), "updated"),
+        Verb::List(list) => {
+            let headings = progress_headings(&["BRIDGE", "PEER", "MODE", "DIRECTION"]);
+            list.print::<BridgePage>("/api/v1/bridges", &[], &headings, |bridge| {
+                with_progress(cells![bridge.name, bridge.peer, bridge.mode, bridge.direction], &bridge.progress)
+            })
+        }
+        Verb::Show(target) => get(&target.online, &target.path(), |bridge: Answer<Bridge>| {
+            print_fields("BRIDGE", field!(Bridge.name), &bridge.json);
+        }),
+        Verb::Add(add) => match add.arguments() {
+            Ok(arguments) => add.target.change(Method::PUT, "", &body(&arguments), "updated"),
             Err(why) => End::Usage(format!("--peer-password-file: {why}")),
         },
-        Verb::Remove { force, target } => {
-            target.change(Method::DELETE, if *force { "?force=true" } else { "" }, "", "removed")
-        }
+        Verb::Remove { force, target } => target.remove(*force),
         Verb::Start(target) => target.change(Method::POST, "/start", "{}", "started"),
         Verb::Stop(target) => target.change(Method::POST, "/stop", "{}", "stopped"),
     }
@@ -142,58 +146,69 @@ impl Target {
     }
 
     fn change(&self, method: Method, action: &str, body: &str, done: &str) -> End {
-        request(&self.online, method, &(self.path() + action), body, |status, bridge| {
-            outln!("bridge {} {}", text(&bridge["name"]), if status == 201 { "added" } else { done });
-            if let Some(discarded @ 1..) = bridge["discarded"].as_u64() {
-                outln!("{} discarded", count_is(discarded));
+        request(&self.online, method, &(self.path() + action), body, |bridge: Answer<Bridge>| {
+            outln!("bridge {} {}", escape(&bridge.name), if bridge.status == 201 { "added" } else { done });
+            if bridge.enabled {
+                self.warn_if_down(bridge.body.progress);
             }
-            if let Some(held @ 1..) = bridge["held"].as_u64() {
+        })
+    }
+
+    fn remove(&self, force: bool) -> End {
+        let path = self.path() + if force { "?force=true" } else { "" };
+        request(&self.online, Method::DELETE, &path, "", |removed: Answer<RemovedBridge>| {
+            outln!("bridge {} removed", escape(&removed.name));
+            if removed.discarded > 0 {
+                outln!("{} discarded", count_is(removed.discarded));
+            }
+            if removed.held > 0 {
                 let advice = "add the bridge again until the peer answers, or run `packhorse cluster abandon-peer`";
-                errln!("packhorse: warning: {} held because the peer may have a copy; {advice}", count_is(held));
-            }
-            if bridge["enabled"] == true {
-                self.warn_if_down(bridge.clone());
+                errln!(
+                    "packhorse: warning: {} held because the peer may have a copy; {advice}",
+                    count_is(removed.held)
+                );
             }
         })
     }
 
     /// A bridge that cannot connect is no failure of the command, because its peer may start later.
-    fn warn_if_down(&self, mut bridge: Value) {
+    fn warn_if_down(&self, mut progress: Progress) {
         let started = Instant::now();
-        while bridge["state"] != "up" && bridge["reason"].is_null() && started.elapsed() < FIRST_ATTEMPT {
+        while progress.state != "up" && progress.reason.is_none() && started.elapsed() < FIRST_ATTEMPT {
             pause();
-            get(&self.online, &self.path(), |current| bridge = current.clone());
+            get(&self.online, &self.path(), |current: Answer<Bridge>| progress = current.body.progress);
         }
-        if bridge["state"] != "up" {
-            let reason = if bridge["reason"].is_null() { "no answer yet".into() } else { text(&bridge["reason"]) };
+        if progress.state != "up" {
+            let reason = escape(progress.reason.as_deref().unwrap_or("no answer yet"));
             errln!("packhorse: warning: the bridge is not up and keeps trying: {reason}");
         }
     }
 }
 
 impl Add {
-    fn body(&self) -> Result<Value, String> {
+    fn arguments(&self) -> Result<BridgeArguments, String> {
         let file = self.peer_password_file.as_deref();
         let file = file.map(|file| if file == Path::new("-") { Path::new("/dev/stdin") } else { file });
         let password = file.map(packhorse_runtime::read_secret).transpose()?;
-        Ok(json!({
-            "peer": self.peer,
-            "include": self.include.join(","),
-            "exclude": self.exclude.join(","),
-            "mode": self.mode,
-            "direction": self.direction,
-            "protocol": self.protocol,
-            "max_hops": self.max_hops,
-            "window": self.window,
-            "prefer_local": self.prefer_local,
-            "user": self.peer_user,
-            "password": password,
-            "ca_file": self.peer_ca_file,
-            "cert_file": self.peer_cert,
-            "key_file": self.peer_key,
-            "address_prefix": self.address_prefix,
-            "hostname": self.hostname,
-            "enabled": !self.stopped,
-        }))
+        Ok(BridgeArguments {
+            name: None,
+            peer: Some(self.peer.clone()),
+            include: Some(Patterns::Text(self.include.join(","))),
+            exclude: Some(Patterns::Text(self.exclude.join(","))),
+            mode: self.mode.clone(),
+            direction: self.direction.clone(),
+            protocol: self.protocol.clone(),
+            max_hops: self.max_hops,
+            window: self.window,
+            prefer_local: self.prefer_local,
+            user: self.peer_user.clone(),
+            password,
+            ca_file: self.peer_ca_file.clone(),
+            cert_file: self.peer_cert.clone(),
+            key_file: self.peer_key.clone(),
+            address_prefix: self.address_prefix.clone(),
+            hostname: self.hostname.clone(),
+            enabled: Some(!self.stopped),
+        })
     }
 }

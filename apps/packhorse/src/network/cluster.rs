@@ -1,13 +1,15 @@
 //! `packhorse cluster`.
 
-use super::{add_rows, cell, pause, table, with_progress};
+use super::{pause, progress_headings, with_progress};
 use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, get, request, text};
-use crate::operation::{count_is, count_of};
+use crate::http::{Answer, Method, body, call, get, request};
+use crate::operation::{count, count_is};
+use crate::output::escape;
+use crate::table::{Cell, Table};
 use clap::Subcommand;
+use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, Discarded};
 use packhorse_runtime::parse_duration;
-use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const STATUS: &str = "/api/v1/cluster";
@@ -51,76 +53,83 @@ pub(crate) enum Verb {
 pub(crate) fn run(verb: &Verb) -> End {
     match verb {
         Verb::Status(online) => get(online, STATUS, print_status),
-        Verb::Drain { cancel: true, online, .. } => request(online, Method::DELETE, DRAIN, "", |_, c| print_node(c)),
-        Verb::Drain { no_wait: true, online, .. } => request(online, Method::POST, DRAIN, "{}", |_, c| print_node(c)),
-        Verb::Drain { timeout, online, .. } => drain(timeout.unwrap_or(Duration::MAX), online),
-        Verb::DiscardStranded(online) => request(online, Method::POST, DISCARD, "{}", |_, answer| {
-            outln!("{} discarded", count_is(answer["discarded"].as_u64().unwrap_or(0)));
+        Verb::Drain { cancel: true, online, .. } => request(online, Method::DELETE, DRAIN, "", print_node),
+        Verb::Drain { no_wait: true, online, .. } => request(online, Method::POST, DRAIN, "{}", print_node),
+        Verb::Drain { timeout, online, .. } => {
+            drain(timeout.unwrap_or(Duration::MAX), online).unwrap_or_else(|end| end)
+        }
+        Verb::DiscardStranded(online) => request(online, Method::POST, DISCARD, "{}", |answer: Answer<Discarded>| {
+            outln!("{} discarded", count_is(answer.discarded));
         }),
         Verb::AbandonPeer { peer, online } => {
-            let body = json!({ "peer": peer }).to_string();
-            request(online, Method::POST, "/api/v1/cluster/abandon-peer", &body, |_, answer| {
-                let messages = count_is(answer["messages"].as_u64().unwrap_or(0));
-                outln!("peer {} abandoned; {messages} available again", text(&answer["peer"]));
+            let body = body(&AbandonArguments { peer: Some(peer.clone()) });
+            request(online, Method::POST, "/api/v1/cluster/abandon-peer", &body, |answer: Answer<Abandoned>| {
+                let messages = count_is(answer.messages);
+                outln!("peer {} abandoned; {messages} available again", escape(&answer.peer));
             })
         }
     }
 }
 
-fn print_node(cluster: &Value) {
-    let state = ["drained", "draining"].into_iter().find(|state| cluster[state] == true).unwrap_or("active");
-    let [node, name, address] = ["node", "name", "advertise"].map(|field| cell(&cluster[field]));
-    outln!("node {node} of cluster {name} at {address} is {state} and holds {}", count_of(&cluster["messages"]));
+fn print_node(cluster: Answer<Cluster>) {
+    outln!("{}", describe_node(&cluster));
 }
 
-fn print_status(cluster: &Value) {
-    if cluster["name"].is_null() {
-        return outln!("node {} is in no cluster; see `packhorse serve --help`", text(&cluster["node"]));
+fn describe_node(Cluster { node, name, advertise, drained, draining, messages, .. }: &Cluster) -> String {
+    let state = match (drained, draining) {
+        (true, _) => "drained",
+        (_, true) => "draining",
+        _ => "active",
+    };
+    let (name, address, messages) = (name.cell(), advertise.cell(), count(*messages));
+    escape(&format!("node {node} of cluster {name} at {address} is {state} and holds {messages}")).into()
+}
+
+fn print_status(cluster: Answer<Cluster>) {
+    if cluster.name.is_none() {
+        return outln!("node {} is in no cluster; see `packhorse serve --help`", escape(&cluster.node));
     }
-    print_node(cluster);
-    let columns = with_progress(&[("PEER", "node"), ("ADDRESS", "address")]);
-    let mut table = table(&columns);
-    add_rows(&mut table, &columns, &cluster["peers"]);
+    outln!("{}", describe_node(&cluster));
+    let mut table = Table::new(&progress_headings(&["PEER", "ADDRESS"]));
+    for peer in &cluster.peers {
+        table.row(with_progress(cells![peer.node, peer.address], &peer.progress));
+    }
     table.print();
 }
 
-fn drain(timeout: Duration, online: &Online) -> End {
+fn drain(timeout: Duration, online: &Online) -> Result<End, End> {
     // With --json, only the final response is printed.
     let silent = Online { json: false, ..online.clone() };
-    let (started, mut next_report, mut cluster) = (Instant::now(), PROGRESS_INTERVAL, Value::Null);
-    let mut end = request(&silent, Method::POST, DRAIN, "{}", |_, answer| cluster = answer.clone());
-    if online.json && matches!(end, End::Refused(_)) {
+    let (started, mut next_report) = (Instant::now(), PROGRESS_INTERVAL);
+    let mut cluster: Cluster = match call(&silent, Method::POST, DRAIN, "{}") {
         // The request is idempotent, and repeating it prints the problem document.
-        return request(online, Method::POST, DRAIN, "{}", |_, _| {});
-    }
-    while matches!(end, End::Done) {
-        if cluster["drained"] == true {
-            return get(online, STATUS, print_node);
-        } else if cluster["draining"] == false {
-            return End::Refused("draining was canceled".into());
+        Err(End::Refused(_)) if online.json => return Ok(request(online, Method::POST, DRAIN, "{}", print_node)),
+        reply => reply?.decode()?.body,
+    };
+    while !cluster.drained {
+        if !cluster.draining {
+            return Err(End::Refused("draining was canceled".into()));
         } else if started.elapsed() >= timeout {
-            return End::Refused(format!("still draining after {timeout:?}: {}", remaining(&cluster)));
+            return Err(End::Refused(format!("still draining after {timeout:?}: {}", remaining(&cluster))));
         } else if started.elapsed() >= next_report {
             next_report += PROGRESS_INTERVAL;
             errln!("packhorse: draining: {}", remaining(&cluster));
         }
         pause();
-        end = get(&silent, STATUS, |answer| cluster = answer.clone());
+        cluster = call(&silent, Method::GET, STATUS, "")?.decode()?.body;
     }
-    end
+    Ok(get(online, STATUS, print_node))
 }
 
 /// Describes what keeps a node from being drained.
-fn remaining(cluster: &Value) -> String {
-    let peers = cluster["peers"].as_array().map_or(&[][..], Vec::as_slice);
-    let cause = match peers.iter().find(|peer| !peer["reason"].is_null()) {
-        _ if !cluster["drain_obstacle"].is_null() => text(&cluster["drain_obstacle"]),
-        Some(peer) => format!("peer {}: {}", cell(&peer["address"]), text(&peer["reason"])),
-        None if cluster["messages"] == 0 => {
-            "a lane is still open; abandon its peer if `lane list` shows it as lost".into()
-        }
-        None if peers.is_empty() => "there is no other node".into(),
-        None => "those that a consumer or transaction holds cannot move".into(),
+fn remaining(cluster: &Cluster) -> String {
+    let stalled = cluster.peers.iter().find_map(|peer| Some((&peer.address, peer.progress.reason.as_ref()?)));
+    let cause: &str = match (&cluster.drain_obstacle, stalled) {
+        (Some(obstacle), _) => obstacle,
+        (_, Some((address, reason))) => &format!("peer {}: {reason}", address.cell()),
+        _ if cluster.messages == 0 => "a lane is still open; abandon its peer if `lane list` shows it as lost",
+        _ if cluster.peers.is_empty() => "there is no other node",
+        _ => "those that a consumer or transaction holds cannot move",
     };
-    format!("{} left; {cause}", count_of(&cluster["messages"]))
+    format!("{} left; {}", count(cluster.messages), escape(cause))
 }

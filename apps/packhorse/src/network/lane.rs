@@ -1,10 +1,13 @@
 //! `packhorse lane`.
 
-use super::{Paging, print_fields, with_progress};
+use super::{Paging, progress_headings, with_progress};
 use crate::End;
 use crate::cli::Online;
-use crate::http::{encode, get};
+use crate::http::{Answer, encode, get};
+use crate::table::print_fields;
 use clap::Subcommand;
+use packhorse_api::field;
+use packhorse_api::network::{Lane, LanePage};
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
@@ -30,13 +33,14 @@ pub(crate) enum Verb {
 
 pub(crate) fn run(verb: &Verb) -> End {
     match verb {
-        Verb::List { queue, bridge, list } => list.print(
-            "lanes",
+        Verb::List { queue, bridge, list } => list.print::<LanePage>(
+            "/api/v1/lanes",
             &[("queue", queue.as_deref()), ("bridge", bridge.as_deref())],
-            &with_progress(&[("LANE", "id"), ("QUEUE", "queue"), ("DIRECTION", "direction"), ("PEER", "peer")]),
+            &progress_headings(&["LANE", "QUEUE", "DIRECTION", "PEER"]),
+            |lane| with_progress(cells![lane.id, lane.queue, lane.direction, lane.peer], &lane.progress),
         ),
-        Verb::Show { id, online } => {
-            get(online, &format!("/api/v1/lanes/{}", encode(id)), |lane| print_fields(("LANE", "id"), lane))
-        }
+        Verb::Show { id, online } => get(online, &format!("/api/v1/lanes/{}", encode(id)), |lane: Answer<Lane>| {
+            print_fields("LANE", field!(Lane.id), &lane.json)
+        }),
     }
 }

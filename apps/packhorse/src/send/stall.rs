@@ -4,9 +4,12 @@
 
 use crate::cli::{Amqp, Online, Send};
 use crate::endpoint::{AMQP_PORT, Endpoint, HTTP_PORT};
-use crate::http::{Method, exchange, text};
+use crate::http::{Method, exchange};
 use crate::online::queue_path;
 use crate::output::escape;
+use packhorse_api::Response;
+use packhorse_api::queues::Queue;
+use packhorse_api::status;
 use serde_json::Value;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -86,20 +89,19 @@ fn diagnose(status: &Status, api: Option<&Online>, address: &str) -> Option<Stri
         let response = api.and_then(|api| exchange(api, &Method::GET, path, "", FIRST_CHECK).ok());
         response.and_then(|(_, body)| serde_json::from_slice(&body).ok()).unwrap_or_default()
     };
-    let broker = get("/api/v1/status");
-    if let Some(alarm) = broker["alarms"].as_array().into_iter().flatten().find(|alarm| alarm["code"] == "disk-full") {
-        return Some(text(&alarm["text"]));
+    let alarms = status::Status::from_json(&get("/api/v1/status")).map(|broker| broker.alarms).unwrap_or_default();
+    if let Some(alarm) = alarms.into_iter().find(|alarm| alarm.code == "disk-full") {
+        return Some(alarm.text);
     }
     if !status.lacks_credit {
         return None;
     }
-    let queue = get(&queue_path(address));
-    Some(match queue["full_limit"].as_str() {
-        Some(unit) => {
-            let limit = &queue["settings"][format!("max_{unit}")];
+    Some(match Queue::from_json(&get(&queue_path(address))) {
+        Ok(Queue { full_limit: Some(unit), settings, .. }) => {
+            let limit = settings.0.get(&format!("max_{unit}")).unwrap_or_default();
             format!("queue {address} is full (max_{unit} = {limit}); sending resumes when messages are removed")
         }
-        None => format!(
+        _ => format!(
             "the broker grants no credit, which happens when queue {address} is full or the data disk is full; see \
              `packhorse queue show` and `packhorse status`"
         ),

@@ -1,12 +1,11 @@
 //! `packhorse permission`.
 
-use super::{Subject, Target, check_patterns, describe, items, rights};
+use super::{Subject, Target, check_patterns, describe};
 use crate::End;
-use crate::http::{Method, encode, get, get_pages, query, text};
+use crate::http::{Answer, Method, body, encode, get, get_pages, query};
 use clap::Subcommand;
 use packhorse_access::Rights;
-
-use serde_json::{Value, json};
+use packhorse_api::users::{GrantArguments, PermissionPage, User};
 
 /// The permission commands.
 #[derive(Subcommand)]
@@ -48,22 +47,26 @@ pub(crate) enum Permission {
 pub(crate) fn run(verb: &Permission) -> End {
     let names = |rights: &[Rights]| rights.iter().copied().flat_map(Rights::names).collect::<Vec<_>>();
     let path = |subject: &Subject, pattern: &str| subject.path("permissions", &format!("/{}", encode(pattern)));
-    let show = |user: &Value| describe("updated", user);
+    let show = |user: &User| describe("updated", user);
     match verb {
-        Permission::Grant { subject, pattern, rights } => {
-            subject.request(Method::PUT, &path(subject, pattern), Some(json!({ "rights": names(rights) })), show)
-        }
+        Permission::Grant { subject, pattern, rights } => subject.request(
+            Method::PUT,
+            &path(subject, pattern),
+            &body(&GrantArguments { rights: names(rights) }),
+            show,
+        ),
         Permission::Revoke { subject, pattern, rights } => {
             let path = path(subject, pattern) + &query(&[("rights", Some(&names(rights).join(",")))]);
-            subject.request(Method::DELETE, &path, None, show)
+            subject.request(Method::DELETE, &path, "", show)
         }
         Permission::List { name, target } => target.list(&["USER", "PATTERN", "RIGHTS"], |online, table| {
-            let add = |page: &Value| {
-                items(&page["permissions"])
-                    .for_each(|one| table.row([text(&one["user"]), text(&one["pattern"]), rights(one)]));
+            let mut add = |page: PermissionPage| {
+                page.permissions.iter().for_each(|one| table.row(cells![one.user, one.pattern, one.rights.join(",")]));
             };
             match name {
-                Some(name) => get(online, &format!("/api/v1/permissions/{}", encode(name)), add),
+                Some(name) => {
+                    get(online, &format!("/api/v1/permissions/{}", encode(name)), |page: Answer<_>| add(page.body))
+                }
                 None => get_pages(online, "/api/v1/permissions", &[], None, None, add),
             }
         }),

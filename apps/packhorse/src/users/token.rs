@@ -1,13 +1,14 @@
 //! `packhorse token`.
 
-use super::{Subject, items};
+use super::Subject;
 use crate::End;
-use crate::http::{Method, encode, get, text};
+use crate::http::{Answer, Method, body, encode, get};
+use crate::output::escape;
 use chrono::{DateTime, SecondsFormat};
+use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
 
 use clap::Subcommand;
 use packhorse_runtime::parse_millis;
-use serde_json::{Value, json};
 
 /// The token commands.
 #[derive(Subcommand)]
@@ -37,32 +38,32 @@ pub(crate) enum Token {
     },
 }
 
-fn expiry(token: &Value) -> Option<String> {
-    let at = DateTime::from_timestamp_millis(token["expires_ms"].as_i64()?)?;
+fn expiry(expires_ms: Option<i64>) -> Option<String> {
+    let at = DateTime::from_timestamp_millis(expires_ms?)?;
     Some(at.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
 pub(crate) fn run(verb: &Token) -> End {
     match verb {
         Token::Create { subject, label, ttl } => {
-            let body = Some(json!({ "name": label, "ttl_ms": ttl }));
-            subject.request(Method::POST, &subject.path("users", "/tokens"), body, |new| {
+            let body = body(&TokenArguments { name: label.clone(), ttl_ms: *ttl });
+            subject.request(Method::POST, &subject.path("users", "/tokens"), &body, |new: &NewToken| {
                 // Scripts read the token from standard output.
-                outln!("{}", text(&new["token"]));
-                let expiry = expiry(new).map_or("never expires".into(), |at| format!("expires at {at}"));
-                errln!("packhorse: token {} {expiry}", text(&new["name"]));
+                outln!("{}", escape(&new.token));
+                let expiry = expiry(new.expires_ms).map_or("never expires".into(), |at| format!("expires at {at}"));
+                errln!("packhorse: token {} {expiry}", escape(&new.name));
             })
         }
         Token::List(subject) => subject.target.list(&["TOKEN", "EXPIRES"], |online, table| {
-            get(online, &subject.path("users", "/tokens"), |list| {
-                for token in items(&list["tokens"]) {
-                    table.row([text(&token["name"]), expiry(token).unwrap_or("never".into())]);
+            get(online, &subject.path("users", "/tokens"), |list: Answer<TokenList>| {
+                for token in &list.tokens {
+                    table.row([token.name.clone(), expiry(token.expires_ms).unwrap_or("never".into())]);
                 }
             })
         }),
         Token::Revoke { subject, label } => {
             let path = subject.path("users", &format!("/tokens/{}", encode(label)));
-            subject.request(Method::DELETE, &path, None, |_| outln!("token revoked"))
+            subject.request(Method::DELETE, &path, "", |_: &User| outln!("token revoked"))
         }
     }
 }
