@@ -1,14 +1,11 @@
-//! What one side measured, as JSON and in words.
+//! What one side measured.
 
+use super::report::{Figures, Latencies};
 use super::seen::Violations;
 use hdrhistogram::Histogram;
-use serde_json::{Value, json};
 
 /// Longest latency that is told apart, ns.
 const LONGEST_NS: u64 = 600_000_000_000;
-
-/// Percentiles that are told.
-const POINTS: [(&str, f64); 5] = [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99_9", 99.9), ("p99_99", 99.99)];
 
 /// Figures of one side: of all messages, and of those that count.
 pub(super) struct Side {
@@ -73,116 +70,41 @@ impl Side {
         }
     }
 
-    /// The figures. `seconds`: how long was measured, unless the run had no such span; `latency`: what the latencies are called,
-    /// if this side has any.
-    pub(super) fn to_json(&self, seconds: Option<f64>, latency: Option<&str>) -> Value {
-        let total = self.last_ns.saturating_sub(self.first_ns) as f64 / 1e9;
-        let seconds = seconds.unwrap_or(total);
-        let per_second = if seconds > 0.0 { self.counted as f64 / seconds } else { 0.0 };
-        let violations: serde_json::Map<_, _> =
-            self.violations.rows().iter().map(|(name, count)| (name.to_string(), json!(count))).collect();
-        let mut document = json!({
-            "total": self.done,
-            "total_seconds": total,
-            "counted": self.counted,
-            "seconds": seconds,
-            "per_second": per_second,
-            "violations": violations,
-            "violations_told": self.told,
-        });
-        if self.message_bytes > 0 {
-            document["message_bytes"] = json!(self.message_bytes);
-            document["generator_late_us"] = json!(us(self.late_ns));
+    /// Returns the figures without latencies. `seconds` is the length of the measured span, if the run had one.
+    pub(super) fn figures(&self, seconds: Option<f64>) -> Figures {
+        let total_seconds = self.last_ns.saturating_sub(self.first_ns) as f64 / 1e9;
+        let (seconds, sends) = (seconds.unwrap_or(total_seconds), self.message_bytes > 0);
+        Figures {
+            total: self.done,
+            total_seconds,
+            counted: self.counted,
+            seconds,
+            per_second: per_second(self.counted, seconds),
+            violations: self.violations,
+            violations_told: self.told.clone(),
+            message_bytes: sends.then_some(self.message_bytes),
+            generator_late_us: sends.then(|| us(self.late_ns)),
+            confirm_us: None,
+            end_to_end_us: None,
         }
-        if let Some(name) = latency.filter(|_| !self.latency.is_empty()) {
-            document[name] = self.latencies();
-        }
-        document
     }
 
-    fn latencies(&self) -> Value {
-        let mut points: serde_json::Map<_, _> = POINTS
-            .iter()
-            .map(|(name, percent)| (name.to_string(), json!(us(self.latency.value_at_percentile(*percent)))))
-            .collect();
-        points.insert("max".into(), json!(us(self.latency.max())));
-        points.insert("mean".into(), json!((self.latency.mean() / 100.0).round() / 10.0));
-        points.insert("count".into(), json!(self.latency.len()));
-        points.into()
+    pub(super) fn latencies(&self) -> Option<Latencies> {
+        let [p50, p90, p99, p99_9, p99_99] =
+            [50.0, 90.0, 99.0, 99.9, 99.99].map(|percent| us(self.latency.value_at_percentile(percent)));
+        let (max, mean, count) =
+            (us(self.latency.max()), (self.latency.mean() / 100.0).round() / 10.0, self.latency.len());
+        (count > 0).then_some(Latencies { p50, p90, p99, p99_9, p99_99, max, mean, count })
     }
+}
+
+pub(super) fn per_second(count: u64, seconds: f64) -> f64 {
+    if seconds > 0.0 { count as f64 / seconds } else { 0.0 }
 }
 
 /// Nanoseconds as microseconds with one decimal.
 fn us(ns: u64) -> f64 {
     (ns as f64 / 100.0).round() / 10.0
-}
-
-/// The same figures for people.
-pub(super) fn print(document: &Value) {
-    for (side, verb, latency, what) in [
-        ("producer", "confirmed", "confirm_us", "confirm latency"),
-        ("consumer", "received", "end_to_end_us", "end to end"),
-        ("mover", "done", "confirm_us", "end to answer"),
-    ] {
-        let Some(figures) = document.get(side) else { continue };
-        let number = |name: &str| figures[name].as_f64().unwrap_or(0.0);
-        outln!(
-            "{side:<9} {:>12.0} {verb} in {:.1} s: {:.0} a second",
-            number("counted"),
-            number("seconds"),
-            number("per_second")
-        );
-        if let Some(rate) = figures["messages_per_second"].as_f64() {
-            outln!("          {} messages moved: {rate:.0} a second", figures["messages"]);
-        }
-        if let Some(points) = figures.get(latency) {
-            let point = |name: &str| time(points[name].as_f64().unwrap_or(0.0));
-            outln!(
-                "          {what}: p50 {}, p90 {}, p99 {}, p99.9 {}, p99.99 {}, max {} ({} messages)",
-                point("p50"),
-                point("p90"),
-                point("p99"),
-                point("p99_9"),
-                point("p99_99"),
-                point("max"),
-                points["count"]
-            );
-        }
-    }
-    if let Some(figures) = document.get("recover") {
-        outln!(
-            "recover   {} of {} branches in {:.1} ms",
-            figures["answered"],
-            figures["expected"],
-            figures["milliseconds"].as_f64().unwrap_or(0.0)
-        );
-    }
-    let sides = ["producer", "consumer", "mover", "recover"];
-    let told = sides.iter().filter_map(|side| document[side]["violations_told"].as_array()).flatten();
-    for violation in told.filter_map(Value::as_str) {
-        outln!("violation {}", crate::output::escape(violation));
-    }
-    if let Some(report) = document.get("history") {
-        outln!("checker   {}", super::verdict::line(report));
-        for violation in report["violations"].as_array().into_iter().flatten() {
-            outln!("violation {}: {}", violation["invariant"].as_str().unwrap_or("?"), violation["sentence"]);
-        }
-    }
-    let seen = ["consumer", "mover", "recover"].iter().find_map(|side| document.get(side));
-    match (document["violations"].as_u64(), seen) {
-        (Some(0), Some(_)) => outln!("history   every message once, in order, unchanged"),
-        (Some(0), None) => outln!("history   every message confirmed"),
-        (count, _) => outln!("history   {} VIOLATIONS", count.unwrap_or(0)),
-    }
-}
-
-/// Microseconds for people.
-fn time(us: f64) -> String {
-    match us {
-        us if us < 1000.0 => format!("{us:.0} µs"),
-        us if us < 1_000_000.0 => format!("{:.2} ms", us / 1000.0),
-        us => format!("{:.2} s", us / 1_000_000.0),
-    }
 }
 
 #[cfg(test)]
@@ -196,19 +118,11 @@ mod tests {
         for n in 1..=100u64 {
             side.happened(1_000_000_000 + n * 10_000_000, (n > 50).then_some(n * 1000));
         }
-        let spanned = side.to_json(Some(0.5), Some("confirm_us"));
-        assert_eq!((spanned["total"].as_u64(), spanned["counted"].as_u64()), (Some(100), Some(50)));
-        assert_eq!((spanned["per_second"].as_f64(), spanned["total_seconds"].as_f64()), (Some(100.0), Some(1.0)));
-        let points = &spanned["confirm_us"];
-        assert_eq!(
-            (points["p50"].as_f64(), points["max"].as_f64(), points["count"].as_u64()),
-            (Some(75.0), Some(100.0), Some(50))
-        );
-        assert_eq!(side.to_json(None, None)["per_second"].as_f64(), Some(50.0));
-    }
-
-    #[test]
-    fn times_have_a_unit_that_fits() {
-        assert_eq!([time(12.4), time(1234.0), time(2_500_000.0)], ["12 µs", "1.23 ms", "2.50 s"]);
+        let spanned = side.figures(Some(0.5));
+        assert_eq!((spanned.total, spanned.counted), (100, 50));
+        assert_eq!((spanned.per_second, spanned.total_seconds), (100.0, 1.0));
+        let points = side.latencies().unwrap();
+        assert_eq!((points.p50, points.max, points.count), (75.0, 100.0, 50));
+        assert_eq!(side.figures(None).per_second, 50.0);
     }
 }

@@ -12,6 +12,7 @@ mod intact;
 mod moving;
 mod options;
 mod producer;
+mod report;
 mod seen;
 mod socket;
 mod verdict;
@@ -28,11 +29,12 @@ use figures::Side;
 use moving::Movers;
 use options::{Role, Scenario};
 use producer::Producers;
-use serde_json::{Value, json};
+use report::{Figures, Report, ScenarioSettings, Settings};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
+use verdict::Verdict;
 
 /// How often standard error hears of progress.
 const PROGRESS: Duration = Duration::from_secs(1);
@@ -40,7 +42,7 @@ const PROGRESS: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(5);
 
 pub(crate) fn run(args: &Bench) -> End {
-    let document = args.clone().checked().and_then(|bench| {
+    let report = args.clone().checked().and_then(|bench| {
         match bench.scenario {
             Scenario::Pipe => {}
             Scenario::Recover => return moving::recover(&bench),
@@ -51,19 +53,16 @@ pub(crate) fn run(args: &Bench) -> End {
         let folder = bench.history.as_deref().filter(|_| bench.role == Role::Both);
         Ok(render(&bench, &sides, folder.map(verdict::judge).transpose()?))
     });
-    let document = match document {
-        Ok(document) => document,
+    let report = match report {
+        Ok(report) => report,
         Err(end) => return end,
     };
     if args.json {
-        outln!("{document}");
+        outln!("{}", packhorse_api::to_json(&report));
     } else {
-        figures::print(&document);
+        report.print();
     }
-    match document["violations"].as_u64() {
-        Some(0) => End::Done,
-        count => End::Refused(format!("{} violations", count.unwrap_or(0))),
-    }
+    if report.violations == 0 { End::Done } else { End::Refused(format!("{} violations", report.violations)) }
 }
 
 /// What each side measured, and in which span.
@@ -129,7 +128,7 @@ fn measure(bench: &Bench) -> Result<Sides, End> {
 }
 
 /// The same where workers move messages.
-fn move_messages(bench: &Bench) -> Result<Value, End> {
+fn move_messages(bench: &Bench) -> Result<Report, End> {
     let run = bench.run.unwrap_or_else(|| clock::now_ns() ^ u64::from(std::process::id()) << 40);
     let shared = Arc::new(Shared::new());
     let movers = Movers::attach(bench, run)?;
@@ -212,31 +211,25 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
 }
 
 /// `history`: what the checker says of it, if there is one.
-fn render(bench: &Bench, sides: &Sides, history: Option<Value>) -> Value {
-    let Span { from_ns, to_ns, .. } = sides.span;
-    let seconds = (to_ns != u64::MAX).then(|| (to_ns - from_ns) as f64 / 1e9);
-    let mut document = json!({
-        "settings": {
-            "queues": bench.queue.len(), "connections": bench.connections, "consumers": bench.consumers,
-            "window": bench.window, "credit": bench.credit, "size": bench.size, "durable": bench.durable,
-            "rate": bench.rate, "count": bench.count,
-        },
-    });
-    let mut violations = 0;
-    if let Some(side) = &sides.producer {
-        document["producer"] = side.to_json(seconds, Some("confirm_us"));
-        violations += side.violations.total();
+fn render(bench: &Bench, Sides { producer, consumer, span }: &Sides, history: Option<Verdict>) -> Report {
+    let seconds = (span.to_ns != u64::MAX).then(|| (span.to_ns - span.from_ns) as f64 / 1e9);
+    let Bench { consumers, window, rate, .. } = *bench;
+    let seen: u64 = producer.iter().chain(consumer).map(|side| side.violations.total()).sum();
+    Report {
+        settings: Some(settings(bench, ScenarioSettings::Pipe { queues: bench.queue.len(), consumers, window, rate })),
+        producer: producer.as_ref().map(|side| Figures { confirm_us: side.latencies(), ..side.figures(seconds) }),
+        // Without a schedule, the consumer does not know when a message was sent.
+        consumer: consumer
+            .as_ref()
+            .map(|side| Figures { end_to_end_us: rate.and(side.latencies()), ..side.figures(seconds) }),
+        // The checker finds the same violations as the sides, so the counts are not added.
+        violations: seen.max(history.as_ref().map_or(0, |verdict| verdict.0.violation_count())),
+        history,
+        ..Report::default()
     }
-    if let Some(side) = &sides.consumer {
-        // Without a schedule nobody knows here when a message was sent.
-        document["consumer"] = side.to_json(seconds, bench.rate.map(|_| "end_to_end_us"));
-        violations += side.violations.total();
-    }
-    if let Some(history) = history {
-        // The same things, seen by another: not more of them.
-        violations = violations.max(history["violations_total"].as_u64().unwrap_or(1));
-        document["history"] = history;
-    }
-    document["violations"] = json!(violations);
-    document
+}
+
+fn settings(bench: &Bench, scenario: ScenarioSettings) -> Settings {
+    let Bench { connections, credit, size, durable, count, .. } = *bench;
+    Settings { connections, credit, size, durable, count, scenario }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 const TOLD: usize = 10;
 
 /// Violations by kind.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Violations {
     /// Expected and never came.
     pub(super) lost: u64,
@@ -29,19 +29,8 @@ pub(super) struct Violations {
 impl Violations {
     /// All of them.
     pub(super) fn total(&self) -> u64 {
-        self.rows().iter().map(|(_, count)| count).sum()
-    }
-
-    /// Names and counts.
-    pub(super) fn rows(&self) -> [(&'static str, u64); 6] {
-        [
-            ("lost", self.lost),
-            ("duplicated", self.duplicated),
-            ("reordered", self.reordered),
-            ("corrupt", self.corrupt),
-            ("misrouted", self.misrouted),
-            ("refused", self.refused),
-        ]
+        let Violations { lost, duplicated, reordered, corrupt, misrouted, refused } = self;
+        lost + duplicated + reordered + corrupt + misrouted + refused
     }
 }
 

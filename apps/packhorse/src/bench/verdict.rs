@@ -3,15 +3,18 @@
 //! Judges nothing itself: `core/history` does.
 
 use crate::End;
-use packhorse_history::{Options, check_files};
+use packhorse_history::{Invariant, Options, Report, check_files};
+use serde::ser::{Error, Serialize, Serializer};
 use serde_json::Value;
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-/// Reads both sides' files in the folder. The report as `packhorse checker --json` prints it: `judged` says how much there was
-/// to judge of each invariant.
-pub(super) fn judge(folder: &Path) -> Result<Value, End> {
+/// The checker's report. Its JSON is what `packhorse checker --json` prints.
+pub(super) struct Verdict(pub(super) Report);
+
+/// Checks the files of both sides in the folder.
+pub(super) fn judge(folder: &Path) -> Result<Verdict, End> {
     let open = |side: &str| {
         let name = format!("{side}.jsonl");
         let path = folder.join(&name);
@@ -19,15 +22,21 @@ pub(super) fn judge(folder: &Path) -> Result<Value, End> {
         Ok((name, BufReader::with_capacity(1 << 20, file)))
     };
     let sources = ["producer", "consumer"].map(open).into_iter().collect::<Result<Vec<_>, End>>()?;
-    let report =
-        check_files(sources, &Options::default()).map_err(|e| End::Refused(format!("invalid history: {e}")))?;
-    serde_json::from_str(&report.to_json())
-        .map_err(|e| End::Refused(format!("cannot encode the checker's report: {e}")))
+    check_files(sources, &Options::default()).map(Verdict).map_err(|e| End::Refused(format!("invalid history: {e}")))
 }
 
-/// A line for people.
-pub(super) fn line(report: &Value) -> String {
-    let judged = report["judged"].as_object().into_iter().flatten();
-    let judged: Vec<String> = judged.map(|(code, count)| format!("{code} {count}")).collect();
-    format!("checked {}: {} violations", judged.join(", "), report["violations_total"])
+impl Verdict {
+    /// Says how much there was to check of each invariant, and how many violations there are.
+    pub(super) fn line(&self) -> String {
+        let mut invariants = Invariant::ALL;
+        invariants.sort_by_key(|invariant| invariant.code());
+        let judged = invariants.map(|invariant| format!("{} {}", invariant.code(), self.0.judged(invariant)));
+        format!("checked {}: {} violations", judged.join(", "), self.0.violation_count())
+    }
+}
+
+impl Serialize for Verdict {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.to_json().parse::<Value>().map_err(S::Error::custom)?.serialize(serializer)
+    }
 }

@@ -6,11 +6,11 @@ use crate::End;
 use crate::bench::clock;
 use crate::bench::options::Bench;
 use crate::bench::producer::misuse;
+use crate::bench::report::{Recovery, Report};
 use crate::bench::wire::{READ_BYTES, Wire};
 use packhorse_client_core::transaction::{Request, Response, XaCommit, XaRecover, XaXid};
 use packhorse_client_core::{Client, ControllerOptions, Event, Limits, LinkId, response};
 use packhorse_model::Xid;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
@@ -41,7 +41,7 @@ fn read_log(path: &Path) -> Result<BTreeSet<Xid>, End> {
 }
 
 /// Asks for all branches that are in doubt and compares them with the log; then commits them and counts what is in the queues.
-pub(crate) fn recover(bench: &Bench) -> Result<Value, End> {
+pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     let expected = read_log(bench.log.as_deref().unwrap_or(Path::new("")))?;
     let begun_ns = clock::now_ns();
     let mut asker = Asker::open(bench)?;
@@ -61,22 +61,18 @@ pub(crate) fn recover(bench: &Bench) -> Result<Value, End> {
         });
     }
     let violations = ring.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
-    let rows: serde_json::Map<_, _> =
-        ring.violations.rows().iter().map(|(name, count)| (name.to_string(), json!(count))).collect();
-    Ok(json!({
-        "recover": {
-            "expected": expected.len(),
-            "answered": answered.len(),
-            "missing": missing,
-            "unexpected": unexpected,
-            "begun_ns": begun_ns,
-            "complete_ns": complete_ns,
-            "milliseconds": (complete_ns - begun_ns) as f64 / 1e6,
-            "violations": rows,
-            "violations_told": ring.told,
-        },
-        "violations": violations,
-    }))
+    let recovery = Recovery {
+        expected: expected.len(),
+        answered: answered.len(),
+        missing,
+        unexpected,
+        begun_ns,
+        complete_ns,
+        milliseconds: (complete_ns - begun_ns) as f64 / 1e6,
+        violations: ring.violations,
+        violations_told: ring.told,
+    };
+    Ok(Report { recover: Some(recovery), violations, ..Report::default() })
 }
 
 /// A transaction manager after a crash.

@@ -11,10 +11,11 @@ pub(super) use branches::recover;
 
 use super::clock::{self, Span};
 use super::control::Shared;
-use super::figures::Side;
+use super::figures::{Side, per_second};
 use super::intact::Intact;
 use super::options::{Bench, Scenario};
 use super::producer::misuse;
+use super::report::{Figures, Mover, Report, ScenarioSettings};
 use super::wire::{self, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{
@@ -23,7 +24,6 @@ use packhorse_client_core::{
 };
 use packhorse_history::body::Checked;
 use ring::Ring;
-use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use worker::{Links, Mode, Moved, Plan, Worker};
 
@@ -99,7 +99,7 @@ impl Movers {
     }
 
     /// Moves until the span or the count says stop, then counts what is there.
-    pub(super) fn run(mut self, bench: &Bench, shared: &Shared, span: Span) -> Result<Value, End> {
+    pub(super) fn run(mut self, bench: &Bench, shared: &Shared, span: Span) -> Result<Report, End> {
         let plan = plan(bench, self.run, span);
         let mut moved = Moved::new(&plan);
         let mut last = (0, clock::now_ns());
@@ -143,7 +143,7 @@ impl Movers {
         } else {
             count(&plan, &mut self.buffer, &mut moved.ring)?;
         }
-        Ok(moved.into_json(&plan))
+        Ok(moved.into_report(&plan))
     }
 
     /// Writes, waits, reads.
@@ -203,28 +203,28 @@ impl Moved {
         }
     }
 
-    fn into_json(mut self, plan: &Plan<'_>) -> Value {
+    fn into_report(mut self, plan: &Plan<'_>) -> Report {
         let Span { from_ns, to_ns, .. } = plan.span;
         let seconds = (to_ns != u64::MAX).then(|| (to_ns - from_ns) as f64 / 1e9);
         self.side.violations = self.ring.violations;
         self.side.told = self.ring.told;
         let violations = self.side.violations.total();
-        let mut mover = self.side.to_json(seconds, Some("confirm_us"));
-        let whole = self.whole.to_json(seconds, Some("whole_us"));
-        mover["whole_us"] = whole["whole_us"].clone();
-        mover["messages"] = json!(self.counted);
-        mover["messages_total"] = json!(self.messages);
-        let seconds = mover["seconds"].as_f64().unwrap_or(0.0);
-        mover["messages_per_second"] = json!(if seconds > 0.0 { self.counted as f64 / seconds } else { 0.0 });
-        json!({
-            "settings": {
-                "workers": plan.bench.workers, "connections": plan.bench.connections, "batch": plan.batch,
-                "ring": plan.bench.ring, "credit": plan.bench.credit, "size": plan.bench.size,
-                "durable": plan.bench.durable, "count": plan.bench.count,
-            },
-            "mover": mover,
-            "violations": violations,
-        })
+        let figures = Figures { confirm_us: self.side.latencies(), ..self.side.figures(seconds) };
+        let mover = Mover {
+            whole_us: self.whole.latencies(),
+            messages: self.counted,
+            messages_total: self.messages,
+            messages_per_second: per_second(self.counted, figures.seconds),
+            figures,
+        };
+        let scenario =
+            ScenarioSettings::Moving { workers: plan.bench.workers, batch: plan.batch, ring: plan.bench.ring };
+        Report {
+            settings: Some(super::settings(plan.bench, scenario)),
+            mover: Some(mover),
+            violations,
+            ..Report::default()
+        }
     }
 }
 
