@@ -1,6 +1,7 @@
 //! Routes and handlers. A handler reads the request, asks shards, renders; it decides nothing about queues.
 
 use crate::arguments::BODY_BYTES;
+use crate::erased::erase;
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
 use crate::problem::Problem;
@@ -38,15 +39,15 @@ pub(crate) type Parameters = Query<BTreeMap<String, String>>;
 /// The whole API. A request has `patience`, from its head to its answer.
 pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
     let v1 = Router::new()
-        .route("/status", get(status))
-        .route("/config", get(config))
-        .route("/config/reload", axum::routing::post(crate::reload::reload))
-        .route("/backup", axum::routing::post(crate::backup::backup))
-        .route("/openapi.json", get(openapi))
+        .route("/status", get(erase(status)))
+        .route("/config", get(erase(config)))
+        .route("/config/reload", axum::routing::post(erase(crate::reload::reload)))
+        .route("/backup", axum::routing::post(erase(crate::backup::backup)))
+        .route("/openapi.json", get(erase(openapi)))
         .merge(network::routes())
         .merge(crate::queues::routes())
         .merge(crate::settings::routes())
-        .merge(crate::users::routes())
+        .merge(crate::users::routes().with_state(()))
         .merge(crate::messages::routes())
         .merge(crate::operations::routes())
         .merge(crate::clients::routes())
@@ -57,11 +58,11 @@ pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
     let v1 = v1.merge(crate::failpoints::routes());
     Router::new()
         .nest("/api/v1", v1)
-        .route("/healthz", get(healthz))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics))
-        .fallback(no_route)
-        .method_not_allowed_fallback(no_method)
+        .route("/healthz", get(erase(healthz)))
+        .route("/readyz", get(erase(readyz)))
+        .route("/metrics", get(erase(metrics)))
+        .fallback(erase(no_route))
+        .method_not_allowed_fallback(erase(no_method))
         .layer(DefaultBodyLimit::max(BODY_BYTES))
         .layer(from_fn_with_state(Arc::clone(&app), crate::access::guard))
         .layer(from_fn(move |request: Request, next: Next| limit_time(request, next, patience)))

@@ -16,6 +16,9 @@ pub(crate) const BODY_BYTES: usize = 64 << 10;
 
 pub(crate) type Body = Result<Bytes, BytesRejection>;
 
+/// The name of each field, and what it must be.
+type Rules = &'static [(&'static str, &'static str)];
+
 /// A request body: a JSON object, or nothing for the defaults.
 pub(crate) trait Arguments: DeserializeOwned + Default {
     /// What each field must be, for error messages.
@@ -24,41 +27,57 @@ pub(crate) trait Arguments: DeserializeOwned + Default {
     const SECRET: &[&str] = &[];
 
     fn rule(key: &str) -> Option<&'static str> {
-        Self::RULES.iter().find(|(name, _)| *name == key).map(|(_, rule)| *rule)
+        find_rule(Self::RULES, key)
     }
 
     fn parse(body: Body) -> Result<Self, Problem> {
-        let body = body.map_err(|e| {
-            let detail = format!("cannot read the body: {}; the limit is {BODY_BYTES} bytes", e.body_text());
-            Problem::new(e.status(), "body-too-large", detail)
-        })?;
-        if body.trim_ascii().is_empty() {
-            return Ok(Self::default());
-        }
-        // Going through a map rejects arrays, which serde would accept for a struct.
-        let object: Map<String, Value> = serde_json::from_slice(&body)
-            .map_err(|e| Problem::bad("invalid-body", format!("the body is not a JSON object: {e}")))?;
-        Self::from_object(object)
+        read_object(body)?.map_or_else(|| Ok(Self::default()), Self::from_object)
     }
 
-    fn from_object(mut object: Map<String, Value>) -> Result<Self, Problem> {
-        for (key, value) in &mut object {
-            if let Some(typed) = Self::rule(key).and_then(|rule| crate::values::unquote(key, rule, value)) {
-                *value = typed;
-            }
+    fn from_object(object: Map<String, Value>) -> Result<Self, Problem> {
+        let object = unquote(Self::RULES, object);
+        serde_path_to_error::deserialize(&object)
+            .map_err(|error| invalid(Self::RULES, Self::SECRET, &object, error.path()))
+    }
+}
+
+fn find_rule(rules: Rules, key: &str) -> Option<&'static str> {
+    rules.iter().find(|(name, _)| *name == key).map(|(_, rule)| *rule)
+}
+
+/// Returns `None` for an empty body. Going through a map rejects arrays, which serde would accept for a struct.
+fn read_object(body: Body) -> Result<Option<Map<String, Value>>, Problem> {
+    let body = body.map_err(|e| {
+        let detail = format!("cannot read the body: {}; the limit is {BODY_BYTES} bytes", e.body_text());
+        Problem::new(e.status(), "body-too-large", detail)
+    })?;
+    if body.trim_ascii().is_empty() {
+        return Ok(None);
+    }
+    serde_json::from_slice(&body)
+        .map(Some)
+        .map_err(|e| Problem::bad("invalid-body", format!("the body is not a JSON object: {e}")))
+}
+
+/// Gives quoted numbers, durations and flags the types of their fields.
+fn unquote(rules: Rules, mut object: Map<String, Value>) -> Value {
+    for (key, value) in &mut object {
+        if let Some(typed) = find_rule(rules, key).and_then(|rule| crate::values::unquote(key, rule, value)) {
+            *value = typed;
         }
-        let object = Value::Object(object);
-        serde_path_to_error::deserialize(&object).map_err(|error| {
-            let key = error.path().iter().next().map(ToString::to_string).unwrap_or_default();
-            if let Some(rule) = Self::rule(&key) {
-                let value =
-                    if Self::SECRET.contains(&key.as_str()) { "(hidden)".into() } else { object[&key].to_string() };
-                Problem::bad("invalid-argument", format!("{key} = {value}: must be {rule}"))
-            } else {
-                let known: Vec<_> = Self::RULES.iter().map(|(name, _)| *name).collect();
-                Problem::bad("unknown-argument", format!("unknown argument {key}; expected {}", known.join(", ")))
-            }
-        })
+    }
+    Value::Object(object)
+}
+
+/// Describes the field of `object` at `path`, which is invalid or unknown.
+fn invalid(rules: Rules, secret: &[&str], object: &Value, path: &serde_path_to_error::Path) -> Problem {
+    let key = path.iter().next().map(ToString::to_string).unwrap_or_default();
+    if let Some(rule) = find_rule(rules, &key) {
+        let value = if secret.contains(&key.as_str()) { "(hidden)".into() } else { object[&key].to_string() };
+        Problem::bad("invalid-argument", format!("{key} = {value}: must be {rule}"))
+    } else {
+        let known: Vec<_> = rules.iter().map(|(name, _)| *name).collect();
+        Problem::bad("unknown-argument", format!("unknown argument {key}; expected {}", known.join(", ")))
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::api::{Parameters, Shared, parameters, ready};
 use crate::arguments::BODY_BYTES;
 use crate::directory::BackupError;
+use crate::erased::blocking;
 use crate::problem::Problem;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Query, State};
@@ -10,7 +11,6 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use std::convert::Infallible;
-use tokio::task::spawn_blocking;
 
 /// Download a backup
 ///
@@ -33,7 +33,7 @@ pub(crate) async fn backup(State(app): Shared, Query(query): Parameters, body: B
     let directory = app.node.directory().cloned();
     let directory = directory
         .ok_or_else(|| Problem::new(StatusCode::CONFLICT, "no-data-directory", "this broker has no data directory"))?;
-    let pieces = match spawn_blocking(move || directory.backup()).await.expect("a panic ends the process") {
+    let pieces = match blocking(move || directory.backup()).await.expect("a panic ends the process") {
         Ok(pieces) => pieces,
         Err(BackupError::Busy) => {
             return Err(Problem::new(
@@ -47,7 +47,7 @@ pub(crate) async fn backup(State(app): Shared, Query(query): Parameters, body: B
         }
     };
     let pieces = stream::unfold(pieces, |mut pieces| async move {
-        spawn_blocking(move || Some((Ok::<_, Infallible>(pieces.next()?), pieces))).await.ok().flatten()
+        blocking(move || Some((Ok::<_, Infallible>(pieces.next()?), pieces))).await.flatten()
     });
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(pieces)).into_response())
 }

@@ -8,6 +8,7 @@ pub(crate) use blocked::blocked_producers;
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
 use crate::arguments::audit_record;
+use crate::erased::erase;
 use crate::problem::Problem;
 use crate::queues::{Name, name, resolve};
 use axum::extract::{Query, State};
@@ -43,12 +44,12 @@ pub(crate) struct Api;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/connections", get(list_connections))
-        .route("/connections/{id}", get(get_connection).delete(close_connection))
-        .route("/sessions", get(list_sessions))
-        .route("/sessions/{id}", get(get_session).delete(close_session))
-        .route("/links", get(list_links))
-        .route("/links/{id}", get(get_link).delete(close_link))
+        .route("/connections", get(erase(list_connections)))
+        .route("/connections/{id}", get(erase(get_connection)).delete(erase(close_connection)))
+        .route("/sessions", get(erase(list_sessions)))
+        .route("/sessions/{id}", get(erase(get_session)).delete(erase(close_session)))
+        .route("/links", get(erase(list_links)))
+        .route("/links/{id}", get(erase(get_link)).delete(erase(close_link)))
 }
 
 #[derive(IntoParams)]

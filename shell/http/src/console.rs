@@ -17,6 +17,7 @@ mod visit;
 
 use crate::access::browser;
 use crate::api::{App, limit_time};
+use crate::erased::erase;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, header};
@@ -60,14 +61,15 @@ pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
     if console.app.node.monitoring().is_some() {
         tokio::spawn(history::sample(Arc::clone(&console)));
     }
+    let home = async || Redirect::to("/");
     let mut router = pages::routes()
-        .route("/console", get(async || Redirect::to("/")))
-        .route("/console/", get(async || Redirect::to("/")))
-        .route("/console/login", get(login::show).post(login::log_in))
-        .route("/console/logout", post(login::log_out))
-        .route("/console/actions/{action}", get(actions::ask).post(actions::perform));
+        .route("/console", get(erase(home)))
+        .route("/console/", get(erase(home)))
+        .route("/console/login", get(erase(login::show)).post(erase(login::log_in)))
+        .route("/console/logout", post(erase(login::log_out)))
+        .route("/console/actions/{action}", get(erase(actions::ask)).post(erase(actions::perform)));
     for (path, content_type, content) in ASSETS {
-        router = router.route(path, get(async move || ([(header::CONTENT_TYPE, content_type)], content)));
+        router = router.route(path, get(erase(async move || ([(header::CONTENT_TYPE, content_type)], content))));
     }
     router
         .layer(from_fn_with_state(Arc::clone(&console), protect))

@@ -6,6 +6,7 @@ mod parse;
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, parameters, ready};
+use crate::erased::{blocking, erase};
 use crate::messages::QueueHandle;
 use crate::operations::{self, Progress, Wait};
 use crate::problem::Problem;
@@ -32,7 +33,7 @@ const CONCURRENT: usize = 256;
 pub(crate) struct Api;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new().route("/definitions", get(export_definitions).post(import_definitions))
+    Router::new().route("/definitions", get(erase(export_definitions)).post(erase(import_definitions)))
 }
 
 /// One table of the document.
@@ -118,8 +119,7 @@ async fn import_definitions(
         }
     };
     let (bytes, permit) = upload::read(&app, body, MAX_BYTES).await?;
-    let parsed =
-        tokio::task::spawn_blocking(move || parse::document(&bytes)).await.map_err(|_| Problem::unexpected_reply())?;
+    let parsed = blocking(move || parse::document(&bytes)).await.ok_or_else(Problem::unexpected_reply)?;
     let parse::Document { definitions, warnings } =
         parsed.map_err(|problem| Problem::bad("invalid-definitions", format!("{problem}; nothing was imported")))?;
     ready(&app)?;
@@ -132,11 +132,12 @@ async fn import_definitions(
     let no_queue = QueueHandle::new(app.clone(), &caller, String::new());
     let progress = Progress::begin(&no_queue, OperationKind::Definitions, None, changes.len() as u64)?;
     caller.record_change(format!("{:.1000}", format!("{summary:?}")));
-    let (status, Json(operation)) = operations::complete(progress.clone(), wait, async move {
+    let reported = progress.clone();
+    let work = async move {
         let _permit = permit;
         import::apply(&app, changes, &progress).await
-    })
-    .await?;
+    };
+    let (status, Json(operation)) = operations::complete(reported, wait, Box::pin(work)).await?;
     summary.operation = (status == StatusCode::ACCEPTED).then_some(operation.id);
     Ok((status, Json(summary)))
 }

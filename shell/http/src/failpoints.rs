@@ -1,6 +1,7 @@
 //! `/api/v1/failpoints`, in builds for tests only: what there is, arm one, disarm it. Knows nothing of what a point does.
 
 use crate::api::App;
+use crate::erased::erase;
 use crate::problem::Problem;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -30,7 +31,9 @@ pub trait Failpoints: Send + Sync {
 type Answer = Result<Json<Value>, Problem>;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new().route("/failpoints", get(list)).route("/failpoints/{name}", axum::routing::put(arm).delete(disarm))
+    Router::new()
+        .route("/failpoints", get(erase(list)))
+        .route("/failpoints/{name}", axum::routing::put(erase(arm)).delete(erase(disarm)))
 }
 
 fn points(app: &App) -> Result<Arc<dyn Failpoints>, Problem> {

@@ -13,6 +13,7 @@ mod console;
 mod database;
 mod definitions;
 mod directory;
+mod erased;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod gateway;

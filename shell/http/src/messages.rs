@@ -20,6 +20,7 @@ pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters};
 use crate::clients::Links;
+use crate::erased::erase;
 use crate::problem::Problem;
 use crate::queues::{Name, name};
 use crate::upload;
@@ -75,20 +76,23 @@ pub(crate) struct Api;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/dead-letters", get(dead_letters::list_queues))
-        .route("/queues/{name}/dead-letters", get(dead_letters::count))
-        .route("/queues/{name}/explain", get(explain::explain_queue))
-        .route("/queues/{name}/pause", post(pause::pause))
-        .route("/queues/{name}/resume", post(pause::resume))
-        .route("/queues/{name}/messages", get(browse).post(send))
-        .route("/queues/{name}/messages/move", post(bulk::move_messages))
-        .route("/queues/{name}/messages/retry", post(bulk::retry_messages))
-        .route("/queues/{name}/messages/delete", post(bulk::delete_messages))
-        .route("/queues/{name}/messages/export", get(transfer::export))
-        .route("/queues/{name}/messages/import", post(transfer::import))
-        .route("/queues/{name}/messages/{sequence}", get(single::get_message).delete(single::delete_message))
-        .route("/queues/{name}/messages/{sequence}/explain", get(explain::explain_message))
-        .route("/queues/{name}/messages/{sequence}/retry", post(single::retry_message))
+        .route("/dead-letters", get(erase(dead_letters::list_queues)))
+        .route("/queues/{name}/dead-letters", get(erase(dead_letters::count)))
+        .route("/queues/{name}/explain", get(erase(explain::explain_queue)))
+        .route("/queues/{name}/pause", post(erase(pause::pause)))
+        .route("/queues/{name}/resume", post(erase(pause::resume)))
+        .route("/queues/{name}/messages", get(erase(browse)).post(erase(send)))
+        .route("/queues/{name}/messages/move", post(erase(bulk::move_messages)))
+        .route("/queues/{name}/messages/retry", post(erase(bulk::retry_messages)))
+        .route("/queues/{name}/messages/delete", post(erase(bulk::delete_messages)))
+        .route("/queues/{name}/messages/export", get(erase(transfer::export)))
+        .route("/queues/{name}/messages/import", post(erase(transfer::import)))
+        .route(
+            "/queues/{name}/messages/{sequence}",
+            get(erase(single::get_message)).delete(erase(single::delete_message)),
+        )
+        .route("/queues/{name}/messages/{sequence}/explain", get(erase(explain::explain_message)))
+        .route("/queues/{name}/messages/{sequence}/retry", post(erase(single::retry_message)))
 }
 
 #[derive(IntoParams)]

@@ -10,6 +10,7 @@ pub use url::{PeerUrl, has_credentials};
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
 use crate::arguments::{Arguments, Body};
+use crate::erased::{blocking, erase};
 use crate::problem::Problem;
 use crate::queues::{self, Name};
 use axum::extract::{Query, State};
@@ -30,16 +31,16 @@ type BridgeAnswer = Result<(StatusCode, Json<Bridge>), Problem>;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/bridges", get(list_bridges))
-        .route("/bridges/{bridge}", get(get_bridge).put(put_bridge).delete(delete_bridge))
-        .route("/bridges/{bridge}/start", post(start_bridge))
-        .route("/bridges/{bridge}/stop", post(stop_bridge))
-        .route("/lanes", get(list_lanes))
-        .route("/lanes/{id}", get(get_lane))
-        .route("/cluster", get(get_cluster))
-        .route("/cluster/drain", post(drain).delete(cancel_drain))
-        .route("/cluster/abandon-peer", post(abandon_peer))
-        .route("/cluster/discard-stranded", post(discard_stranded))
+        .route("/bridges", get(erase(list_bridges)))
+        .route("/bridges/{bridge}", get(erase(get_bridge)).put(erase(put_bridge)).delete(erase(delete_bridge)))
+        .route("/bridges/{bridge}/start", post(erase(start_bridge)))
+        .route("/bridges/{bridge}/stop", post(erase(stop_bridge)))
+        .route("/lanes", get(erase(list_lanes)))
+        .route("/lanes/{id}", get(erase(get_lane)))
+        .route("/cluster", get(erase(get_cluster)))
+        .route("/cluster/drain", post(erase(drain)).delete(erase(cancel_drain)))
+        .route("/cluster/abandon-peer", post(erase(abandon_peer)))
+        .route("/cluster/discard-stranded", post(erase(discard_stranded)))
 }
 
 /// Refuses a misplaced URL, whose password would be shown wherever the name is.
@@ -160,8 +161,8 @@ pub(crate) async fn put_bridge(
     let packhorse_broker::Bridge { direction, peer, include, exclude, tls, .. } = &definition;
     caller.record_change(format!("{} {peer}, include {include:?}, exclude {exclude:?}", direction.as_str()));
     if let Some(tls) = tls.clone() {
-        let checked = tokio::task::spawn_blocking(move || check_tls_files(&tls)).await;
-        checked.map_err(|_| Problem::unexpected_reply())?.map_err(|detail| Problem::bad("invalid-argument", detail))?;
+        let checked = blocking(move || check_tls_files(&tls)).await;
+        checked.ok_or_else(Problem::unexpected_reply)?.map_err(|detail| Problem::bad("invalid-argument", detail))?;
     }
     bridge(&app, NetworkCommand::BridgePut(Box::new(definition))).await
 }

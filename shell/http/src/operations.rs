@@ -5,6 +5,7 @@
 
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, parameters};
+use crate::erased::erase;
 use crate::messages::{QueueHandle, whole_number};
 use crate::problem::Problem;
 use crate::queues::{Name, name};
@@ -12,6 +13,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use futures_util::future::BoxFuture;
 use packhorse_access::{Principal, Role};
 use packhorse_api::operations::{Operation, OperationKind, OperationList, OperationState};
 use std::collections::BTreeMap;
@@ -33,8 +35,8 @@ pub(crate) struct Api;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/operations", get(list_operations))
-        .route("/operations/{id}", get(get_operation).delete(cancel_operation))
+        .route("/operations", get(erase(list_operations)))
+        .route("/operations/{id}", get(erase(get_operation)).delete(erase(cancel_operation)))
 }
 
 struct Record {
@@ -182,14 +184,13 @@ impl Wait {
     }
 }
 
+/// The task of an operation.
+type Work = BoxFuture<'static, Result<(), Problem>>;
+
 pub(crate) type Started = Result<(StatusCode, Json<Operation>), Problem>;
 
 /// Runs `work` in the background. If it fails within the wait and has changed nothing, the request fails.
-pub(crate) async fn run(
-    progress: Progress,
-    wait: Wait,
-    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
-) -> Started {
+pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
     match (tokio::time::timeout(wait.or(MAX_WAIT_MS), spawn(progress.clone(), work)).await, progress.report()) {
         (Ok(Ok(Err(problem))), Operation { messages: 0, .. }) => Err(problem),
         (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
@@ -198,11 +199,7 @@ pub(crate) async fn run(
 }
 
 /// Like [`run`], but answers 200 only if all the work is done, and 202 only if the request has limited the wait.
-pub(crate) async fn complete(
-    progress: Progress,
-    wait: Wait,
-    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
-) -> Started {
+pub(crate) async fn complete(progress: Progress, wait: Wait, work: Work) -> Started {
     let limit = wait.wait.map_or(Duration::MAX, |_| wait.or(0));
     match (tokio::time::timeout(limit, spawn(progress.clone(), work)).await, progress.report()) {
         (Ok(Ok(Err(problem))), _) => Err(problem),
@@ -216,10 +213,7 @@ pub(crate) async fn complete(
     }
 }
 
-fn spawn(
-    progress: Progress,
-    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
-) -> JoinHandle<Result<(), Problem>> {
+fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
     tokio::spawn(async move {
         let result = work.await;
         progress.finish(&result);

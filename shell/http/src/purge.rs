@@ -58,7 +58,7 @@ pub(crate) async fn purge_queue(
             break progress;
         }
     };
-    Ok(match operations::complete(progress.clone(), wait, follow(queue.clone(), purge, progress)).await? {
+    Ok(match operations::complete(progress.clone(), wait, Box::pin(follow(queue.clone(), purge, progress))).await? {
         (StatusCode::OK, Json(operation)) => removed(operation.messages),
         running => running.into_response(),
     })

@@ -3,6 +3,7 @@
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
 use crate::arguments::{Body, audit_record};
+use crate::erased::erase;
 use crate::problem::Problem;
 use crate::render;
 use crate::settings::{add_configured, declaration};
@@ -22,9 +23,9 @@ use std::sync::Arc;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/queues", get(list_queues))
-        .route("/queues/{name}", get(get_queue).put(put_queue).delete(delete_queue))
-        .route("/queues/{name}/messages", delete(crate::purge::purge_queue))
+        .route("/queues", get(erase(list_queues)))
+        .route("/queues/{name}", get(erase(get_queue)).put(erase(put_queue)).delete(erase(delete_queue)))
+        .route("/queues/{name}/messages", delete(erase(crate::purge::purge_queue)))
 }
 
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.

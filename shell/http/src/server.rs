@@ -141,6 +141,11 @@ async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopp
     let _ = tokio::time::timeout(limits.stop, slots.drain()).await;
 }
 
+/// A connection with or without TLS. One type for both lets hyper be compiled once.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
 struct Connection {
     peer: SocketAddr,
     slot: Arc<Slot>,
@@ -151,15 +156,15 @@ struct Connection {
 
 impl Connection {
     async fn run(self, stream: Patient, tls: Option<TlsAcceptor>) {
-        let Some(tls) = tls else { return self.serve(stream, None).await };
+        let Some(tls) = tls else { return self.serve(Box::new(stream), None).await };
         match tokio::time::timeout(self.limits.head, tls.accept(Greeted::new(stream, Layer::Tls, self.peer))).await {
-            Ok(Ok(stream)) => self.serve(stream, Some(Encrypted)).await,
+            Ok(Ok(stream)) => self.serve(Box::new(stream), Some(Encrypted)).await,
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => report_handshake(self.peer, &error),
             _ => {}
         }
     }
 
-    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, encrypted: Option<Encrypted>) {
+    async fn serve(self, stream: Box<dyn Stream>, encrypted: Option<Encrypted>) {
         let Connection { peer, slot, router, limits, mut stopped } = self;
         let stream = Greeted::new(stream, if encrypted.is_some() { Layer::HttpInTls } else { Layer::Http }, peer);
         let service = TowerToHyperService::new(router);

@@ -3,6 +3,7 @@
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, parameters, ready, refusal};
 use crate::arguments::{Arguments, Body, QueueArguments};
+use crate::erased::erase;
 use crate::problem::Problem;
 use crate::queues::{Name, name};
 use crate::values::{find_address_setting, parse_setting_value, text_of};
@@ -18,9 +19,9 @@ use std::sync::Arc;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/addresses", get(list_rules))
-        .route("/addresses/{name}", get(get_address))
-        .route("/queues/{name}", patch(update_queue))
+        .route("/addresses", get(erase(list_rules)))
+        .route("/addresses/{name}", get(erase(get_address)))
+        .route("/queues/{name}", patch(erase(update_queue)))
 }
 
 fn of_policy(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {

@@ -7,6 +7,7 @@ pub(crate) use shapes::subscription_definition;
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
 use crate::arguments::{Arguments, Body};
+use crate::erased::erase;
 use crate::problem::Problem;
 use crate::queues::{Name, forced, name};
 use axum::extract::{Query, State};
@@ -23,10 +24,10 @@ type Answer<T> = Result<(StatusCode, Json<T>), Problem>;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/topics", get(list_topics))
-        .route("/topics/{name}", get(get_topic).put(put_topic).delete(delete_topic))
-        .route("/subscriptions", get(list_subscriptions).post(create_subscription))
-        .route("/subscriptions/{name}", get(get_subscription).delete(delete_subscription))
+        .route("/topics", get(erase(list_topics)))
+        .route("/topics/{name}", get(erase(get_topic)).put(erase(put_topic)).delete(erase(delete_topic)))
+        .route("/subscriptions", get(erase(list_subscriptions)).post(erase(create_subscription)))
+        .route("/subscriptions/{name}", get(erase(get_subscription)).delete(erase(delete_subscription)))
 }
 
 async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicReply, Problem> {

@@ -7,6 +7,7 @@ mod shapes;
 use crate::access::Caller;
 use crate::api::{App, Parameters, Shared, limit, ready, refusal};
 use crate::arguments::{Arguments, Body, audit_record};
+use crate::erased::erase;
 use crate::problem::Problem;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, State};
@@ -40,11 +41,11 @@ type DecisionRequest = (Shared, Caller, PathXid, Parameters, HeaderMap);
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/transactions", get(list_transactions))
-        .route("/transactions/{xid}", get(get_transaction))
-        .route("/transactions/{xid}/commit", post(commit))
-        .route("/transactions/{xid}/rollback", post(rollback))
-        .route("/transactions/{xid}/forget", post(forget))
+        .route("/transactions", get(erase(list_transactions)))
+        .route("/transactions/{xid}", get(erase(get_transaction)))
+        .route("/transactions/{xid}/commit", post(erase(commit)))
+        .route("/transactions/{xid}/rollback", post(erase(rollback)))
+        .route("/transactions/{xid}/forget", post(erase(forget)))
 }
 
 /// List XA branches in XID order, or open local transactions

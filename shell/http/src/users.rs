@@ -7,6 +7,7 @@ pub(crate) mod tokens;
 use crate::access::Caller;
 use crate::api::{Parameters, limit, no_method, no_route, parameters};
 use crate::arguments::{Arguments, Body};
+use crate::erased::{blocking, erase};
 use crate::problem::Problem;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query, Request};
@@ -25,16 +26,16 @@ use std::sync::Arc;
 type Names<T> = Result<Path<T>, PathRejection>;
 type Answer<T> = Result<Json<T>, Problem>;
 
-pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+pub(crate) fn routes() -> Router {
     Router::new()
-        .route("/users", get(list_users))
-        .route("/users/{user}", get(get_user).put(put_user).delete(delete_user))
-        .route("/users/{user}/password", put(set_password))
-        .route("/users/{user}/tokens", get(tokens::list_tokens).post(tokens::create_token))
-        .route("/users/{user}/tokens/{token}", delete(tokens::revoke_token))
-        .route("/permissions", get(permissions::list_permissions))
-        .route("/permissions/{user}", get(permissions::get_permissions))
-        .route("/permissions/{user}/{pattern}", put(permissions::grant).delete(permissions::revoke))
+        .route("/users", get(erase(list_users)))
+        .route("/users/{user}", get(erase(get_user)).put(erase(put_user)).delete(erase(delete_user)))
+        .route("/users/{user}/password", put(erase(set_password)))
+        .route("/users/{user}/tokens", get(erase(tokens::list_tokens)).post(erase(tokens::create_token)))
+        .route("/users/{user}/tokens/{token}", delete(erase(tokens::revoke_token)))
+        .route("/permissions", get(erase(permissions::list_permissions)))
+        .route("/permissions/{user}", get(erase(permissions::get_permissions)))
+        .route("/permissions/{user}/{pattern}", put(erase(permissions::grant)).delete(erase(permissions::revoke)))
 }
 
 /// Answers one request about users, permissions or tokens without a server or a login. Returns the status and body.
@@ -44,7 +45,7 @@ pub fn offline_request(accounts: Accounts, method: &str, path: &str, body: &str)
     let caller = Caller::new(Principal::System, Some(Arc::new(accounts)), &Channel::default(), &head);
     head.extensions.insert(caller);
     let router: Router =
-        Router::new().nest("/api/v1", routes()).fallback(no_route).method_not_allowed_fallback(no_method);
+        Router::new().nest("/api/v1", routes()).fallback(erase(no_route)).method_not_allowed_fallback(erase(no_method));
     tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
         let Ok(response) = TowerToHyperService::new(router).call(Request::from_parts(head, body)).await;
         let (head, body) = response.into_parts();
@@ -92,7 +93,7 @@ async fn edit<T: Send + 'static>(
             Ok(result)
         })?)
     };
-    tokio::task::spawn_blocking(run).await.map_err(|error| ErrorKind::Storage.error(error.to_string()))?
+    blocking(run).await.ok_or_else(|| ErrorKind::Storage.error("the change was canceled"))?
 }
 
 /// Returns whether an administrator can log in over HTTP, where a certificate is not enough.

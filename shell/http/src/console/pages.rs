@@ -16,6 +16,7 @@ mod users;
 
 use super::Console;
 use super::visit::Visit;
+use crate::erased::erase;
 use axum::Router;
 use axum::routing::get;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 pub(super) fn routes() -> Router<Arc<Console>> {
     macro_rules! page {
         ($render:path) => {
-            get(async |visit: Visit| visit.respond($render(&visit).await))
+            get(erase(async |visit: Visit| visit.respond($render(&visit).await)))
         };
     }
     Router::new()

@@ -113,7 +113,7 @@ async fn start(kind: OperationKind, request: QueueRequest, Query(query): Paramet
     job.scan.below = probe.below;
 
     let progress = Progress::begin(&queue, kind, target, slice.queue.counters.depth)?;
-    operations::run(progress.clone(), wait, job.run(queue, slice.queue.id, progress)).await
+    operations::run(progress.clone(), wait, Box::pin(job.run(queue, slice.queue.id, progress))).await
 }
 
 struct Job {

@@ -5,6 +5,7 @@ use super::{
     MAX_MESSAGE_BYTES, MILLIS, QueueHandle, QueuePath, QueueRequest, invalid_message, open, page_start, whole_number,
 };
 use crate::api::Parameters;
+use crate::erased::blocking;
 use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
 use crate::upload::{self, BOM};
@@ -144,12 +145,12 @@ pub(super) async fn import(request: QueueRequest, Query(query): Parameters, body
     queue.name = crate::queues::resolve(&queue.app, &queue.name).await?;
     queue.app.node.access().authorize(&queue.user, Right::Send, &queue.name)?;
     let (bytes, permit) = upload::read(&queue.app, body, MAX_IMPORT_BYTES).await?;
-    let parsing = tokio::task::spawn_blocking(move || {
+    let parsing = blocking(move || {
         let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
         let messages = lines.filter_map(|(number, line)| parse_message_line(number, line).transpose());
         messages.collect::<Result<Vec<_>, _>>().map(|messages| (messages, permit))
     });
-    let parsed = parsing.await.map_err(|_| Problem::unexpected_reply())?;
+    let parsed = parsing.await.ok_or_else(Problem::unexpected_reply)?;
     let (messages, permit) = parsed.map_err(|problem| invalid_message(format!("{problem}; nothing was imported")))?;
     for (number, message) in (1..).zip(&messages) {
         let advice =
@@ -157,11 +158,12 @@ pub(super) async fn import(request: QueueRequest, Query(query): Parameters, body
         queue.check_kept_user_id(message, advice)?;
     }
     let progress = Progress::begin(&queue, OperationKind::Import, None, messages.len() as u64)?;
-    operations::run(progress.clone(), wait, async move {
+    let reported = progress.clone();
+    let work = async move {
         let _permit = permit;
         insert_all(&queue, messages, &progress).await
-    })
-    .await
+    };
+    operations::run(reported, wait, Box::pin(work)).await
 }
 
 async fn insert_all(queue: &QueueHandle, messages: Vec<NewMessage>, progress: &Progress) -> Result<(), Problem> {

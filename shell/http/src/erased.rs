@@ -1,0 +1,39 @@
+//! Hides the types of handlers and blocking tasks from axum and tokio.
+//!
+//! Both instantiate several layers of generic code for each type that they are given. With one type for all, that code is
+//! compiled once. The price is an allocation or two per request.
+
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Any handler with the state `S`.
+#[derive(Clone)]
+pub(crate) struct AnyHandler<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
+
+/// Every route passes its handler through this.
+pub(crate) fn erase<T, S>(handler: impl Handler<T, S>) -> AnyHandler<S> {
+    AnyHandler(Arc::new(move |request, state| Box::pin(handler.clone().call(request, state))))
+}
+
+impl<S: Clone + Send + Sync + 'static> Handler<(), S> for AnyHandler<S> {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: S) -> Self::Future {
+        self.0(request, state)
+    }
+}
+
+/// Runs `work` off the HTTP thread. Returns `None` if it has panicked or the server is stopping.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (sender, result) = oneshot::channel();
+    spawn_blocking(Box::new(move || drop(sender.send(work()))));
+    result.await.ok()
+}
+
+fn spawn_blocking(work: Box<dyn FnOnce() + Send>) {
+    tokio::task::spawn_blocking(work);
+}
