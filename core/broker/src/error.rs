@@ -1,5 +1,9 @@
 //! Protocol-neutral errors. Each front end maps an [`ErrorKind`] to a code of its protocol.
 
+mod throttle;
+
+pub(crate) use throttle::Throttle;
+
 use crate::content;
 use packhorse_model::{AddressError, QueueId, QueueName};
 use packhorse_txn::{Cause, NoWork};
@@ -99,6 +103,12 @@ impl From<content::Error> for Error {
             content::ErrorKind::NotImplemented => ErrorKind::NotImplemented,
         };
         Error::new(kind, error.text)
+    }
+}
+
+impl From<packhorse_stomp::HeaderError> for Error {
+    fn from(error: packhorse_stomp::HeaderError) -> Error {
+        content::Error::from(error).into()
     }
 }
 

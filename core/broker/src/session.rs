@@ -4,9 +4,11 @@
 //! |---|---|
 //! | [`Session`] | Login, client ids, admission, heartbeats, read pausing and uploads of one connection |
 //! | [`Pump`] | The deliveries of one consumer on their way to the front end's [`Sink`] |
+//! | [`Channel`] | Ordered commands, receipts, subscriptions and named transactions, for protocols without links |
 //! | [`Output`] | The encoded frames that wait for the socket, unless a protocol engine keeps them |
 
 mod admission;
+mod channel;
 mod heartbeats;
 mod inspect;
 mod output;
@@ -15,19 +17,22 @@ mod pump;
 mod reading;
 
 pub(crate) use admission::Credentials;
+pub(crate) use channel::{
+    AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Reply, SubscriberTarget,
+    Temporaries, Terms,
+};
 pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
 pub(crate) use output::{KEPT_BYTES, Output, Piece};
 pub(crate) use publish::{Body, Message, Upload};
-pub(crate) use pump::{Control, Delivery, Pump, Sink, Unsent};
+pub(crate) use pump::{Control, Delivery, Pump, Sink, Stored, Unsent};
 
 use crate::error::Error;
 use crate::io::{Effect, Endpoint, Protocol, Security};
-use crate::links::{Broker, Event, Login, LoginStep, Producer, TxnWork, XaMode};
+use crate::links::{Broker, Destination, Event, Login, LoginStep, Producer, TxnWork, XaMode};
 use crate::mail::{CloseReason, LinkRef, Principal};
 use admission::Admission;
 use heartbeats::Heartbeats;
-use packhorse_access::Channel;
 use reading::Reading;
 use std::sync::Arc;
 
@@ -43,6 +48,14 @@ pub(crate) struct Peer {
     /// The socket is gone. Commands that had arrived may still run.
     pub(crate) is_lost: bool,
     pub(crate) pause: Option<Pause>,
+}
+
+impl Peer {
+    /// Describes a link of this peer.
+    pub(crate) fn destination<'a>(&self, address: Option<&'a str>, link_name: String) -> Destination<'a> {
+        let (client_id, peer) = (self.client_id.clone(), self.address.clone());
+        Destination { address, bare_is_topic: false, client_id, link_name: link_name.into(), peer }
+    }
 }
 
 /// Who is responsible for a socket not being read.
@@ -143,7 +156,8 @@ impl Session {
     ) -> Session {
         let (config, now_ms, address) = (broker.config(), broker.mono_ms(), Arc::<str>::from(&*endpoint.peer));
         let (encrypted, identity) = (security.encrypted, security.identity.clone());
-        let channel = Channel { peer: address.clone(), loopback: endpoint.loopback, encrypted, identity };
+        let channel =
+            packhorse_access::Channel { peer: address.clone(), loopback: endpoint.loopback, encrypted, identity };
         let (uses_credit, handshake_ms) = match security.protocol {
             // The engine times each step of its handshake.
             Protocol::Amqp10 => (true, None),

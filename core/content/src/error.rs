@@ -25,3 +25,9 @@ impl Error {
         Error { kind, text: text.into() }
     }
 }
+
+impl From<packhorse_stomp::HeaderError> for Error {
+    fn from(error: packhorse_stomp::HeaderError) -> Error {
+        Error::new(ErrorKind::Invalid, error.to_string())
+    }
+}

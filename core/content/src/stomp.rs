@@ -6,10 +6,7 @@ mod outgoing;
 pub use incoming::{Arrival, Body, Incoming};
 pub use outgoing::{Delivery, Outgoing};
 
-use crate::{Error, ErrorKind};
 use packhorse_model::Temporary;
-use packhorse_stomp::Frame;
-use std::str::FromStr;
 
 /// Returns whether a header has a meaning of its own, so that it is a property in neither direction.
 fn is_reserved(name: &str) -> bool {
@@ -80,24 +77,4 @@ impl std::fmt::Display for Target<'_> {
         let prefixes = [Target::PREFIXES[0], Target::REMOTE];
         write!(f, "{}{}", prefixes.as_flattened()[self.jms_kind() as usize], self.name)
     }
-}
-
-/// Returns the error for a header whose value breaks `rule`.
-pub fn invalid_header(name: &str, rule: &str, value: &str) -> Error {
-    Error::new(ErrorKind::Invalid, format!("header {name} must be {rule}, got \"{value:.60}\""))
-}
-
-/// Parses a header, unless it is absent or blank. `rule` describes the valid values.
-pub fn parse_header<T: FromStr>(frame: &Frame, name: &str, rule: &str) -> Result<Option<T>, Error> {
-    let parse = |text: &str| {
-        text.parse().or_else(|_| text.to_ascii_lowercase().parse()).map_err(|_| invalid_header(name, rule, text))
-    };
-    frame.get(name).map(str::trim).filter(|text| !text.is_empty()).map(parse).transpose()
-}
-
-/// Parses a boolean header as clients spell it. ActiveMQ Classic refuses no value, so an unknown one means the default.
-pub fn parse_flag(frame: &Frame, name: &str) -> Option<bool> {
-    const WORDS: [[&str; 4]; 2] = [["false", "0", "no", "off"], ["true", "1", "yes", "on"]];
-    let text = frame.get(name)?.trim();
-    WORDS.iter().position(|words| words.iter().any(|word| word.eq_ignore_ascii_case(text))).map(|index| index == 1)
 }

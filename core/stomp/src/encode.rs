@@ -1,6 +1,6 @@
 //! Writes frames. No header can end its line or its frame early, whatever text it has.
 
-use crate::{Command, Version};
+use crate::{Command, HeartBeat, Version};
 use std::fmt::{self, Display, Write};
 
 /// What follows the body of a frame.
@@ -60,6 +60,54 @@ impl<'a> FrameWriter<'a> {
     pub fn finish(&mut self, body: &[u8]) {
         self.begin_body(body);
         self.out.extend_from_slice(self.end);
+    }
+}
+
+/// Writes the frames of a server on one connection.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerEncoder {
+    /// The negotiated version.
+    pub version: Version,
+    end: &'static [u8],
+}
+
+impl ServerEncoder {
+    /// As in ActiveMQ Classic, a line feed follows each frame except over WebSocket.
+    pub fn new(is_websocket: bool) -> ServerEncoder {
+        ServerEncoder { version: Version::default(), end: if is_websocket { FRAME_END } else { FRAME_END_LINE } }
+    }
+
+    /// Returns what follows the body of a frame.
+    pub fn frame_end(&self) -> &'static [u8] {
+        self.end
+    }
+
+    /// Begins a frame.
+    #[inline]
+    pub fn frame<'a>(&self, out: &'a mut Vec<u8>, command: Command) -> FrameWriter<'a> {
+        FrameWriter::new(out, self.version, command).ending_with(self.end)
+    }
+
+    /// Writes a `CONNECTED`.
+    pub fn connected(&self, out: &mut Vec<u8>, server: &str, session: &str, heart_beat: HeartBeat) {
+        self.frame(out, Command::Connected)
+            .header("version", self.version.name())
+            .header("server", server)
+            .header("session", session)
+            .optional("heart-beat", (self.version > Version::V1_0).then_some(heart_beat))
+            .finish(&[]);
+    }
+
+    /// Writes an `ERROR`. Before the login it `lists_versions`.
+    pub fn error(&self, out: &mut Vec<u8>, text: &str, receipt: Option<&str>, lists_versions: bool) {
+        self.frame(out, Command::Error)
+            .header("message", text)
+            .optional("receipt-id", receipt)
+            .optional("version", lists_versions.then_some("1.0,1.1,1.2"))
+            // Without the charset, stompit 1.0 throws an exception that the application cannot catch.
+            .header("content-type", "text/plain;charset=utf-8")
+            .header("content-length", text.len())
+            .finish(text.as_bytes());
     }
 }
 

@@ -6,10 +6,12 @@ mod decode;
 mod encode;
 mod frame;
 mod fuzz;
+mod headers;
 mod negotiation;
 
 pub use decode::{Decoder, Error, Event, Limits, guess_unescaped};
-pub use encode::{FRAME_END, FRAME_END_LINE, FrameWriter, HEART_BEAT};
+pub use encode::{FRAME_END, FRAME_END_LINE, FrameWriter, HEART_BEAT, ServerEncoder};
 pub use frame::{Command, Frame};
 pub use fuzz::fuzz;
+pub use headers::{AckToken, HeaderError, is_composite};
 pub use negotiation::{HeartBeat, Version};

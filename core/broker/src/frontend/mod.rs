@@ -8,7 +8,6 @@ mod store_outbox;
 mod takeovers;
 #[cfg(test)]
 pub(crate) mod test;
-mod throttle;
 
 pub(crate) use names::LinkNames;
 pub(crate) use store_outbox::StoreOutbox;
@@ -19,7 +18,7 @@ use crate::greeting::Greeting;
 use crate::io::{Endpoint, Protocol, Security};
 use crate::links::{Broker, Event};
 use crate::mail::{CloseReason, DialPlan, LinkRef};
-use crate::session::{Status, clip};
+use crate::session::{Notice, Output, Session, Status, clip};
 
 /// Why the shard closes a connection.
 #[derive(Clone, Copy, Debug)]
@@ -67,13 +66,18 @@ impl Frontend {
         security: Security,
         secret: u64,
     ) -> Frontend {
+        let session = Session::new(broker, origin, &endpoint, &security, secret);
+        let output = |separates_frames| Output::new(broker.env().config.max_output_bytes, separates_frames);
         match security.protocol {
             Protocol::OpenWire => {
                 Frontend::OpenWire(Box::new(openwire::Connection::new(broker, origin, endpoint, security, secret)))
             }
-            Protocol::Stomp => {
-                Frontend::Stomp(Box::new(stomp::Connection::new(broker, origin, endpoint, security, secret)))
-            }
+            Protocol::Stomp => Frontend::Stomp(Box::new(stomp::Connection::new(
+                broker,
+                session,
+                output(security.websocket),
+                security.websocket,
+            ))),
             Protocol::Amqp10 => {
                 Frontend::Amqp10(Box::new(amqp10::Connection::new(broker, origin, endpoint, security, secret)))
             }
@@ -92,11 +96,31 @@ impl Frontend {
         Frontend::Amqp10(Box::new(amqp10::Connection::dialed(broker, origin, endpoint, token, plan, secret)))
     }
 
+    fn session(&mut self) -> Option<&mut Session> {
+        match self {
+            Frontend::Stomp(connection) => Some(&mut connection.channel.session),
+
+            Frontend::Amqp10(_) => None,
+
+            _ => None,
+        }
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        match self {
+            Frontend::Stomp(connection) => connection.on_notice(broker, notice),
+
+            Frontend::Amqp10(_) => {}
+
+            _ => {}
+        }
+    }
+
     pub(crate) fn is_authenticated(&self) -> bool {
         match self {
             Frontend::Amqp10(connection) => connection.is_authenticated(),
             Frontend::OpenWire(connection) => connection.is_authenticated(),
-            Frontend::Stomp(connection) => connection.is_authenticated(),
+            Frontend::Stomp(connection) => connection.channel.session.peer.is_authenticated,
             #[cfg(test)]
             Frontend::Test(_) => true,
         }
@@ -123,19 +147,30 @@ impl Frontend {
     }
 
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
+        if let Some(session) = self.session() {
+            session.on_received(broker);
+        }
         dispatch!(self, connection => connection.receive(broker, bytes));
     }
 
     #[inline]
-    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+    pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, mut event: Event) {
+        if !matches!(event, Event::Link(..))
+            && let Some(notice) = self.session().and_then(|session| session.on_event(broker, &mut event))
+        {
+            return self.on_notice(broker, notice);
+        }
         dispatch!(self, connection => connection.on_event(broker, event));
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
+        while let Some(notice) = self.session().and_then(|session| session.poll_timeout(broker)) {
+            self.on_notice(broker, notice);
+        }
         match self {
             Frontend::Amqp10(connection) => connection.tick(broker),
             Frontend::OpenWire(connection) => connection.tick(broker),
-            Frontend::Stomp(connection) => connection.tick(broker),
+            Frontend::Stomp(_) => {}
             #[cfg(test)]
             Frontend::Test(_) => {}
         }
@@ -151,7 +186,9 @@ impl Frontend {
         let (chunks, text) = match self {
             Frontend::Amqp10(connection) => (Some(connection.output()), None),
             Frontend::OpenWire(connection) => (None, Some(connection.output()).filter(|bytes| !bytes.is_empty())),
-            Frontend::Stomp(connection) => (None, Some(connection.output()).filter(|bytes| !bytes.is_empty())),
+            Frontend::Stomp(connection) => {
+                (None, Some(connection.channel.output.unwritten()).filter(|bytes| !bytes.is_empty()))
+            }
             #[cfg(test)]
             Frontend::Test(connection) => (None, Some(connection.output())),
         };
@@ -160,10 +197,19 @@ impl Frontend {
 
     /// Drops the first `count` bytes of output. Returns whether the connection needs another turn.
     pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
-        dispatch!(self, connection => connection.written(broker, count))
+        match self {
+            Frontend::Amqp10(connection) => connection.written(broker, count),
+            Frontend::OpenWire(connection) => connection.written(broker, count),
+            Frontend::Stomp(connection) => connection.channel.output.consume(count),
+            #[cfg(test)]
+            Frontend::Test(connection) => connection.written(broker, count),
+        }
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        if let (Closing::Lost(_), Some(session)) = (why, self.session()) {
+            session.peer.is_lost = true;
+        }
         dispatch!(self, connection => connection.close(broker, why));
     }
 
@@ -178,7 +224,14 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.inspect(broker, kind, filter, limit),
             Frontend::OpenWire(connection) => connection.inspect(broker, kind, filter, limit),
-            Frontend::Stomp(connection) => connection.inspect(broker, kind, filter, limit),
+            Frontend::Stomp(connection) => {
+                let channel = &connection.channel;
+                channel
+                    .session
+                    .describe_parts(broker, "stomp", 0, channel.list_parts(kind), filter)
+                    .take(limit)
+                    .collect()
+            }
             #[cfg(test)]
             Frontend::Test(_) => Vec::new(),
         }
@@ -189,14 +242,24 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
-            Frontend::Stomp(connection) => connection.dismiss(broker, reason),
+            // STOMP cannot tell a client that one subscription has ended.
+            Frontend::Stomp(connection) => connection.expel(broker, CloseReason::Stolen, reason),
             #[cfg(test)]
             Frontend::Test(_) => {}
         }
     }
 
     pub(crate) fn report(&self) -> Report {
-        dispatch!(self, connection => connection.report())
+        match self {
+            Frontend::Amqp10(connection) => connection.report(),
+            Frontend::OpenWire(connection) => connection.report(),
+            Frontend::Stomp(connection) => {
+                let channel = &connection.channel;
+                Report { sessions: 0, links: channel.count_links(), transactions: channel.session.txns.len() }
+            }
+            #[cfg(test)]
+            Frontend::Test(connection) => connection.report(),
+        }
     }
 
     /// Frees the spare memory of an idle connection.

@@ -52,6 +52,9 @@ pub(crate) enum LinkSpec {
 }
 
 impl LinkSpec {
+    /// A producer without numbering, for a client.
+    pub(crate) const PRODUCER: LinkSpec = LinkSpec::Producer(ProducerSpec { numbering: None, bridges: false });
+
     fn right(&self) -> Right {
         match self {
             LinkSpec::Producer(_) => Right::Send,

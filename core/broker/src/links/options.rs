@@ -79,7 +79,22 @@ impl AddressOptions {
     }
 }
 
+/// What an address means to this broker now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AddressInfo<'a> {
+    /// To be passed to [`AddressOptions::parse`].
+    pub(crate) options: &'a str,
+    pub(crate) is_topic: bool,
+    /// A topic has the name and no queue has, so it means the topic when the peer has named no kind.
+    pub(crate) is_only_topic: bool,
+}
+
 impl Broker<'_> {
+    pub(crate) fn look_up<'a>(&self, address: &'a str, bare_is_topic: bool) -> AddressInfo<'a> {
+        let (is_topic, is_only_topic) = (self.is_topic(address, bare_is_topic), self.is_only_topic(address));
+        AddressInfo { options: self.split_address(address, bare_is_topic).1, is_topic, is_only_topic }
+    }
+
     /// Splits an address into its name and its options, unless a destination has the whole text as its name.
     pub(crate) fn split_address<'a>(&self, address: &'a str, bare_is_topic: bool) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);

@@ -24,6 +24,14 @@ pub(crate) struct Delivery {
     pub(crate) message: Deliver,
 }
 
+/// What an encoder makes a message from.
+#[derive(Clone, Copy)]
+pub(crate) enum Stored<'a> {
+    Whole(&'a [u8]),
+    /// The body follows in chunks.
+    Outline(&'a Outline),
+}
+
 /// Why a sink has not taken a delivery.
 #[derive(Debug)]
 pub(crate) enum Unsent {

@@ -1,13 +1,13 @@
 //! From a `SEND` frame to stored content.
 
-use super::{Target, invalid_header, is_reserved, parse_flag, parse_header};
+use super::{Target, is_reserved};
 use crate::{Error, ErrorKind};
 use crate::{amqp10, schedule};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
 use packhorse_amqp10::message::{self, MessageView, Section};
 use packhorse_model::{DuplicateId, Head};
-use packhorse_stomp::Frame;
+use packhorse_stomp::{Frame, HeaderError};
 
 /// The values of `x-opt-jms-msg-type`.
 const BYTES_MESSAGE: i8 = 3;
@@ -34,7 +34,7 @@ impl Body {
             None => Ok(frame.content_length().is_none()),
             Some(kind) if kind.eq_ignore_ascii_case("text") => Ok(true),
             Some(kind) if kind.eq_ignore_ascii_case("bytes") => Ok(false),
-            Some(kind) => Err(invalid_header("amq-msg-type", "text or bytes", kind)),
+            Some(kind) => Err(HeaderError::invalid("amq-msg-type", "text or bytes", kind).into()),
         }
     }
 }
@@ -69,8 +69,8 @@ pub struct Incoming<'a> {
 impl Incoming<'_> {
     /// Replaces `out` with the content that precedes the bytes of the body.
     pub fn encode(&self, body: Body, out: &mut Vec<u8>) -> Result<Arrival, Error> {
-        let durable = parse_flag(self.frame, "persistent").unwrap_or(self.default_durable);
-        let priority = parse_header(self.frame, "priority", "a number from 0 to 9")?;
+        let durable = self.frame.flag("persistent").unwrap_or(self.default_durable);
+        let priority = self.frame.value("priority", "a number from 0 to 9")?;
         out.clear();
         message::write_header(out, Some(durable), priority, None, None, None);
         self.put_annotations(body, self.delay_ms()?, out);
@@ -116,10 +116,10 @@ impl Incoming<'_> {
             reply_to: self.reply_to.map(|target| target.name),
             correlation_id: frame.get("correlation-id").map(|text| correlation_id(text, binary_id)),
             content_type: frame.get("content-type").filter(|text| text.is_ascii()),
-            absolute_expiry_time: parse_header(frame, "expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
+            absolute_expiry_time: frame.value("expires", MILLIS)?.filter(|at_ms| *at_ms > 0),
             creation_time: Some(frame.get("timestamp").and_then(|text| text.parse().ok()).unwrap_or(self.wall_ms)),
             group_id: frame.get("JMSXGroupID"),
-            group_sequence: parse_header(frame, "JMSXGroupSeq", "a 32-bit integer")?.map(i32::cast_unsigned),
+            group_sequence: frame.value("JMSXGroupSeq", "a 32-bit integer")?.map(i32::cast_unsigned),
             ..Properties::default()
         })
     }

@@ -1,8 +1,7 @@
 //! Answers each command once, when all that it has asked of the broker is complete.
 
 use super::{Connection, Key};
-use crate::error::Error;
-use crate::frontend::throttle::Throttle;
+use crate::error::{Error, Throttle};
 use crate::io::Level;
 use crate::links::Broker;
 use crate::mail::Receipt;

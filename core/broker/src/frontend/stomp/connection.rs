@@ -1,251 +1,123 @@
-//! A STOMP connection: its state, the broker's events and the end of each turn.
+//! A STOMP connection: its state, the broker's events, and the errors that refuse a frame or close the connection.
+//!
+//! As in ActiveMQ Classic, only a failed login and a frame that is malformed or out of place close the connection.
 
-use super::acks::Unacked;
-use super::close::Failure;
-use super::deliver::Download;
-use super::destinations::Temporaries;
-use super::input::{Input, Wait};
-use super::login::Peer;
-use super::output::Output;
-use super::receipts::{Receipts, Reply};
+use super::destinations::is_remote;
+use super::input::Input;
+use super::login::Handshake;
 use super::send::Sender;
-use super::subscribe::{Subscriber, Terms};
 use crate::error::{Error, ErrorKind};
-use crate::frontend::Status;
-use crate::frontend::throttle::Throttle;
-use crate::io::{Effect, Endpoint, Security};
-use crate::links::{Broker, Destination, Event, TxnWork};
-use crate::mail::{Answer, CloseReason, LinkRef, TxnHandle};
-use packhorse_stomp::{Command, Frame};
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use crate::frontend::Closing;
+use crate::io::Level;
+use crate::links::{Broker, Event};
+use crate::mail::{CloseReason, TxnHandle};
+use crate::session::{self, Channel, Failure, Output, Session, Status};
+use packhorse_stomp::{Command, Frame, ServerEncoder};
 
-/// How often a connection checks whether there is memory again for a large text or for unflushed messages.
-const MEMORY_RETRY_MS: u64 = 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Connecting,
+    /// The `CONNECT` waits for its login or its client id.
+    Admitting,
     Open,
-    /// The links are closed, and the last receipts wait for their barriers.
-    Closing,
 }
 
 pub(crate) struct Connection {
-    /// The link for barriers and transactions. Other links differ from it only in their generation.
-    pub(super) origin: LinkRef,
-    last_generation: u32,
+    pub(crate) channel: Channel<ServerEncoder>,
     pub(super) phase: Phase,
-    pub(super) peer: Peer,
+    pub(super) handshake: Handshake,
     pub(super) input: Input,
-    /// The frame that is arriving or running, and its number.
+    /// The frame that is arriving or running.
     pub(super) frame: Frame,
-    pub(super) frame_number: u64,
-    pub(super) wait: Option<Wait>,
-    pub(super) output: Output,
-    pub(super) receipts: Receipts,
-    pub(super) sender: Option<Box<Sender>>,
-    pub(super) temporaries: Temporaries,
-    /// The terms of the subscription that is opening.
-    pub(super) opening: Option<Box<Terms>>,
-    /// By generation.
-    pub(super) subscribers: BTreeMap<u32, Subscriber>,
-    pub(super) subscriber_ids: BTreeMap<Arc<str>, u32>,
-    /// Subscribers that wait for their turn to write, oldest first.
-    pub(super) blocked: VecDeque<u32>,
-    pub(super) unacked: Unacked,
-    pub(super) download: Option<Box<Download>>,
-    pub(super) txns: TxnWork,
-    pub(super) transactions: BTreeMap<Box<str>, TxnHandle>,
-    pub(super) logged: Throttle,
-    pub(super) failure: Option<Box<Failure>>,
-    /// The socket is gone, but the frames that arrived complete still run.
-    pub(super) is_lost: bool,
-    pub(super) is_paused: bool,
+    pub(super) sender: Sender,
 }
 
 impl Connection {
-    pub(crate) fn new(
-        broker: &Broker<'_>,
-        origin: LinkRef,
-        endpoint: Endpoint,
-        security: Security,
-        secret: u64,
-    ) -> Connection {
+    pub(crate) fn new(broker: &Broker<'_>, session: Session, output: Output, is_websocket: bool) -> Connection {
         Connection {
-            origin,
-            last_generation: 0,
+            channel: Channel::new(session, output, ServerEncoder::new(is_websocket)),
             phase: Phase::Connecting,
-            output: Output::new(security.websocket),
-            peer: Peer::new(broker, origin.connection, endpoint, security, secret),
-            input: Input::new(broker.config()),
+            handshake: Handshake::default(),
+            input: Input::new(broker.env().config),
             frame: Frame::default(),
-            frame_number: 1,
-            wait: None,
-            receipts: Receipts::default(),
-            sender: None,
-            temporaries: Temporaries::default(),
-            opening: None,
-            subscribers: BTreeMap::new(),
-            subscriber_ids: BTreeMap::new(),
-            blocked: VecDeque::new(),
-            unacked: Unacked::default(),
-            download: None,
-            txns: TxnWork::default(),
-            transactions: BTreeMap::new(),
-            logged: Throttle::default(),
-            failure: None,
-            is_lost: false,
-            is_paused: false,
+            sender: Sender::default(),
         }
-    }
-
-    pub(super) fn next_link(&mut self) -> Result<LinkRef, Error> {
-        let exhausted = || Error::new(ErrorKind::Limit, "the connection has used up its link numbers; connect again");
-        self.last_generation = self.last_generation.checked_add(1).ok_or_else(exhausted)?;
-        Ok(LinkRef { generation: self.last_generation, ..self.origin })
-    }
-
-    /// Describes a new link, under a name that takes over no other.
-    pub(super) fn describe_link<'a>(
-        &self,
-        broker: &Broker<'_>,
-        link: LinkRef,
-        address: Option<&'a str>,
-    ) -> Result<Destination<'a>, Error> {
-        let limit = broker.config().max_links;
-        if self.report().links + self.temporaries.len() >= limit as usize {
-            let text =
-                format!("a connection may have {limit} subscriptions and temporary destinations (limits.max_links)");
-            return Err(Error::new(ErrorKind::Limit, text));
-        }
-        let (client_id, peer) = (self.peer.client_id(), self.peer.address.clone());
-        Ok(Destination {
-            address,
-            bare_is_topic: false,
-            client_id,
-            link_name: format!("stomp:{}", link.id()).into(),
-            peer,
-        })
     }
 
     pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
-        if let Err(error) = self.handle(broker, event) {
-            self.refuse_running(broker, &error);
+        let result = self.channel.handle_event(broker, event);
+        self.resume(broker, result);
+    }
+
+    /// Continues with the input after the running frame has made progress.
+    pub(super) fn resume(&mut self, broker: &mut Broker<'_>, result: Result<(), Error>) {
+        if let Err(error) = result {
+            self.refuse(broker, &error);
         }
         self.receive(broker, &[]);
     }
 
-    /// An error belongs to the frame that is running.
-    fn handle(&mut self, broker: &mut Broker<'_>, event: Event) -> Result<(), Error> {
-        match event {
-            Event::Link(link, answer) => self.on_answer(broker, link, answer)?,
-            Event::Transaction(answer) => self.on_txn_answer(broker, answer)?,
-            _ if self.phase == Phase::Closing => {}
-            Event::Login(verdict) => self.on_login(broker, verdict)?,
-            Event::ClientId(event) => self.on_client_id(broker, event),
-            Event::ProducerOpened { producer, .. } => self.on_producer_opened(producer),
-            Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer),
-            Event::AccessChanged => self.check_login(broker),
-            _ => {}
+    /// Runs a step of the current frame that precedes the frame's end, and so owes no receipt yet.
+    pub(super) fn prepare_with(&mut self, broker: &mut Broker<'_>, step: session::Command<'_>) -> Result<(), Error> {
+        self.channel.run_command(broker, step, None).map(drop)
+    }
+
+    /// Returns the transaction that the frame names, if any.
+    pub(super) fn transaction(&self) -> Result<Option<TxnHandle>, Error> {
+        self.frame.identifier("transaction")?.map(|name| self.channel.find_transaction(name)).transpose()
+    }
+
+    /// Abandons the running frame and answers it with an `ERROR`.
+    #[cold]
+    pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, error: &Error) {
+        if self.phase != Phase::Open || self.channel.channel_state().is_closing {
+            return drop(self.fatal(broker, error.clone()));
         }
-        Ok(())
+        // A transaction must not commit without part of its work. The exception is a reply whose requester has left: it
+        // would have ended with its temporary destination, and a rollback would only dead-letter the request.
+        let fails_transaction = match self.frame.command() {
+            Command::Send => error.kind != ErrorKind::NotFound || !is_remote(&self.frame),
+            command => matches!(command, Command::Ack | Command::Nack),
+        };
+        let txn = self.transaction().ok().flatten().filter(|_| fails_transaction);
+        self.channel.refuse_command(broker, error, self.frame.get("receipt"), txn);
+        self.sender.discard();
+        self.input.skip_frame();
     }
 
-    fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) -> Result<(), Error> {
-        let is_awaited = matches!(self.wait, Some(Wait::Open(other) | Wait::Removal(other)) if other == link);
-        match answer {
-            Answer::Deliver(deliver) => self.on_deliver(broker, link.generation, deliver),
-            Answer::LargeLoaded(chunk) => self.on_large_loaded(broker, link.generation, chunk),
-            Answer::Drained { limit } => self.on_drained(broker, link.generation, limit),
-            Answer::Confirmed { first, last } => (first..=last).for_each(|frame| self.receipts.on_answer(frame)),
-            Answer::Settled { tag } if link == self.origin => {
-                self.receipts.on_barrier(tag);
-                self.flush(broker);
-            }
-            Answer::Settled { .. } if is_awaited => self.wait = None,
-            Answer::Settled { tag } => self.receipts.on_answer(tag),
-            Answer::Rejected { error, .. } if is_awaited => return Err(error),
-            Answer::Rejected { tag, error } => self.refuse(broker, Some(tag), &error),
-            Answer::Discarded(error) => self.refuse(broker, None, &error),
-            Answer::Producer(signal) => return self.on_signal(broker, link, signal),
-            Answer::Ended(error) if is_awaited => return Err(error),
-            Answer::Ended(error) if self.subscribers.contains_key(&link.generation) => {
-                let text = format!("{}: {}", self.subscribers[&link.generation].terms.destination, error.text);
-                self.expel(broker, CloseReason::Stolen, &text);
-            }
-            _ => {}
+    /// Closes the connection with an error of the running frame, and returns that error.
+    #[cold]
+    pub(super) fn fatal(&mut self, broker: &mut Broker<'_>, error: Error) -> Error {
+        let failure = Failure { text: &error.text, of_command: Some(self.frame.get("receipt")) };
+        self.channel.close_channel(broker, CloseReason::Failed, Some(failure));
+        error
+    }
+
+    /// Closes the connection for a reason that no frame has caused.
+    pub(crate) fn expel(&mut self, broker: &mut Broker<'_>, reason: CloseReason, text: &str) {
+        self.channel.close_channel(broker, reason, Some(Failure { text, of_command: None }));
+    }
+
+    pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        let Closing::Lost(how) = why else {
+            return self.expel(broker, CloseReason::Shutdown, "the broker is shutting down");
+        };
+        let peer = &self.channel.session.peer;
+        broker.log(Level::Debug, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));
+        self.channel.on_socket_lost();
+        if self.phase != Phase::Open && !self.input.has_unread() {
+            self.channel.close_channel(broker, CloseReason::Lost, None);
         }
-        Ok(())
-    }
-
-    /// Returns whether a new frame may be written.
-    pub(super) fn has_space(&self, broker: &Broker<'_>) -> bool {
-        self.output.len() < broker.config().max_output_bytes && !self.is_mid_frame() && !self.is_lost
-    }
-
-    /// Writes what waits, as far as there is space. Receipts go first.
-    pub(super) fn flush(&mut self, broker: &mut Broker<'_>) {
-        while self.has_space(broker) && self.write_receipt() {}
-        self.continue_deliveries(broker);
-    }
-
-    /// Writes the next receipt or error. Returns whether one was due.
-    pub(super) fn write_receipt(&mut self) -> bool {
-        match self.receipts.pop_due() {
-            Some(Reply::Receipt(id)) => self.output.frame(Command::Receipt).header("receipt-id", id).finish(&[]),
-            Some(Reply::Error { text, receipt }) => self.output.error(&text, receipt.as_deref(), false),
-            None => return false,
-        }
-        true
+        self.receive(broker, &[]);
     }
 
     pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
-        let connection = self.origin.connection;
-        if self.phase == Phase::Closing && (self.is_lost || !self.receipts.has_barriers()) {
-            self.finish_close(broker);
-            return Status::Closed;
-        }
-        self.flush(broker);
-        let retry_ms = self.update_reading(broker);
-        if self.output.len() > 0 {
-            broker.effect(Effect::Output { connection });
-        }
-        Status::Open { deadline_ms: self.next_deadline().into_iter().chain(retry_ms).min() }
-    }
-
-    /// Pauses or resumes reading. Returns when to check again, if no event will say so.
-    fn update_reading(&mut self, broker: &mut Broker<'_>) -> Option<u64> {
-        let (connection, sender) = (self.origin.connection, self.sender.as_deref());
-        let lacks_memory = !broker.may_buffer_input(connection, sender.map_or(0, Sender::buffered))
-            || sender.is_some() && broker.store_lags();
-        let paused = lacks_memory
-            || self.input.has_unread()
-            || self.receipts.is_full()
-            || broker.pauses_connection(connection)
-            || sender.is_some_and(|sender| sender.producer.pauses_reading(self.is_paused));
-        if std::mem::replace(&mut self.is_paused, paused) != paused {
-            self.peer.heard_ms = broker.mono_ms();
-            broker.effect(Effect::Reading { connection, paused });
-        }
-        lacks_memory.then_some(broker.mono_ms() + MEMORY_RETRY_MS)
-    }
-
-    pub(crate) fn output(&self) -> &[u8] {
-        self.output.front()
-    }
-
-    pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
-        let was_full = self.output.len() >= broker.config().max_output_bytes;
-        self.output.advance(count);
-        self.peer.wrote_ms = broker.mono_ms();
-        was_full
+        self.channel.finish_turn(broker, self.input.has_unread(), self.sender.buffered())
     }
 
     /// Frees the buffers of an idle connection.
     pub(crate) fn shrink(&mut self) {
-        self.output.shrink();
-        self.subscribers.values_mut().for_each(|subscriber| subscriber.consumer.shrink_to_fit());
-        self.sender.iter_mut().for_each(|sender| sender.shrink());
+        self.channel.free_spare();
+        self.sender.shrink();
     }
 }

@@ -1,29 +1,15 @@
 //! Decodes the client's frames and runs them in order.
 
 use super::connection::Phase;
+use super::destinations::new_temporary;
 use super::{Connection, invalid};
 use crate::config::Config;
 use crate::error::Error;
 use crate::links::Broker;
-use crate::mail::{CloseReason, LinkRef, TxnHandle};
+use crate::mail::CloseReason;
+use crate::session;
 use bytes::{Buf, BytesMut};
 use packhorse_stomp::{Command, Decoder, Event, Limits, Version};
-
-/// What the running frame waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wait {
-    Login,
-    ClientId,
-    Open(LinkRef),
-    /// The removal of a durable subscription.
-    Removal(LinkRef),
-    /// The message has not reached its queue: that is being created, or the message's file is being synced.
-    Backlog,
-    Begin,
-    Outcome(TxnHandle),
-    /// The end of the large message that is being sent.
-    Download,
-}
 
 /// The next step of the current frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,11 +44,9 @@ impl Input {
         self.decoder.limits.body_bytes = config.max_message_bytes.min(u32::MAX.into());
     }
 
-    /// Skips what is left of the current frame. Returns whether it had not begun to run.
-    pub(super) fn skip_frame(&mut self) -> bool {
-        let is_incomplete = matches!(self.step, Step::Decode | Step::Prepare);
-        self.step = if is_incomplete { Step::Skip } else { Step::Finish };
-        is_incomplete
+    /// Skips what is left of the current frame.
+    pub(super) fn skip_frame(&mut self) {
+        self.step = if matches!(self.step, Step::Decode | Step::Prepare) { Step::Skip } else { Step::Finish };
     }
 
     pub(super) fn has_unread(&self) -> bool {
@@ -73,9 +57,6 @@ impl Input {
 impl Connection {
     /// Takes new input, if any, and runs frames until one must wait.
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        if !fresh.is_empty() {
-            self.peer.heard_ms = broker.mono_ms();
-        }
         if self.input.has_unread() {
             let mut unread = std::mem::take(&mut self.input.unread);
             unread.extend_from_slice(fresh);
@@ -88,21 +69,25 @@ impl Connection {
             let rest = self.run_frames(broker, fresh);
             self.input.unread.extend_from_slice(rest);
         }
-        if self.is_lost && self.wait.is_none() {
-            self.begin_close(broker, CloseReason::Lost);
+        if self.channel.session.peer.is_lost && !self.is_waiting() {
+            self.channel.close_channel(broker, CloseReason::Lost, None);
         }
-        self.receipts.request_barrier(broker, self.origin, self.frame_number - 1);
+        self.channel.end_input(broker);
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.phase == Phase::Admitting || self.channel.channel_state().is_waiting
     }
 
     /// Returns the input that must be kept.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
-        while self.phase != Phase::Closing {
-            if self.wait.is_some() || input.is_empty() && matches!(self.input.step, Step::Decode | Step::Skip) {
+        while !self.channel.channel_state().is_closing {
+            if self.is_waiting() || input.is_empty() && matches!(self.input.step, Step::Decode | Step::Skip) {
                 return input;
             }
             match self.step(broker, &mut input) {
                 Ok(next) => self.input.step = next,
-                Err(error) => self.refuse_running(broker, &error),
+                Err(error) => self.refuse(broker, &error),
             }
         }
         &[]
@@ -125,31 +110,13 @@ impl Connection {
                 Err(error) => Err(self.fatal(broker, invalid(error.to_string()))),
             },
             Step::Prepare => {
-                self.prepare(broker).map(|()| if self.wait.is_some() { Step::Prepare } else { Step::Decode })
+                self.prepare(broker).map(|()| if self.is_waiting() { Step::Prepare } else { Step::Decode })
             }
-            Step::Run if self.would_interrupt_download() => {
-                self.wait = Some(Wait::Download);
-                Ok(Step::Run)
-            }
-            Step::Run => self.run(broker).map(|()| Step::Finish),
+            Step::Run => self.run(broker).map(|is_done| if is_done { Step::Finish } else { Step::Run }),
             Step::Finish => {
-                self.frame_number += 1;
-                if self.frame.command() == Command::Disconnect {
-                    self.begin_close(broker, CloseReason::Clean);
-                    // Without a receipt, the end of the socket is the reply.
-                    self.receipts.force_barrier(broker, self.origin, self.frame_number - 1);
-                }
+                self.channel.finish_command();
                 Ok(Step::Decode)
             }
-        }
-    }
-
-    /// Returns whether the frame would end the subscription or the delivery of the large message that is being sent.
-    fn would_interrupt_download(&self) -> bool {
-        match self.frame.command() {
-            Command::Unsubscribe | Command::Disconnect => self.download.is_some(),
-            Command::Ack | Command::Nack => self.is_mid_frame() && self.names_last_delivery(),
-            _ => false,
         }
     }
 
@@ -160,36 +127,31 @@ impl Connection {
             (command, Phase::Connecting) => {
                 Err(invalid(format!("the first frame must be CONNECT or STOMP, got {}", command.name())))
             }
-            (Command::Send | Command::Subscribe, _) if self.create_temporary(broker)? => Ok(()),
+            (Command::Send | Command::Subscribe, _)
+                if let Some(create) = new_temporary(&self.channel.temporaries, &self.frame)? =>
+            {
+                self.prepare_with(broker, create)
+            }
             (Command::Send, _) => self.begin_send(broker),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn expect_receipt(&mut self) {
-        if let Some(id) = self.frame.get("receipt").filter(|_| self.phase == Phase::Open) {
-            self.receipts.add(self.frame_number, id);
-        }
-    }
-
-    /// Closes the connection with an error of the running frame, and returns that error.
-    pub(super) fn fatal(&mut self, broker: &mut Broker<'_>, error: Error) -> Error {
-        self.fail_frame(broker, &error);
-        error
-    }
-
-    fn run(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
-        self.expect_receipt();
-        match self.frame.command() {
-            Command::Connect => self.connect(broker),
-            Command::Send => self.finish_send(broker),
-            Command::Subscribe => self.subscribe(broker),
-            Command::Unsubscribe => self.unsubscribe(broker),
-            Command::Ack | Command::Nack => self.acknowledge(broker),
-            Command::Begin => self.begin_transaction(broker),
-            Command::Commit | Command::Abort => self.end_transaction(broker),
-            Command::Disconnect => Ok(()),
-            command => Err(self.fatal(broker, invalid(format!("only a server may send {}", command.name())))),
-        }
+    /// Returns false if the frame must run again.
+    fn run(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
+        let (mut address, transaction) = (String::new(), || self.frame.required("transaction"));
+        let command = match self.frame.command() {
+            Command::Connect => return self.connect(broker).map(|()| true),
+            Command::Send => return self.finish_send(broker),
+            Command::Subscribe => self.subscribe(broker, &mut address)?,
+            Command::Unsubscribe => self.unsubscribe()?,
+            Command::Ack | Command::Nack => self.acknowledge()?,
+            Command::Begin => session::Command::Begin(transaction()?),
+            Command::Commit => session::Command::End { name: transaction()?, commits: true },
+            Command::Abort => session::Command::End { name: transaction()?, commits: false },
+            Command::Disconnect => session::Command::Close,
+            command => return Err(self.fatal(broker, invalid(format!("only a server may send {}", command.name())))),
+        };
+        self.channel.run_command(broker, command, self.frame.get("receipt"))
     }
 }

@@ -1,16 +1,16 @@
 //! Limits how often a connection reports the errors that every message can cause.
 
-use crate::error::ErrorKind;
+use super::ErrorKind;
 
 /// Minimum time between two reports of the same kind of error.
 const REPORT_INTERVAL_MS: u64 = 1_000;
 
 /// The kind of the latest admitted error, and when that kind is admitted again.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(Option<(ErrorKind, u64)>);
+pub(crate) struct Throttle(Option<(ErrorKind, u64)>);
 
 impl Throttle {
-    pub(super) fn admit(&mut self, kind: ErrorKind, now_ms: u64) -> bool {
+    pub(crate) fn admit(&mut self, kind: ErrorKind, now_ms: u64) -> bool {
         let is_due = self.0.is_none_or(|(latest, until_ms)| latest != kind || now_ms >= until_ms);
         if is_due {
             self.0 = Some((kind, now_ms + REPORT_INTERVAL_MS));

@@ -1,0 +1,512 @@
+//! A channel runs the commands of a client whose protocol has no links and no credit.
+//!
+//! Such a client need not wait for any answer, so its commands run strictly in order: one that depends on the broker
+//! holds back those behind it. Only durability and full queues, which delay a receipt, never do that.
+
+mod links;
+mod receipts;
+mod subscriptions;
+mod unacked;
+
+pub(crate) use links::Temporaries;
+pub(crate) use receipts::Reply;
+pub(crate) use subscriptions::{AckMode, AckTarget, Encoder, Found, Heading, SubscriberTarget, Terms};
+pub(crate) use unacked::AckId;
+
+use super::{Link, LinkEnd, LinkPart, Message, Output, Part, Pause, Session, Status, Turn, Upload, clip};
+use crate::command::ClientKind;
+use crate::error::{Error, ErrorKind, Throttle};
+use crate::io::Level;
+use crate::links::{
+    Asker, Broker, ConsumerSpec, Event, LinkSpec, Operation, Published, TxnMark, TxnRequest, TxnResponse,
+};
+use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Receipt, SubscriptionKey, TxnAnswer, TxnHandle};
+use bytes::Bytes;
+use links::Producers;
+use packhorse_model::Outcome;
+use packhorse_txn::Cause;
+use receipts::Receipts;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use subscriptions::{Outlet, Subscriptions};
+
+/// One step of a client's command. Only the last step of a command passes its receipt.
+pub(crate) enum Command<'a> {
+    /// Creates a temporary destination under the client's own name for it.
+    OpenTemporary {
+        alias: Arc<str>,
+        is_topic: bool,
+    },
+    /// Opens the producer that carries all of the channel's messages.
+    OpenRelay,
+    /// Appends to the large message that is arriving.
+    Upload(Bytes),
+    /// The channel sets the message's `confirm` and `pacing`.
+    Publish(Message<'a>),
+    Subscribe {
+        address: &'a str,
+        spec: ConsumerSpec,
+        terms: Box<Terms>,
+    },
+    /// Closes a subscription, removes a durable one, or both.
+    Unsubscribe {
+        subscriber: Option<u32>,
+        durable: Option<SubscriptionKey>,
+    },
+    /// Settles a delivery, and in the cumulative mode all before it. `None` acknowledges.
+    Settle {
+        last: AckId,
+        failure: Option<Outcome>,
+        txn: Option<TxnHandle>,
+    },
+    Begin(&'a str),
+    End {
+        name: &'a str,
+        commits: bool,
+    },
+    /// Only asks for a receipt.
+    Nothing,
+    Close,
+}
+
+/// Why a channel closes with an error.
+pub(crate) struct Failure<'a> {
+    pub(crate) text: &'a str,
+    /// If the running command has caused it: the receipt that the command has asked for.
+    pub(crate) of_command: Option<Option<&'a str>>,
+}
+
+/// What a front end may know about its channel.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChannelState {
+    /// The number of the running command. The first is 1.
+    pub(crate) command: u64,
+    /// No command may run.
+    pub(crate) is_waiting: bool,
+    /// The links are closed, and the last receipts wait for their barriers.
+    pub(crate) is_closing: bool,
+    pub(crate) has_relay: bool,
+}
+
+/// What the running command waits for.
+#[derive(Debug, PartialEq, Eq)]
+enum Wait {
+    Open(LinkRef),
+    /// The removal of a durable subscription.
+    Removal(LinkRef),
+    /// The message has not reached its queue: that is being created, or the message's file is being synced.
+    Backlog,
+    Begin(Box<str>),
+    Outcome(TxnHandle),
+    /// The end of the large message that is being sent.
+    Streaming,
+}
+
+/// A session with its subscriptions, transactions and receipts.
+///
+/// For each command, call [`Channel::run_command`], or [`Channel::refuse_command`] if it fails, and then
+/// [`Channel::finish_command`] once the channel does not wait. Call [`Channel::end_input`] when no more can run.
+pub(crate) struct Channel<E> {
+    pub(crate) session: Session,
+    pub(crate) output: Output,
+    pub(crate) encoder: E,
+    pub(crate) temporaries: Temporaries,
+    pub(crate) producers: Producers,
+    subscriptions: Subscriptions,
+    receipts: Receipts,
+    /// The open transactions, by the client's names.
+    transactions: BTreeMap<Box<str>, TxnHandle>,
+    command: u64,
+    last_link: u32,
+    wait: Option<Wait>,
+    is_closing: bool,
+    /// The error that follows the last receipt.
+    failure: Option<Box<Reply>>,
+    logged: Throttle,
+}
+
+fn invalid(text: String) -> Error {
+    Error::new(ErrorKind::Invalid, text)
+}
+
+fn check(result: Published) -> Result<(), Error> {
+    if let Published::Refused(error) = result { Err(error) } else { Ok(()) }
+}
+
+impl<E: Encoder> Channel<E> {
+    pub(crate) fn new(session: Session, output: Output, encoder: E) -> Channel<E> {
+        Channel {
+            session,
+            output,
+            encoder,
+            temporaries: Temporaries::default(),
+            producers: Producers::default(),
+            subscriptions: Subscriptions::default(),
+            receipts: Receipts::default(),
+            transactions: BTreeMap::new(),
+            command: 1,
+            last_link: 0,
+            wait: None,
+            is_closing: false,
+            failure: None,
+            logged: Throttle::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn channel_state(&self) -> ChannelState {
+        let (is_waiting, has_relay) = (self.wait.is_some(), self.producers.relay.is_some());
+        ChannelState { command: self.command, is_waiting, is_closing: self.is_closing, has_relay }
+    }
+
+    pub(crate) fn find_transaction(&self, name: &str) -> Result<TxnHandle, Error> {
+        let unknown = || invalid(format!("there is no open transaction \"{}\"", clip(name)));
+        self.transactions.get(name).copied().ok_or_else(unknown)
+    }
+
+    pub(crate) fn find_subscriber(&self, target: SubscriberTarget<'_>) -> Option<u32> {
+        self.subscriptions.find_subscriber(target)
+    }
+
+    pub(crate) fn find_delivery(&self, target: AckTarget<'_>) -> Found {
+        self.subscriptions.find_delivery(target)
+    }
+
+    /// Returns false if the command must run again after the wait, because it would interrupt a large message.
+    pub(crate) fn run_command(
+        &mut self,
+        broker: &mut Broker<'_>,
+        command: Command<'_>,
+        receipt: Option<&str>,
+    ) -> Result<bool, Error> {
+        let interrupts = match &command {
+            Command::Unsubscribe { .. } | Command::Close => self.subscriptions.is_streaming(),
+            Command::Settle { last, .. } => self.output.fill().is_mid_frame && self.subscriptions.is_being_sent(*last),
+            _ => false,
+        };
+        if interrupts {
+            self.wait = Some(Wait::Streaming);
+            return Ok(false);
+        }
+        if let Some(id) = receipt {
+            self.receipts.add(self.command, id);
+        }
+        match command {
+            Command::OpenTemporary { alias, is_topic } => {
+                let link = self.next_link()?;
+                let name = broker.name_temporary(link, is_topic);
+                self.open(broker, link, Some(name.as_str()), LinkSpec::PRODUCER)?;
+                self.producers.creating = Some((alias, name));
+            }
+            Command::OpenRelay => {
+                self.next_link().and_then(|link| self.open(broker, link, None, LinkSpec::PRODUCER))?
+            }
+            Command::Upload(bytes) => self.session.upload(broker, self.producers.relay(), Upload::Append(bytes))?,
+            Command::Publish(message) => self.publish(broker, message)?,
+            Command::Subscribe { address, spec, terms } => {
+                let link = self.next_link()?;
+                self.subscriptions.expect(terms, receipt.map_or(0, |_| self.command));
+                self.open(broker, link, Some(address), LinkSpec::Consumer(spec))?;
+            }
+            Command::Unsubscribe { subscriber, durable } => self.unsubscribe(broker, subscriber, durable)?,
+            Command::Settle { last, failure, txn } => {
+                let (number, (subscriptions, mut outlet)) = (self.command, self.outlet(broker));
+                subscriptions.settle(&mut outlet, last, failure, txn, number);
+            }
+            Command::Begin(name) if self.transactions.contains_key(name) => {
+                return Err(invalid(format!("transaction \"{}\" is already open", clip(name))));
+            }
+            Command::Begin(name) => {
+                let client = self.session.peer.client_id.clone();
+                self.transact(broker, Wait::Begin(name.into()), TxnRequest::Declare { client });
+            }
+            Command::End { name, commits } => {
+                let handle = self.find_transaction(name)?;
+                self.transactions.remove(name);
+                self.receipts.expect_answer(self.command);
+                self.subscriptions.end_transaction(broker, &mut self.session.txns, handle, commits);
+                let request = TxnRequest::Discharge { handle, fail: !commits, token: None };
+                self.transact(broker, Wait::Outcome(handle), request);
+            }
+            Command::Nothing => {}
+            Command::Close => {
+                self.close_channel(broker, CloseReason::Clean, None);
+                // Without a receipt, the end of the socket is the reply.
+                self.receipts.force_barrier(broker, self.session.peer.origin, self.command);
+            }
+        }
+        Ok(true)
+    }
+
+    fn next_link(&mut self) -> Result<LinkRef, Error> {
+        let exhausted = || Error::new(ErrorKind::Limit, "the connection has used up its link numbers; connect again");
+        self.last_link = self.last_link.checked_add(1).ok_or_else(exhausted)?;
+        Ok(LinkRef { generation: self.last_link, ..self.session.peer.origin })
+    }
+
+    /// Opens a link under a name that takes over no other.
+    fn open(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        address: Option<&str>,
+        spec: LinkSpec,
+    ) -> Result<(), Error> {
+        self.wait = Some(Wait::Open(link));
+        let (limit, peer) = (broker.config().max_links, &self.session.peer);
+        if self.count_links() + self.producers.owners.len() >= limit as usize {
+            let text =
+                format!("a connection may have {limit} subscriptions and temporary destinations (limits.max_links)");
+            return Err(Error::new(ErrorKind::Limit, text));
+        }
+        let name = format!("{}:{}", E::PROTOCOL.to_lowercase(), link.id());
+        broker.open_link(link, &peer.user, peer.destination(address, name), spec)
+    }
+
+    fn publish(&mut self, broker: &mut Broker<'_>, message: Message<'_>) -> Result<(), Error> {
+        let confirm = if message.txn.is_none() { self.receipts.expect_answer(self.command) } else { None };
+        let pacing = if confirm.is_some() || message.txn.is_some() { Pacing::Refusable } else { Pacing::Unrefusable };
+        let relay = self.producers.relay();
+        let result = self.session.publish(broker, relay, Message { confirm, pacing, ..message })?;
+        self.wait = relay.has_backlog().then_some(Wait::Backlog);
+        check(result)
+    }
+
+    fn unsubscribe(
+        &mut self,
+        broker: &mut Broker<'_>,
+        subscriber: Option<u32>,
+        durable: Option<SubscriptionKey>,
+    ) -> Result<(), Error> {
+        if let Some(subscriber) = subscriber {
+            self.subscriptions.close(broker, &mut self.session.txns, subscriber, CloseReason::Clean);
+        }
+        if let Some(key) = durable {
+            let (link, tag) = (self.next_link()?, self.command);
+            self.wait = Some(Wait::Removal(link));
+            broker.operate(Receipt { link, tag }, &self.session.peer.user, Operation::RemoveSubscription(key))?;
+        }
+        Ok(())
+    }
+
+    fn transact(&mut self, broker: &mut Broker<'_>, wait: Wait, request: TxnRequest) {
+        self.wait = Some(wait);
+        broker.transact(&mut self.session.txns, Asker { link: self.session.peer.origin, tag: self.command }, request);
+    }
+
+    /// Abandons the running command, and answers it with an error. `txn` is a transaction that must not commit without it.
+    #[cold]
+    pub(crate) fn refuse_command(
+        &mut self,
+        broker: &mut Broker<'_>,
+        error: &Error,
+        receipt: Option<&str>,
+        txn: Option<TxnHandle>,
+    ) {
+        self.cancel_wait(broker);
+        if let Some(relay) = &mut self.producers.relay {
+            let _ = self.session.upload(broker, relay, Upload::Abort);
+        }
+        if let Some(handle) = txn {
+            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
+        }
+        if let Some(id) = receipt {
+            self.receipts.add(self.command, id);
+        }
+        self.refuse(broker, Some(self.command), error);
+    }
+
+    fn cancel_wait(&mut self, broker: &mut Broker<'_>) {
+        if let Some(Wait::Open(link)) = self.wait.take() {
+            broker.cancel_open(link);
+        }
+    }
+
+    /// Puts an error in the place of a command's receipt. The number of a publish without one may be unknown.
+    #[cold]
+    fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<u64>, error: &Error) {
+        if self.logged.admit(error.kind, broker.mono_ms()) {
+            let peer = &self.session.peer;
+            let text = format!("a {} frame from {} failed: {}", E::PROTOCOL, peer.address, error.text);
+            broker.log(Level::Warn, peer.origin.connection, text);
+        }
+        self.receipts.fail(command, &error.text);
+    }
+
+    pub(crate) fn finish_command(&mut self) {
+        self.command += 1;
+    }
+
+    /// Makes the finished commands durable, if a receipt waits for that.
+    pub(crate) fn end_input(&mut self, broker: &mut Broker<'_>) {
+        self.receipts.request_barrier(broker, self.session.peer.origin, self.command - 1);
+    }
+
+    /// Gives up the large message that is being sent, because the socket is gone.
+    pub(crate) fn on_socket_lost(&mut self) {
+        self.subscriptions.abandon_streaming();
+        self.wait.take_if(|wait| *wait == Wait::Streaming);
+    }
+
+    /// An error belongs to the running command.
+    pub(crate) fn handle_event(&mut self, broker: &mut Broker<'_>, event: Event) -> Result<(), Error> {
+        match event {
+            Event::Link(link, answer) => return self.on_answer(broker, link, answer),
+            Event::Transaction(answer) => self.on_txn_answer(broker, answer),
+            _ if self.is_closing => {}
+            Event::ProducerOpened { producer, .. } => {
+                self.wait = None;
+                self.producers.add(producer, &mut self.temporaries);
+            }
+            Event::ConsumerOpened(consumer) => {
+                self.wait = None;
+                let (subscriptions, mut outlet) = self.outlet(broker);
+                subscriptions.add(&mut outlet, consumer.into());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) -> Result<(), Error> {
+        let is_awaited = matches!(self.wait, Some(Wait::Open(other) | Wait::Removal(other)) if other == link);
+        match answer {
+            Answer::LargeLoaded(_) if self.session.peer.is_lost => {}
+            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+                let (subscriptions, mut outlet) = self.outlet(broker);
+                subscriptions.serve(&mut outlet, link.generation, Some(answer));
+                if !self.subscriptions.is_streaming() {
+                    self.wait.take_if(|wait| *wait == Wait::Streaming);
+                    if self.output.fill().is_mid_frame && !self.session.peer.is_lost {
+                        self.expel(broker, "the large message that was being sent is damaged or gone");
+                    }
+                }
+            }
+            Answer::Confirmed { first, last } => (first..=last).for_each(|command| self.receipts.on_answer(command)),
+            Answer::Settled { tag } if link == self.session.peer.origin => {
+                self.receipts.on_barrier(tag);
+                self.flush(broker);
+            }
+            Answer::Settled { .. } if is_awaited => self.wait = None,
+            Answer::Settled { tag } => self.receipts.on_answer(tag),
+            Answer::Rejected { error, .. } | Answer::Ended(error) if is_awaited => return Err(error),
+            Answer::Rejected { tag, error } => self.refuse(broker, Some(tag), &error),
+            Answer::Discarded(error) => self.refuse(broker, None, &error),
+            Answer::Producer(signal)
+                if let Some(relay) = self.producers.relay.as_mut().filter(|it| it.link() == link) =>
+            {
+                if let Some(resumed) = self.session.on_signal(broker, relay, signal, 0).0.pop() {
+                    self.wait = None;
+                    return check(resumed.result);
+                }
+            }
+            // The protocol cannot tell the client that one subscription has ended.
+            Answer::Ended(error) if let Some(terms) = self.subscriptions.terms(link.generation) => {
+                self.expel(broker, &format!("{}: {}", terms.destination, error.text));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
+        // No delivery waits for the outcome, because acknowledgements in a transaction ask for no confirm.
+        match broker.on_txn_answer(&mut self.session.txns, answer).1 {
+            Some((_, TxnResponse::Begun(_, handle))) if let Some(Wait::Begin(name)) = self.wait.take() => {
+                self.transactions.insert(name, handle);
+            }
+            Some((asker, TxnResponse::Discharged)) => self.receipts.on_answer(asker.tag),
+            Some((asker, TxnResponse::Failed(error))) => {
+                self.wait.take_if(|_| asker.tag == self.command);
+                self.refuse(broker, Some(asker.tag), &error);
+            }
+            _ => {}
+        }
+        self.wait.take_if(|wait| matches!(*wait, Wait::Outcome(handle) if self.session.txns.is_decided(handle)));
+    }
+
+    fn outlet<'a, 'b>(&'a mut self, broker: &'a mut Broker<'b>) -> (&'a mut Subscriptions, Outlet<'a, 'b, E>) {
+        let Channel { session, output, encoder, temporaries, subscriptions, receipts, .. } = self;
+        (subscriptions, Outlet { broker, session, output, encoder, temporaries, receipts })
+    }
+
+    /// Writes what waits, as far as there is space. Receipts go first.
+    fn flush(&mut self, broker: &mut Broker<'_>) {
+        while self.output.fill().is_ready
+            && let Some(reply) = self.receipts.pop_due()
+        {
+            self.encoder.reply(&mut self.output, &reply, true);
+        }
+        let (subscriptions, mut outlet) = self.outlet(broker);
+        subscriptions.take_turns(&mut outlet);
+    }
+
+    /// `has_unread` tells whether input waits behind the running command.
+    pub(crate) fn finish_turn(&mut self, broker: &mut Broker<'_>, has_unread: bool, buffered_bytes: usize) -> Status {
+        let is_finished = self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
+        if is_finished {
+            // The output keeps these back if a message is incomplete, or the client would take them for its body.
+            while let Some(reply) = self.receipts.pop_due().or_else(|| self.failure.take().map(|reply| *reply)) {
+                self.encoder.reply(&mut self.output, &reply, self.session.peer.is_authenticated);
+            }
+        } else {
+            self.flush(broker);
+        }
+        let pause = (has_unread || self.receipts.is_full()).then_some(Pause::Broker);
+        let has_output = !self.output.fill().is_empty;
+        self.session.end_turn(broker, Turn { has_output, buffered_bytes, pause, deadline_ms: None, is_finished })
+    }
+
+    fn expel(&mut self, broker: &mut Broker<'_>, text: &str) {
+        self.close_channel(broker, CloseReason::Stolen, Some(Failure { text, of_command: None }));
+    }
+
+    /// Closes all links and rolls back open transactions. The remaining receipts follow, and then any `failure`.
+    pub(crate) fn close_channel(&mut self, broker: &mut Broker<'_>, reason: CloseReason, failure: Option<Failure<'_>>) {
+        if std::mem::replace(&mut self.is_closing, true) {
+            return;
+        }
+        if let Some(Failure { text, of_command }) = failure {
+            let (level, peer) =
+                (if reason == CloseReason::Shutdown { Level::Debug } else { Level::Warn }, &self.session.peer);
+            let line = format!("{} connection from {} closed: {text}", E::PROTOCOL, peer.address);
+            broker.log(level, peer.origin.connection, line);
+            if of_command.is_some() {
+                self.receipts.cancel(self.command);
+            }
+            let receipt = of_command.flatten().map(Box::from);
+            self.failure = Some(Box::new(Reply::Error { text: text.into(), receipt }));
+        }
+        self.cancel_wait(broker);
+        self.subscriptions.close_all(broker, &mut self.session.txns, reason);
+        for producer in self.producers.relay.take().into_iter().chain(self.producers.owners.drain(..)) {
+            let kept = self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost);
+            assert!(kept.is_none(), "the link layer takes over a lost producer's backlog");
+        }
+        self.session.log_out(broker);
+    }
+
+    pub(crate) fn count_links(&self) -> usize {
+        self.subscriptions.count() + usize::from(self.producers.relay.is_some())
+    }
+
+    /// Lists the channel or its links for operators. It has no sessions.
+    pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+        let relay = self.producers.relay.iter().map(|relay| {
+            let link = LinkPart { end: LinkEnd::Producer(relay, 0), session: 0, name: String::new(), credit: 0 };
+            Part { number: relay.link().generation, links: 0, link: Some(link) }
+        });
+        match kind {
+            ClientKind::Connection if !self.is_closing => {
+                vec![Part { number: 0, links: self.count_links(), link: None }]
+            }
+            ClientKind::Link => self.subscriptions.parts().chain(relay).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    pub(crate) fn free_spare(&mut self) {
+        self.output.free_spare();
+        self.subscriptions.free_spare();
+    }
+}

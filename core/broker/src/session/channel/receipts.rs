@@ -1,0 +1,124 @@
+//! The receipts and errors that answer commands. A command's number is the tag of the broker's answers.
+//!
+//! A receipt waits for a barrier behind its command, so it shows that all earlier commands are durable too, and receipts
+//! keep their order. One that still lacks an answer at its barrier is withheld by a full queue, and lets the others pass.
+
+use crate::links::Broker;
+use crate::mail::{LinkRef, Receipt};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Memory of receipts above which the connection is not read.
+const MAX_BYTES: usize = 32 << 20;
+/// Estimated memory of a receipt without its id.
+const OVERHEAD_BYTES: usize = 64;
+
+pub(crate) enum Reply {
+    Receipt(Box<str>),
+    Error { text: Box<str>, receipt: Option<Box<str>> },
+}
+
+impl Reply {
+    fn bytes(&self) -> usize {
+        match self {
+            Reply::Receipt(id) => OVERHEAD_BYTES + id.len(),
+            Reply::Error { text, receipt } => OVERHEAD_BYTES + text.len() + receipt.as_deref().map_or(0, str::len),
+        }
+    }
+}
+
+struct Entry {
+    reply: Reply,
+    unanswered: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Receipts {
+    waiting: BTreeMap<u64, Entry>,
+    due: VecDeque<Reply>,
+    bytes: usize,
+    /// The answers that each barrier still needs, by the last command before it.
+    barriers: BTreeMap<u64, u32>,
+    /// The last command before a completed barrier.
+    durable: u64,
+}
+
+impl Receipts {
+    pub(super) fn add(&mut self, command: u64, id: &str) {
+        self.cancel(command);
+        self.bytes += id.len() + OVERHEAD_BYTES;
+        self.waiting.insert(command, Entry { reply: Reply::Receipt(id.into()), unanswered: 0 });
+    }
+
+    /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes all waiting receipts.
+    pub(super) fn fail(&mut self, command: Option<u64>, text: &str) {
+        let receipt = command.and_then(|command| self.cancel(command)).and_then(|reply| match reply {
+            Reply::Receipt(id) => Some(id),
+            Reply::Error { receipt, .. } => receipt,
+        });
+        let reply = Reply::Error { text: text.into(), receipt };
+        self.bytes += reply.bytes();
+        let must_wait =
+            |command: &u64| self.waiting.range(..command).next_back().is_some_and(|(at, _)| *at > self.durable);
+        match command.filter(must_wait) {
+            Some(command) => _ = self.waiting.insert(command, Entry { reply, unanswered: 0 }),
+            None => self.due.push_back(reply),
+        }
+    }
+
+    /// Makes the command's receipt wait for one more answer, and returns the tag for that if there is a receipt.
+    pub(super) fn expect_answer(&mut self, command: u64) -> Option<u64> {
+        self.waiting.get_mut(&command)?.unanswered += 1;
+        Some(command)
+    }
+
+    pub(super) fn on_answer(&mut self, command: u64) {
+        let Some(entry) = self.waiting.get_mut(&command).filter(|entry| entry.unanswered > 0) else { return };
+        entry.unanswered -= 1;
+        if entry.unanswered == 0 && command <= self.durable {
+            self.due.extend(self.waiting.remove(&command).map(|entry| entry.reply));
+        }
+    }
+
+    /// Puts a barrier behind the commands up to `last`, if one of them has a receipt that needs it.
+    pub(super) fn request_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
+        let covered = self.barriers.last_key_value().map_or(self.durable, |(command, _)| *command);
+        if self.waiting.range(..=last).next_back().is_some_and(|(command, _)| *command > covered) {
+            self.force_barrier(broker, link, last);
+        }
+    }
+
+    /// Puts a barrier behind the commands up to `last`, whether or not they have receipts.
+    pub(super) fn force_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
+        self.barriers.insert(last, broker.barrier(Receipt { link, tag: last }));
+    }
+
+    pub(super) fn on_barrier(&mut self, last: u64) {
+        self.barriers.entry(last).and_modify(|unanswered| *unanswered -= 1);
+        while let Some(barrier) = self.barriers.first_entry().filter(|barrier| *barrier.get() == 0) {
+            let first = std::mem::replace(&mut self.durable, barrier.remove_entry().0) + 1;
+            let answered = self.waiting.extract_if(first..=self.durable, |_, entry| entry.unanswered == 0);
+            self.due.extend(answered.map(|(_, entry)| entry.reply));
+        }
+    }
+
+    pub(super) fn is_durable(&self, command: u64) -> bool {
+        command <= self.durable
+    }
+
+    pub(super) fn has_barriers(&self) -> bool {
+        !self.barriers.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes > MAX_BYTES
+    }
+
+    pub(super) fn pop_due(&mut self) -> Option<Reply> {
+        self.due.pop_front().inspect(|reply| self.bytes -= reply.bytes())
+    }
+
+    /// Withdraws the reply to a command.
+    pub(super) fn cancel(&mut self, command: u64) -> Option<Reply> {
+        self.waiting.remove(&command).map(|entry| entry.reply).inspect(|reply| self.bytes -= reply.bytes())
+    }
+}

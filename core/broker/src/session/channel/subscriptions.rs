@@ -1,0 +1,418 @@
+//! A channel's subscriptions: their prefetch windows, their turns at the output, and their acknowledgements.
+//!
+//! Frames cannot be interleaved, so a channel sends one large message at a time. An acknowledgement in a transaction
+//! reaches its queue only with the commit. After a rollback the client still holds the message and acknowledges it
+//! again, as it does with ActiveMQ Classic.
+
+use super::Temporaries;
+use super::receipts::{Receipts, Reply};
+use super::unacked::{AckId, Sent, Unacked, all_of};
+use crate::content::stream::{Outline, Target};
+use crate::links::{Broker, Settlement, TxnWork, Window};
+use crate::mail::{Answer, CloseReason, TxnHandle};
+use crate::session::{Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Session, Sink, Stored, Unsent, clip};
+use bytes::Bytes;
+use packhorse_model::Outcome;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+const OPEN: &str = "deliveries end with their subscriber";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AckMode {
+    /// A message is acknowledged when it is written. Unlike pre-settling, that loses none that was only dispatched.
+    Auto,
+    Cumulative,
+    Individual,
+}
+
+/// What a client asks of a subscription.
+pub(crate) struct Terms {
+    pub(crate) name: Arc<str>,
+    /// As the client wrote it, without options.
+    pub(crate) destination: Box<str>,
+    pub(crate) has_wildcards: bool,
+    pub(crate) ack: AckMode,
+    pub(crate) browses: bool,
+    /// The limits on unacknowledged messages.
+    pub(crate) prefetch: u32,
+    pub(crate) window_bytes: u64,
+}
+
+/// How a client names a subscription.
+pub(crate) enum SubscriberTarget<'a> {
+    Name(&'a str),
+    /// The oldest one with any of these destinations.
+    Destination(&'a [&'a str]),
+}
+
+/// How a client names a delivery.
+pub(crate) enum AckTarget<'a> {
+    Id(AckId),
+    Message { id: &'a str, subscription: Option<&'a str> },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Found {
+    Unacknowledged(AckId),
+    /// It may be over: a cumulative acknowledgement or an unsubscribe can overtake the thread that processes it.
+    PossiblyLate,
+    Unknown,
+}
+
+/// What a channel knows about a delivery that is to be encoded.
+pub(crate) struct Heading<'a> {
+    pub(crate) id: AckId,
+    pub(crate) terms: &'a Terms,
+    pub(crate) delivery: &'a Delivery,
+    pub(crate) temporaries: &'a Temporaries,
+    /// Returns whether the subscriber has an unacknowledged message with this id.
+    pub(crate) is_outstanding: &'a dyn Fn(&str) -> bool,
+}
+
+/// Writes the frames of a channel's protocol.
+pub(crate) trait Encoder {
+    /// The protocol's name in the log.
+    const PROTOCOL: &str;
+    const TARGET: Target;
+
+    /// Writes a message, or opens its frame if the body follows. Returns the `stable_hash` of its id and its length.
+    fn message(&self, broker: &Broker<'_>, output: &mut Output, heading: Heading<'_>, stored: Stored<'_>)
+    -> (u64, u64);
+
+    fn end_of_browse(&self, output: &mut Output, terms: &Terms);
+
+    fn reply(&self, output: &mut Output, reply: &Reply, is_authenticated: bool);
+}
+
+/// What subscriptions borrow from their channel in order to deliver.
+pub(super) struct Outlet<'a, 'b, E> {
+    pub(super) broker: &'a mut Broker<'b>,
+    pub(super) session: &'a mut Session,
+    pub(super) output: &'a mut Output,
+    pub(super) encoder: &'a E,
+    pub(super) temporaries: &'a Temporaries,
+    pub(super) receipts: &'a mut Receipts,
+}
+
+/// A subscriber's limits, and how much of them is used.
+struct Prefetch {
+    terms: Box<Terms>,
+    unacked: u32,
+    unacked_bytes: u64,
+}
+
+impl Prefetch {
+    fn window(&self) -> Window {
+        let free_bytes = self.terms.window_bytes.saturating_sub(self.unacked_bytes);
+        // The unacknowledged messages are the only clue to the size of the next ones.
+        let by_size = match self.unacked_bytes.checked_div(self.unacked.into()) {
+            _ if self.terms.window_bytes == u64::MAX => u64::MAX,
+            Some(mean_bytes) => free_bytes.div_ceil(mean_bytes.max(1)),
+            None => 1,
+        };
+        let credit = by_size.min(self.terms.prefetch.saturating_sub(self.unacked).into()) as u32;
+        Window { credit, drain: self.terms.browses && credit > 0 }
+    }
+
+    fn charge(&mut self, bytes: u64) {
+        (self.unacked, self.unacked_bytes) = (self.unacked + 1, self.unacked_bytes + bytes);
+    }
+}
+
+struct Subscriber {
+    pump: Pump,
+    prefetch: Prefetch,
+    /// The number of the command that subscribed if its receipt must precede all messages; otherwise 0.
+    receipt: u64,
+    awaits_turn: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    /// By the generation of their links.
+    subscribers: BTreeMap<u32, Subscriber>,
+    by_name: BTreeMap<Arc<str>, u32>,
+    /// The terms and the receipt of the latest subscription to begin opening.
+    opening: Option<(Box<Terms>, u64)>,
+    /// Subscribers that wait for their turn to write, oldest first.
+    turns: VecDeque<u32>,
+    /// The subscriber whose large message is being sent.
+    streaming: Option<u32>,
+    unacked: Unacked,
+}
+
+impl Subscriptions {
+    pub(super) fn count(&self) -> usize {
+        self.subscribers.len()
+    }
+
+    pub(super) fn terms(&self, subscriber: u32) -> Option<&Terms> {
+        self.subscribers.get(&subscriber).map(|subscriber| &*subscriber.prefetch.terms)
+    }
+
+    pub(super) fn is_streaming(&self) -> bool {
+        self.streaming.is_some()
+    }
+
+    pub(super) fn is_being_sent(&self, id: AckId) -> bool {
+        self.is_streaming() && id.number == self.unacked.last_number()
+    }
+
+    pub(super) fn abandon_streaming(&mut self) {
+        self.streaming = None;
+    }
+
+    pub(super) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
+        match by {
+            SubscriberTarget::Name(name) => self.by_name.get(name).copied(),
+            SubscriberTarget::Destination(texts) => {
+                let is_named = |subscriber: &Subscriber| texts.contains(&&*subscriber.prefetch.terms.destination);
+                self.subscribers.iter().find(|(_, subscriber)| is_named(subscriber)).map(|(generation, _)| *generation)
+            }
+        }
+    }
+
+    pub(super) fn find_delivery(&self, target: AckTarget<'_>) -> Found {
+        let (found, could_be_late) = match target {
+            AckTarget::Id(id) => (self.unacked.contains(id).then_some(id), id.number <= self.unacked.last_number()),
+            AckTarget::Message { id, subscription } => {
+                // No subscriber has the generation 0.
+                let named = subscription.map(|name| self.by_name.get(name).copied().unwrap_or(0));
+                let terms = named.and_then(|named| self.terms(named));
+                let is_exact = terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
+                (self.unacked.find(id, named), !is_exact && self.unacked.last_number() > 0)
+            }
+        };
+        found.map_or(if could_be_late { Found::PossiblyLate } else { Found::Unknown }, Found::Unacknowledged)
+    }
+
+    pub(super) fn expect(&mut self, terms: Box<Terms>, receipt: u64) {
+        self.opening = Some((terms, receipt));
+    }
+
+    pub(super) fn add(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>, pump: Pump) {
+        let (generation, (terms, receipt)) =
+            (pump.pump_state().link.generation, self.opening.take().expect("a subscription is opening"));
+        self.by_name.insert(terms.name.clone(), generation);
+        let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
+        self.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
+        self.serve(outlet, generation, None);
+    }
+
+    /// Runs a subscriber's pump. If the subscriber may not write afterwards, it waits for its turn.
+    pub(super) fn serve(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>, generation: u32, answer: Option<Answer>) {
+        // The queue takes back the deliveries of a closed link.
+        let Some(Subscriber { pump, prefetch, receipt, awaits_turn }) = self.subscribers.get_mut(&generation) else {
+            return;
+        };
+        let mut writer = Writer {
+            encoder: outlet.encoder,
+            output: outlet.output,
+            temporaries: outlet.temporaries,
+            unacked: &mut self.unacked,
+            streaming: &mut self.streaming,
+            generation,
+            prefetch,
+            may_write: !outlet.session.peer.is_lost && outlet.receipts.is_durable(*receipt),
+        };
+        pump.pump(outlet.broker, &mut outlet.session.txns, answer, &mut writer);
+        if writer.is_suspended() && !std::mem::replace(awaits_turn, true) {
+            self.turns.push_back(generation);
+        }
+    }
+
+    /// Reads more of a large message, or lets the waiting subscribers write.
+    pub(super) fn take_turns(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>) {
+        if let Some(generation) = self.streaming {
+            self.serve(outlet, generation, None);
+        }
+        for _ in 0..self.turns.len() {
+            let has_space = outlet.output.fill().is_ready && self.streaming.is_none();
+            let Some(generation) = self.turns.pop_front_if(|_| has_space) else { break };
+            self.subscribers.get_mut(&generation).expect(OPEN).awaits_turn = false;
+            self.serve(outlet, generation, None);
+        }
+    }
+
+    /// Settles `last` and what its mode includes, for the running `command`.
+    pub(super) fn settle(
+        &mut self,
+        outlet: &mut Outlet<'_, '_, impl Encoder>,
+        last: AckId,
+        failure: Option<Outcome>,
+        txn: Option<TxnHandle>,
+        command: u64,
+    ) {
+        let Subscriber { pump, prefetch, .. } = self.subscribers.get_mut(&last.subscriber).expect(OPEN);
+        let first = if prefetch.terms.ack == AckMode::Cumulative { AckId { number: 0, ..last } } else { last };
+        while let Some((id, sent)) = self.unacked.pop(first..=last) {
+            prefetch.unacked -= 1;
+            prefetch.unacked_bytes -= sent.bytes;
+            if let Some(txn) = txn {
+                self.unacked.defer(txn, id, sent, failure.clone());
+                continue;
+            }
+            // A barrier does not cover the move to the dead-letter queue.
+            let confirm = failure.as_ref().and_then(|_| outlet.receipts.expect_answer(command));
+            let settlement = Settlement { delivery: sent.delivery, outcome: failure.clone(), confirm, txn: None };
+            pump.settle(outlet.broker, &mut outlet.session.txns, settlement);
+        }
+        self.serve(outlet, last.subscriber, None);
+    }
+
+    /// Passes a transaction's settlements on to their queues, or makes their messages unacknowledged again.
+    pub(super) fn end_transaction(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        txn: TxnHandle,
+        commits: bool,
+    ) {
+        if commits {
+            return self.stage(broker, txns, txn, None);
+        }
+        for (id, sent, _) in self.unacked.take_deferred(txn, None) {
+            self.subscribers.get_mut(&id.subscriber).expect(OPEN).prefetch.charge(sent.bytes);
+            self.unacked.put(id, sent);
+        }
+    }
+
+    fn stage(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, txn: TxnHandle, of: Option<u32>) {
+        for (id, Sent { delivery, .. }, outcome) in self.unacked.take_deferred(txn, of) {
+            let settlement = Settlement { delivery, outcome, confirm: None, txn: Some(txn) };
+            self.subscribers.get_mut(&id.subscriber).expect(OPEN).pump.settle(broker, txns, settlement);
+        }
+    }
+
+    /// Open transactions keep what they have settled.
+    pub(super) fn close(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, generation: u32, reason: CloseReason) {
+        let mut previous = None;
+        while let Some(txn) = self.unacked.next_transaction(previous) {
+            self.stage(broker, txns, txn, Some(generation));
+            previous = Some(txn);
+        }
+        let Subscriber { pump, prefetch, awaits_turn, .. } = self.subscribers.remove(&generation).expect(OPEN);
+        self.by_name.remove(&prefetch.terms.name);
+        while self.unacked.pop(all_of(Some(generation))).is_some() {}
+        if awaits_turn && let Some(index) = self.turns.iter().position(|other| *other == generation) {
+            self.turns.remove(index);
+        }
+        let reason = match reason {
+            // The application may have seen the messages, so they return flagged, but without using an attempt.
+            CloseReason::Clean if prefetch.unacked > 0 => CloseReason::Stolen,
+            CloseReason::Clean | CloseReason::Shutdown => reason,
+            // Only unsent deliveries return. They are flagged, because later messages may have gone to others meanwhile.
+            _ if prefetch.unacked == 0 => CloseReason::Stolen,
+            _ => reason,
+        };
+        pump.close(broker, txns, reason);
+    }
+
+    pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+        while let Some(&generation) = self.subscribers.keys().next() {
+            self.close(broker, txns, generation, reason);
+        }
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+        self.subscribers.iter().map(|(number, Subscriber { pump, prefetch, .. })| {
+            let (name, credit) = (clip(&prefetch.terms.name).into(), prefetch.window().credit);
+            let link = LinkPart { end: LinkEnd::Consumer(pump), session: 0, name, credit };
+            Part { number: *number, links: 0, link: Some(link) }
+        })
+    }
+
+    pub(super) fn free_spare(&mut self) {
+        self.subscribers.values_mut().for_each(|subscriber| subscriber.pump.free_spare());
+    }
+}
+
+/// The sink of one subscriber.
+struct Writer<'a, E> {
+    encoder: &'a E,
+    output: &'a mut Output,
+    temporaries: &'a Temporaries,
+    unacked: &'a mut Unacked,
+    streaming: &'a mut Option<u32>,
+    generation: u32,
+    prefetch: &'a mut Prefetch,
+    may_write: bool,
+}
+
+impl<E: Encoder> Writer<'_, E> {
+    fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
+        let id = self.unacked.next_id(self.generation);
+        let is_outstanding = &|message_id: &str| self.unacked.find(message_id, Some(id.subscriber)).is_some();
+        let heading =
+            Heading { id, terms: &self.prefetch.terms, delivery, temporaries: self.temporaries, is_outstanding };
+        let (message, bytes) = self.encoder.message(broker, self.output, heading, stored);
+        if let Some(delivery) = delivery.id.filter(|_| !self.settles_when_written()) {
+            self.unacked.put(id, Sent { delivery, bytes, message });
+            self.prefetch.charge(bytes);
+        }
+    }
+
+    /// A waiting command, receipts and the other subscribers all come before this one's next message.
+    fn end_streaming(&mut self) {
+        (*self.streaming, self.may_write) = (None, false);
+    }
+}
+
+impl<E: Encoder> Sink for Writer<'_, E> {
+    fn target(&self) -> Target {
+        E::TARGET
+    }
+
+    fn window(&self) -> Window {
+        self.prefetch.window()
+    }
+
+    fn can_begin(&self) -> bool {
+        !self.is_suspended() && self.window().credit > 0
+    }
+
+    fn can_continue(&self) -> bool {
+        self.may_write && self.output.fill().has_space
+    }
+
+    fn is_suspended(&self) -> bool {
+        !self.may_write || !self.output.fill().is_ready || self.streaming.is_some()
+    }
+
+    fn settles_when_written(&self) -> bool {
+        self.prefetch.terms.ack == AckMode::Auto || self.prefetch.terms.browses
+    }
+
+    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+        self.write(broker, delivery, Stored::Whole(content));
+        Ok(())
+    }
+
+    fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        *self.streaming = Some(self.generation);
+        Ok(())
+    }
+
+    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+        self.write(broker, delivery, Stored::Outline(outline));
+        Ok(false)
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        self.output.stream(Piece::Chunk { bytes: &chunk, is_last });
+        if is_last {
+            self.end_streaming();
+        }
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        self.end_streaming();
+    }
+
+    fn drained(&mut self) {
+        self.prefetch.terms.prefetch = 0;
+        self.encoder.end_of_browse(self.output, &self.prefetch.terms);
+    }
+}

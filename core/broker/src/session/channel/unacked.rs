@@ -1,0 +1,85 @@
+//! The deliveries of a channel that wait for an acknowledgement, by number and by message id.
+
+use crate::links::DeliveryId;
+use crate::mail::{TxnHandle, stable_hash};
+use packhorse_model::Outcome;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, RangeInclusive};
+
+/// Identifies a delivery to the client. Numbers ascend over all subscribers of a channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AckId {
+    pub(crate) subscriber: u32,
+    pub(crate) number: u64,
+}
+
+/// Returns the ids of one subscriber, or of all.
+pub(super) fn all_of(subscriber: Option<u32>) -> RangeInclusive<AckId> {
+    let (first, last) = (subscriber.unwrap_or(0), subscriber.unwrap_or(u32::MAX));
+    AckId { subscriber: first, number: 0 }..=AckId { subscriber: last, number: u64::MAX }
+}
+
+pub(super) struct Sent {
+    pub(super) delivery: DeliveryId,
+    pub(super) bytes: u64,
+    /// The hash of its message id.
+    pub(super) message: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Unacked {
+    sent: BTreeMap<AckId, Sent>,
+    by_message: BTreeSet<(u64, AckId)>,
+    /// The deliveries that are settled in open transactions. `None` acknowledges.
+    deferred: BTreeMap<(TxnHandle, AckId), (Sent, Option<Outcome>)>,
+    last_number: u64,
+}
+
+impl Unacked {
+    pub(super) fn next_id(&mut self, subscriber: u32) -> AckId {
+        self.last_number += 1;
+        AckId { subscriber, number: self.last_number }
+    }
+
+    pub(super) fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub(super) fn contains(&self, id: AckId) -> bool {
+        self.sent.contains_key(&id)
+    }
+
+    pub(super) fn put(&mut self, id: AckId, sent: Sent) {
+        self.by_message.insert((sent.message, id));
+        self.sent.insert(id, sent);
+    }
+
+    /// Returns the oldest delivery of a message, to one subscriber or to any.
+    pub(super) fn find(&self, message_id: &str, subscriber: Option<u32>) -> Option<AckId> {
+        let (message, (first, last)) = (stable_hash(message_id.as_bytes()), all_of(subscriber).into_inner());
+        self.by_message.range((message, first)..=(message, last)).next().map(|(_, id)| *id)
+    }
+
+    pub(super) fn pop(&mut self, range: RangeInclusive<AckId>) -> Option<(AckId, Sent)> {
+        let (id, sent) = self.sent.extract_if(range, |_, _| true).next()?;
+        self.by_message.remove(&(sent.message, id));
+        Some((id, sent))
+    }
+
+    pub(super) fn defer(&mut self, txn: TxnHandle, id: AckId, sent: Sent, failure: Option<Outcome>) {
+        self.deferred.insert((txn, id), (sent, failure));
+    }
+
+    /// Takes what a transaction has settled, for one subscriber or for all.
+    pub(super) fn take_deferred(&mut self, txn: TxnHandle, of: Option<u32>) -> Vec<(AckId, Sent, Option<Outcome>)> {
+        let (first, last) = all_of(of).into_inner();
+        let taken = self.deferred.extract_if((txn, first)..=(txn, last), |_, _| true);
+        taken.map(|((_, id), (sent, failure))| (id, sent, failure)).collect()
+    }
+
+    /// Returns the first transaction after `previous` that has settled a delivery.
+    pub(super) fn next_transaction(&self, previous: Option<TxnHandle>) -> Option<TxnHandle> {
+        let from = previous.map_or(Bound::Unbounded, |txn| Bound::Excluded((txn, *all_of(None).end())));
+        self.deferred.range((from, Bound::Unbounded)).next().map(|((txn, _), _)| *txn)
+    }
+}
