@@ -59,7 +59,7 @@ fn what_comes_again_is_confirmed_and_not_stored() {
             assert_eq!(numbers(world, queue), [1, 2, 4, 6]);
             let other = producer(world, queue);
             assert_eq!(sent(world, other, &with_id(7, "y")), "accepted");
-            assert_eq!(numbers(world, queue), []);
+            assert_eq!(numbers(world, queue), [0; 0]);
         }
     });
 }

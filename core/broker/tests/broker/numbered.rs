@@ -153,7 +153,7 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
         world.restart();
         let link = attached(world, "last", "q", 2, 3);
         assert_eq!((floor(world, link), sent(world, link, 2, 2)), (Some(3), LOST.into()));
-        assert_eq!(numbers(world, "q"), []);
+        assert_eq!(numbers(world, "q"), [0; 0]);
     });
 }
 
@@ -242,6 +242,6 @@ fn others_are_told_what_is_wrong() {
         let s = world[c].numbered_sender("q", opening(1, 0));
         world.run();
         assert_eq!(world[c].links[s].ended.as_deref(), Some("amqp:invalid-field"));
-        assert_eq!(numbers(world, "q"), []);
+        assert_eq!(numbers(world, "q"), [0; 0]);
     });
 }

@@ -188,7 +188,7 @@ fn an_operators_decision_decides_numbers_too() {
             assert_eq!(numbers(world, "a"), [0]);
             let link = attached(world, "e", "b", 0, 1);
             assert_eq!(sent(world, link, 0, 0), LOST, "another queue knows nothing");
-            assert_eq!(numbers(world, "b"), []);
+            assert_eq!(numbers(world, "b"), [0; 0]);
         });
     }
 }
