@@ -1,13 +1,13 @@
-//! The books: what producers sent and what became of it, what a consumer got; and the judge over both.
+//! Records what producers sent and what a consumer received, and checks the two against each other.
 //!
-//! The rules are I1 to I5 of the checker, for one consumer at a time that accepts everything.
+//! The rules are the checker's invariants I1 to I5, restricted to one consumer at a time that accepts every message.
 
 use std::collections::BTreeMap;
 
-/// Bytes of a body at least: run, producer, number, CRC.
+/// Minimum size of a body, which holds a CRC, a tag, the producer and the message number.
 pub(crate) const HEAD_BYTES: usize = 24;
 
-/// Writes the body of a message: `size` bytes that say whose it is and check themselves.
+/// Builds a message body of `size` bytes that contains its producer, its number and a checksum.
 pub(crate) fn body(producer: u32, number: u64, size: usize) -> Vec<u8> {
     let mut body = vec![(number as u8) ^ 0x5a; size.max(HEAD_BYTES)];
     body[4..8].copy_from_slice(b"pair");
@@ -18,7 +18,7 @@ pub(crate) fn body(producer: u32, number: u64, size: usize) -> Vec<u8> {
     body
 }
 
-/// Reads the body at the end of a message of ours: producer and number.
+/// Verifies a body that [`body`] built, and returns its producer and number.
 pub(crate) fn read_body(body: &[u8]) -> Result<(u32, u64), String> {
     if body.len() < HEAD_BYTES || &body[4..8] != b"pair" {
         return Err(format!("{} bytes that we never sent", body.len()));
@@ -32,39 +32,40 @@ pub(crate) fn read_body(body: &[u8]) -> Result<(u32, u64), String> {
     Ok((producer, number))
 }
 
-/// One message as it came.
+/// One delivery that a consumer received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// Who sent it.
+    /// The id of the producer.
     pub producer: u32,
-    /// Which of theirs.
+    /// The message's number within that producer.
     pub number: u64,
-    /// Earlier deliveries, as its header says.
+    /// The number of earlier deliveries, from the message header.
     pub deliveries: u32,
-    /// Lives of the broker before this one.
+    /// The number of broker restarts before this delivery.
     pub life: u32,
-    /// The broker said that our acknowledgement is safe.
+    /// Whether the broker confirmed the acknowledgement as durable.
     pub acknowledged: bool,
 }
 
-/// See the module.
+/// The sends and deliveries of a test.
 #[derive(Debug, Default)]
 pub struct Books {
-    /// For each producer, how many it sent, and which of them were confirmed.
+    /// For each producer, whether each of its messages was confirmed, indexed by message number.
     pub sent: BTreeMap<u32, Vec<bool>>,
-    /// In the order in which they came.
+    /// The deliveries, in order of arrival.
     pub received: Vec<Receipt>,
-    /// Lives that ended in order: what a consumer had of them came back as if it had not been seen.
+    /// The values of [`Receipt::life`] that ended in a graceful shutdown. Deliveries that were unsettled at such a
+    /// shutdown may be redelivered without the flag.
     pub orderly: Vec<u32>,
 }
 
 impl Books {
-    /// Confirmed messages.
+    /// Returns the number of confirmed messages.
     pub fn confirmed(&self) -> usize {
         self.sent.values().flatten().filter(|confirmed| **confirmed).count()
     }
 
-    /// Looks for everything that must not be; all violations, a line each.
+    /// Returns one line for each phantom, duplicate, reordered or lost message.
     pub fn judge(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         let mut seen: BTreeMap<(u32, u64), Receipt> = BTreeMap::new();
@@ -128,7 +129,7 @@ mod tests {
             let wrong = books(&confirmed, received);
             assert!(wrong.len() == 1 && wrong[0].contains(word), "{word}: {wrong:?}");
         }
-        // What an orderly stop gave back may come as if for the first time.
+        // A delivery that a graceful shutdown returned may be redelivered without the flag.
         assert_eq!(books(&[true], vec![receipt(0, 0, 5), receipt(0, 0, 6)]), Vec::<String>::new());
     }
 

@@ -1,6 +1,7 @@
-//! A broker process: started on a directory of its own and free ports, watched, killed when dropped.
+//! Starts a broker process with its own directory and free ports, inspects it, and kills it on drop.
 //!
-//! The binary is `PACKHORSE_BIN`, otherwise the one beside the executable, or the folder of test executables (`cargo build -p packhorse` makes it).
+//! The binary is `PACKHORSE_BIN` if that is set. Otherwise it is `packhorse` in this executable's directory or in the
+//! parent directory, where `cargo build -p packhorse` puts it.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -11,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long anything may take that must come at last.
+/// Timeout for anything that must eventually happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("PACKHORSE_BIN") {
         return path.into();
     }
-    // target/debug/deps/<test> -> target/debug/packhorse; a program lies beside it.
+    // A program is in the same directory as the broker, and a test is one level below, in `deps`.
     let program = std::env::current_exe().expect("a process knows its executable");
     let beside = |up| program.ancestors().nth(up).map(|folder| folder.join("packhorse"));
     let beside = beside(1).filter(|path| path.exists()).or_else(|| beside(2)).expect("it lies in target/…");
@@ -26,8 +27,8 @@ pub(crate) fn binary() -> PathBuf {
     beside
 }
 
-/// `packhorse serve` on `<dir>/data` and free ports, with more flags, and nothing from the environment of whoever runs the
-/// tests.
+/// Returns the command `packhorse serve` for `<dir>/data` and free ports, with `flags` added. Inherited `PACKHORSE_*`
+/// variables are removed.
 pub fn serve(dir: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new(binary());
     for (name, _) in std::env::vars_os() {
@@ -47,23 +48,23 @@ pub fn serve(dir: &Path, flags: &[&str]) -> Command {
     command
 }
 
-/// How a broker ended.
+/// The result of a broker process that has exited.
 #[derive(Clone, Debug)]
 pub struct Ended {
-    /// The exit code; none if a signal ended it.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
-    /// All that it logged.
+    /// The whole log.
     pub log: String,
 }
 
 impl Ended {
-    /// The last line of the log.
+    /// Returns the last line of the log.
     pub fn last(&self) -> &str {
         self.log.lines().last().unwrap_or("")
     }
 }
 
-/// See the module.
+/// A broker process, which is killed on drop.
 pub struct Broker {
     child: Child,
     log: PathBuf,
@@ -71,13 +72,13 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker on `<dir>/data`, which must become ready. Its log goes on in `<dir>/broker.log`.
+    /// Starts a broker on `<dir>/data`, which must become ready. Its log is appended to `<dir>/broker.log`.
     pub fn start(dir: &Path, flags: &[&str]) -> Broker {
         Broker::from_command(dir, serve(dir, flags))
             .unwrap_or_else(|ended| panic!("the broker did not become ready: exit {:?}\n{}", ended.code, ended.log))
     }
 
-    /// Runs a command that is `serve`, until it is ready or ends.
+    /// Runs a `serve` command, and waits until the broker is ready or exits.
     pub fn from_command(dir: &Path, mut command: Command) -> Result<Broker, Ended> {
         let ready = dir.join("ready.json");
         let log = dir.join("broker.log");
@@ -104,53 +105,54 @@ impl Broker {
         Broker { child, log, facts: serde_json::json!({ "amqp": [amqp], "http": http }) }
     }
 
-    /// Where AMQP is served.
+    /// Returns the address of the AMQP listener.
     pub fn amqp(&self) -> SocketAddr {
         self.facts["amqp"][0].as_str().and_then(|a| a.parse().ok()).expect("an address in the ready file")
     }
 
-    /// Where OpenWire is served, if its flag was given.
+    /// Returns the address of the OpenWire listener, which must be enabled.
     pub fn openwire(&self) -> SocketAddr {
         self.facts["openwire"][0].as_str().and_then(|a| a.parse().ok()).expect("an address in the ready file")
     }
 
-    /// Where HTTP is served.
+    /// Returns the address of the HTTP listener.
     pub fn http(&self) -> SocketAddr {
         self.facts["http"].as_str().and_then(|a| a.parse().ok()).expect("an address in the ready file")
     }
 
-    /// What the ready file says.
+    /// Returns the contents of the ready file.
     pub fn facts(&self) -> &Value {
         &self.facts
     }
 
-    /// Files of large messages, those in the attic left out.
+    /// Counts the files of large messages, excluding those in the attic.
     pub fn large_files(&self) -> usize {
         let data = self.facts["data"].as_str().expect("a path in the ready file");
         let all = std::fs::read_dir(Path::new(data).join("large")).expect("a folder of every data directory");
         all.filter_map(Result::ok).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file())).count()
     }
 
-    /// Everything logged so far by all processes on this directory.
+    /// Returns the log of all processes that have run in this directory.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Waits for a line with all these words: a line is written by a thread of its own, a little after what it tells.
+    /// Waits for a log line that contains all of `words`. A separate thread writes the log, so a line can lag behind
+    /// its event.
     pub fn logged(&self, words: &[&str]) {
         self.until(&format!("a line with {words:?} in the log"), |broker| {
             broker.log().lines().any(|line| words.iter().all(|word| line.contains(word)))
         });
     }
 
-    /// The last lines of the log, for messages.
+    /// Returns the last lines of the log, for failure messages.
     pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
-    /// Whether it runs. A zombie does not.
+    /// Returns whether the process is running. A zombie is not.
     pub fn alive(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
@@ -159,12 +161,12 @@ impl Broker {
         std::fs::read_to_string(format!("/proc/{}/{name}", self.child.id())).unwrap_or_default()
     }
 
-    /// Resident memory, KiB.
+    /// Returns the resident memory in KiB.
     pub fn resident_kib(&self) -> u64 {
         self.memory_kib("VmRSS:")
     }
 
-    /// The peak of resident memory, KiB.
+    /// Returns the peak resident memory in KiB.
     pub fn peak_resident_kib(&self) -> u64 {
         self.memory_kib("VmHWM:")
     }
@@ -175,7 +177,7 @@ impl Broker {
         line.split_whitespace().next().and_then(|n| n.parse().ok()).expect("a running process reports its memory")
     }
 
-    /// Open file descriptors.
+    /// Returns the number of open file descriptors.
     pub fn descriptors(&self) -> usize {
         std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).map_or(0, Iterator::count)
     }
@@ -185,16 +187,16 @@ impl Broker {
         let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 
-    /// As `kill -9`.
+    /// Sends `SIGKILL` and reaps the process.
     pub fn kill(mut self) {
         self.child.kill().expect("it runs");
         self.child.wait().expect("it was killed");
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub fn end(mut self) -> Ended {
         let until = Instant::now() + PATIENCE;
-        // A thread could wait without a clock, but not give up.
+        // Poll, because a blocking `wait` cannot time out.
         while self.alive() {
             assert!(Instant::now() < until, "the broker does not end; its log: {}", self.log_tail());
             pause(Duration::from_millis(5));
@@ -203,36 +205,36 @@ impl Broker {
         Ended { code: status.code(), log: self.log() }
     }
 
-    /// A GET: status and body.
+    /// Sends a GET request, and returns the status and the body.
     pub fn get(&self, path: &str) -> (u16, Value) {
         self.request("GET", path, "")
     }
 
-    /// A request with a body: status and body of the answer.
+    /// Sends a request with a body, and returns the status and the body of the response.
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         self.try_request(method, path, body).unwrap_or_else(|e| panic!("{e}\n{}", self.log_tail()))
     }
 
-    /// As [`Broker::request`], for a request that may end the broker.
+    /// Like [`Broker::request`], for a request that may terminate the broker.
     ///
     /// # Errors
-    /// No answer came.
+    /// There was no response.
     pub fn try_request(&self, method: &str, path: &str, body: &str) -> Result<(u16, Value), String> {
         crate::http::request(self.http(), method, path, body)
     }
 
-    /// The broker's totals and counts.
+    /// Returns the broker's status report, with its totals.
     pub fn status(&self) -> Value {
         self.get("/api/v1/status").1
     }
 
-    /// A queue's counters; `Null` if there is none.
+    /// Returns a queue's counters, or `Null` if the queue does not exist.
     pub fn queue(&self, name: &str) -> Value {
         let (status, body) = self.get(&format!("/api/v1/queues/{name}"));
         if status == 200 { body } else { Value::Null }
     }
 
-    /// Waits until `what` holds, asked again and again.
+    /// Polls until `what` returns true. `why` describes the condition if that times out.
     pub fn until(&self, why: &str, mut what: impl FnMut(&Broker) -> bool) {
         let until = Instant::now() + PATIENCE;
         while !what(self) {

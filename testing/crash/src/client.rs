@@ -1,4 +1,4 @@
-//! What the harnesses share when they use `packhorse-client`.
+//! Helpers for the harnesses that use `packhorse-client`.
 
 use crate::Broken;
 use packhorse_client::{

@@ -1,41 +1,41 @@
-//! Frames that end the process of other brokers and clients, as bytes to be sent, each with what is owed for it.
+//! Malformed frames that crash other brokers and clients, each with the response that the broker must give.
 //!
-//! The same cases are tests of the codec, in process; here they are for a live broker.
+//! The codec's tests cover the same cases in process. These are for a live broker.
 
 use crate::peer::{frame, transfer};
 
-/// What the broker owes for a frame.
+/// The response that the broker must give to a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owed {
     /// A `close` with this condition.
     Close(&'static str),
-    /// The message is rejected with this condition; the link lives.
+    /// The message is rejected with this condition, and the link stays open.
     Reject(&'static str),
-    /// Nothing is wrong with it.
+    /// The frame is valid and causes no error.
     Fine,
 }
 
 /// One hostile frame.
 pub struct Case {
-    /// What it is.
+    /// A description of the frame.
     pub name: &'static str,
-    /// The bytes of a whole frame or more, for channel 0 of an open connection without sessions.
+    /// One or more whole frames, for channel 0 of an open connection that has no sessions.
     pub bytes: Vec<u8>,
-    /// What is owed.
+    /// The required response.
     pub owed: Owed,
 }
 
-/// A list32, map32 or array32 constructor with this size and count, and nothing behind it.
+/// Encodes a list32, map32 or array32 header with this size and count, and no elements.
 fn compound(code: u8, size: u32, count: u32) -> Vec<u8> {
     [&[code][..], &size.to_be_bytes(), &count.to_be_bytes()].concat()
 }
 
-/// A performative with these encoded fields.
+/// Encodes a performative from already encoded fields.
 fn composite(code: u8, count: u32, fields: &[u8]) -> Vec<u8> {
     [&[0x00, 0x53, code][..], &compound(0xd0, fields.len() as u32 + 4, count), fields].concat()
 }
 
-/// So many list32 in each other, well formed.
+/// Encodes well-formed list32 values, nested `levels` deep.
 fn nested_lists(levels: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     for level in 0..levels {
@@ -56,19 +56,19 @@ fn nested_arrays(levels: usize) -> Vec<u8> {
     bytes
 }
 
-/// A map32 of one symbol `k` with this value.
+/// Encodes a map32 whose only key is the symbol `k`.
 fn map_of(value: &[u8]) -> Vec<u8> {
     let pair = [&[0xa3, 1, b'k'][..], value].concat();
     [&compound(0xd1, pair.len() as u32 + 4, 2)[..], &pair].concat()
 }
 
-/// `begin` with these properties.
+/// Encodes a `begin` with these properties.
 fn begin(properties: &[u8]) -> Vec<u8> {
     let fields = [&[0x40, 0x43, 0x52, 10, 0x52, 10, 0x52, 10, 0x40, 0x40][..], properties].concat();
     frame(0, |out| out.extend_from_slice(&composite(0x11, 8, &fields)))
 }
 
-/// `open` with container-id `c` and these fields behind it.
+/// Encodes an `open` with container-id `c`, followed by `count` more fields.
 fn open(count: u32, fields: &[u8]) -> Vec<u8> {
     let fields = [&[0xa1, 1, b'c'][..], fields].concat();
     frame(0, |out| out.extend_from_slice(&composite(0x10, count + 1, &fields)))
@@ -78,7 +78,7 @@ fn raw(size: u32, doff: u8, rest: &[u8]) -> Vec<u8> {
     [&size.to_be_bytes()[..], &[doff, 0, 0, 0], rest].concat()
 }
 
-/// Frames to be sent right after `open`, and the same as `open` itself.
+/// Returns the cases that are sent right after `open`.
 pub fn connection_cases() -> Vec<Case> {
     const DECODE: Owed = Owed::Close("amqp:decode-error");
     const FRAMING: Owed = Owed::Close("amqp:connection:framing-error");
@@ -129,7 +129,7 @@ pub fn connection_cases() -> Vec<Case> {
     cases.into_iter().map(|(name, bytes, owed)| Case { name, bytes, owed }).collect()
 }
 
-/// Openings: sent in place of `open`.
+/// Returns the cases that are sent in place of `open`.
 pub fn open_cases() -> Vec<Case> {
     const DECODE: Owed = Owed::Close("amqp:decode-error");
     let capabilities = [&[0x40; 6][..], &compound(0xf0, 6, u32::MAX), &[0xa3, 0]].concat();
@@ -150,7 +150,7 @@ pub fn open_cases() -> Vec<Case> {
     .collect()
 }
 
-/// Messages. The bytes are the message alone, for a transfer.
+/// Returns the cases for messages. Their bytes are only the message, which the caller wraps in a transfer.
 pub fn message_cases() -> Vec<Case> {
     const REJECT: Owed = Owed::Reject("amqp:decode-error");
     let value = |bytes: &[u8]| [&[0x00, 0x53, 0x77], bytes].concat();
@@ -182,7 +182,7 @@ pub fn message_cases() -> Vec<Case> {
     .collect()
 }
 
-/// First bytes that are no AMQP 1.0.
+/// Returns opening bytes that are not AMQP 1.0, each with a name.
 pub fn foreign_hellos() -> Vec<(&'static str, Vec<u8>)> {
     let tls = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 500]].concat();
     vec![

@@ -1,8 +1,8 @@
-//! Tools for tests of the real process: a broker that is started, watched and killed, well-behaved clients that keep books,
-//! and peers that speak bytes.
+//! Tools for testing the real broker process: a handle that starts, inspects and kills it, well-behaved clients that
+//! record what they observe, and peers that send raw bytes.
 //!
-//! A driver only: it knows the broker as its users do, by command line, AMQP, HTTP, exit codes and what the system says of
-//! the process. What goes in is drawn from seeds; a test that fails says how to run it again.
+//! This crate uses the broker only as its users do: through the command line, the wire protocols, HTTP, exit codes and
+//! the operating system's view of the process. Inputs are drawn from seeds, and a failed test prints how to repeat it.
 
 mod books;
 mod broker;

@@ -1,4 +1,4 @@
-//! A producer and a consumer that keep books over many lives of a broker.
+//! A producer and a consumer that record their messages across restarts of a broker.
 
 use crate::books::{self, Receipt};
 use crate::client::{self, next_confirm};
@@ -14,45 +14,48 @@ use tokio::time::{sleep, timeout};
 /// Longest time until a client notices new credit or a request to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How the broker knows a message that is sent again.
+/// How the broker recognizes a resent message.
 #[derive(Debug)]
 pub enum Again {
-    /// Not at all: what was unknown when a connection broke stays unknown and is not sent again.
+    /// Messages are never resent. Those unconfirmed when a connection broke keep an unknown outcome.
     Never,
-    /// Each message has its producer and number as duplicate id: one who forgot what he has sent may send all of it again.
+    /// Each message has its producer and number as its duplicate id, so a producer that has lost its state may resend
+    /// all of them.
     ByIds,
-    /// By numbers (`docs/formats/amqp-dedup.md`): what was unknown when a connection broke is sent again on the next one.
+    /// The link numbers its messages (`docs/formats/amqp-dedup.md`). Those unconfirmed when a connection broke are
+    /// resent on the next one.
     ByNumbers(Numbering),
 }
 
-/// Sends numbered persistent messages, so many unconfirmed at a time. Numbers go on from life to life.
+/// Sends numbered persistent messages, with a bounded number unconfirmed. The numbering continues across connections.
 #[derive(Debug)]
 pub struct Producer {
-    /// Its number in bodies.
+    /// The producer's id in message bodies.
     pub id: u32,
-    /// The queue.
+    /// The target queue.
     pub queue: &'static str,
-    /// Unconfirmed messages at most.
+    /// Maximum number of unconfirmed messages.
     pub window: usize,
-    /// Bytes of a body.
+    /// Size of a body in bytes.
     pub size: usize,
-    /// By number: sent, and true when confirmed.
+    /// Whether each sent message was confirmed, indexed by message number.
     pub sent: Vec<bool>,
-    /// Stops by itself after so many.
+    /// Number of messages after which the producer stops.
     pub most: usize,
-    /// When all is confirmed, waits so long before more is sent; none = as fast as it goes.
+    /// Pause before sending more once all messages are confirmed. `None` sends at full speed.
     pub pace: Option<Duration>,
-    /// Messages that are sent again.
+    /// Whether and how messages are resent.
     pub again: Again,
 }
 
 impl Producer {
-    /// A producer that has sent nothing.
+    /// Creates a producer that has sent nothing.
     pub fn new(id: u32, queue: &'static str, window: usize, size: usize) -> Producer {
         Producer { id, queue, window, size, sent: Vec::new(), most: usize::MAX, pace: None, again: Again::Never }
     }
 
-    /// Sends until told to stop and all is confirmed, or until the connection breaks. `confirmed` counts along.
+    /// Sends until `stop` is set and all messages are confirmed, or until the connection breaks. Counts the confirms in
+    /// `confirmed`.
     pub fn run(&mut self, to: SocketAddr, stop: &AtomicBool, confirmed: &AtomicU64) -> Result<(), Broken> {
         let name = format!("books-producer-{}", self.id);
         client::run(to, &name, async |connection| self.send(connection, stop, confirmed).await)
@@ -124,26 +127,26 @@ impl Producer {
     }
 }
 
-/// Receives and accepts everything, and waits for the broker's word that an acknowledgement is safe.
+/// Receives and accepts all messages, and waits for the broker to confirm each acknowledgement as durable.
 #[derive(Debug)]
 pub struct Consumer {
-    /// The queue.
+    /// The source queue.
     pub queue: &'static str,
-    /// Credit.
+    /// The link's credit.
     pub window: u32,
-    /// What came, in order.
+    /// The deliveries, in order of arrival.
     pub received: Vec<Receipt>,
-    /// Lives of the broker before this one.
+    /// The number of broker restarts so far, which is copied into each receipt.
     pub life: u32,
 }
 
 impl Consumer {
-    /// A consumer that has received nothing.
+    /// Creates a consumer that has received nothing.
     pub fn new(queue: &'static str, window: u32) -> Consumer {
         Consumer { queue, window, received: Vec::new(), life: 0 }
     }
 
-    /// Receives until told to stop, or until the connection breaks. `received` counts along.
+    /// Receives until `stop` is set or the connection breaks. Counts the deliveries in `received`.
     pub fn run(&mut self, to: SocketAddr, stop: &AtomicBool, received: &AtomicU64) -> Result<(), Broken> {
         let name = format!("books-consumer-{}", self.queue);
         client::run(to, &name, async |connection| self.receive(connection, stop, received).await)
@@ -183,7 +186,7 @@ pub(crate) fn receipt(delivery: &Delivery, life: u32) -> Result<Receipt, Broken>
     Ok(Receipt { producer, number, deliveries, life, acknowledged: false })
 }
 
-/// Whose message it is, and its delivery-count.
+/// Returns a message's producer, number and delivery count.
 pub(crate) fn read(message: &[u8]) -> Result<(u32, u64, u32), String> {
     let view = MessageView::parse(message, &Limits::default()).map_err(|e| format!("not a message: {e}"))?;
     let data = view.body().find_map(|section| match section {

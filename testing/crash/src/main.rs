@@ -1,7 +1,8 @@
-//! `packhorse-crash kills`: the kill harness; `power`: the same with power cuts; `producer`, `consumer`, `transactor` and `manager` are the
-//! client processes that it starts. `xa`, `pipeline`: branches whose manager, broker or link dies.
+//! The command line of `packhorse-crash`. `kills` runs the kill harness, and `power` runs it with power cuts.
+//! `producer`, `consumer`, `transactor` and `manager` are the client processes that the harness starts. `xa` and
+//! `pipeline` test branches whose manager, broker or connection fails.
 //!
-//! Owns the command line only.
+//! This file only parses arguments and prints results.
 
 use clap::{Parser, Subcommand};
 use packhorse_crash::harness::transform::{self, WorkerOptions};
@@ -23,83 +24,83 @@ struct Line {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Runs with kill -9 until so many kills count
+    /// Kills the broker with SIGKILL until --count kills have counted
     Kills(Kills),
-    /// The same with power cuts: what was not synced is lost
+    /// Like `kills`, with power cuts that lose unsynced data
     Power(Kills),
-    /// The same with flushes that fail: the broker must end by itself
+    /// Like `kills`, with failing flushes, after which the broker must exit
     Flushes(Kills),
-    /// Branches of XA: at each step the manager, the broker, both or the link dies, each cell so many times
+    /// Fails the manager, the broker, both or their connection at each step of an XA branch, --count times per case
     Xa(Branches),
-    /// A pipeline whose manager dies so many times between prepare and decision
+    /// Runs a pipeline whose manager dies --count times between prepare and decision
     Pipeline(Branches),
-    /// Transacted sessions of the client library forward messages while the broker is killed so many times
+    /// Forwards messages in transacted sessions of the client library while the broker is killed --count times
     Failover(Branches),
-    /// Messages are sent, and sent on in transactions, while broker and clients are killed; each arrives once
+    /// Forwards --count messages in transactions while the broker and clients are killed; each must arrive once
     Transform(Branches),
-    /// Transactions of so many bytes, the broker killed while they are committed
+    /// Runs transactions of --count bytes, and kills the broker while they commit
     Giant(Branches),
     /// Connects --count brokers, then kills them and disturbs their connections while messages move
     Nodes(Nodes),
     /// Kills and pauses the holder of a node --count times, and its database once for every five of these
     Postgres(Postgres),
-    /// A worker of such a run
+    /// Runs a worker process for `transform`
     Worker(WorkerOptions),
-    /// A broker of feature `planted`: each of its faults must be found
+    /// Checks that the harness detects the faults of a broker built with the feature `planted`
     Planted(Kills),
-    /// A producing client of a run
+    /// Runs a producer process of the kill harness
     Producer(ClientOptions),
-    /// A consuming client of a run
+    /// Runs a consumer process of the kill harness
     Consumer(ClientOptions),
-    /// A client of a run with local transactions
+    /// Runs a client process of the kill harness that uses local transactions
     Transactor(ClientOptions),
-    /// A client of a run that manages branches
+    /// Runs a client process of the kill harness that manages XA branches
     Manager(ClientOptions),
 }
 
 #[derive(clap::Args)]
 struct Kills {
-    /// Kills that are to count
+    /// Number of kills that must count
     #[arg(long, default_value_t = 20)]
     count: u64,
-    /// The first run's seed; by default another one each time
+    /// The first run's seed; by default derived from the time
     #[arg(long)]
     seed: Option<u64>,
-    /// The broker; by default `packhorse` beside this program
+    /// The broker binary; by default `packhorse` next to this program
     #[arg(long, env = "PACKHORSE_BIN")]
     bin: Option<PathBuf>,
-    /// Where runs put their files
+    /// Directory for the runs' files
     #[arg(long, default_value = "target/crash")]
     dir: PathBuf,
-    /// Kills of a run
+    /// Number of kills per run
     #[arg(long, default_value_t = 5)]
     per_run: u32,
     /// Keeps the files of clean runs too
     #[arg(long)]
     keep: bool,
-    /// No run with foreign clients; otherwise one in four
+    /// Uses only the built-in clients; otherwise one run in four uses third-party clients
     #[arg(long)]
     only_ours: bool,
-    /// Clients work through a proxy that disturbs their connections
+    /// Connects the clients through a proxy that injects network faults
     #[arg(long)]
     faults: bool,
-    /// Writes what it came to into this file too, as JSON
+    /// Also writes the results to this file, as JSON
     #[arg(long)]
     report: Option<PathBuf>,
 }
 
 #[derive(clap::Args)]
 struct Branches {
-    /// How often
+    /// Size of the run; see the subcommand for the unit
     #[arg(long, default_value_t = 1)]
     count: u64,
-    /// What is drawn is drawn from this; by default another one each time
+    /// The seed; by default derived from the time
     #[arg(long)]
     seed: Option<u64>,
-    /// Where runs put their files
+    /// Directory for the run's files
     #[arg(long, default_value = "target/crash")]
     dir: PathBuf,
-    /// Writes what it came to into this file too, as JSON
+    /// Also writes the results to this file, as JSON
     #[arg(long)]
     report: Option<PathBuf>,
 }
@@ -143,7 +144,7 @@ fn main() -> ExitCode {
         Verb::Kills(options) => kills(&options, &mut KillNine, "--kills").map(|verdict| verdict.is_clean()),
         Verb::Power(options) => power(&options),
         Verb::Flushes(options) => flushes(&options),
-        // What foreign clients see is found in the other runs.
+        // Third-party clients are covered by the ordinary runs.
         Verb::Planted(options) => campaign(&Kills { only_ours: true, faults: false, ..options }, "--planted")
             .and_then(|campaign| planted::run(&campaign)),
         Verb::Producer(options) => harness::run_client(Kind::Producer, &options).map(|()| true),
@@ -170,14 +171,14 @@ fn kills(options: &Kills, death: &mut dyn Death, flag: &str) -> Result<Verdict, 
     Ok(verdict)
 }
 
-/// A run about branches, in a folder of its own that stays if something is found.
+/// Executes `run` in a new directory, which is kept if the run finds a violation.
 fn branches(options: &Branches, verb: &str, run: impl FnOnce(&Path, u64, u64) -> Figures) -> Result<bool, String> {
     let (count, seed) = (options.count, options.seed.unwrap_or_else(another_seed));
     println!("cargo xtask crash --{verb} {count} --seed {seed}");
     let dir = options.dir.join(format!("{verb}-{seed}"));
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).map_err(|e| format!("cannot make {}: {e}", dir.display()))?;
-    // Where the broker is not there any more, or does not answer, the run ends by a panic, which was printed.
+    // A run panics if the broker has exited or does not respond. The panic message is already printed.
     let figures = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&dir, count, seed)));
     let figures = figures.unwrap_or_else(|_| {
         let mut broken = Figures::new(seed);
@@ -207,7 +208,7 @@ fn network(options: &Nodes) -> Result<bool, String> {
     })
 }
 
-/// Messages that are sent on, as many as `messages`.
+/// Runs the consume-transform-produce test with this many messages.
 fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
     const LIFE_MS: u64 = 60;
     let ran = programs().and_then(|[program, bin]| {
@@ -221,7 +222,7 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
     })
 }
 
-/// This program, and the broker: that of `PACKHORSE_BIN`, or the one beside.
+/// Returns the paths of this program and of the broker, which is `PACKHORSE_BIN` or `packhorse` next to this program.
 fn programs() -> Result<[PathBuf; 2], String> {
     let program = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
     let bin = std::env::var_os("PACKHORSE_BIN").map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);
@@ -255,7 +256,7 @@ fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
     })
 }
 
-/// Whether a layer can be mounted. Where it cannot, a person is told so; in CI that is an error.
+/// Returns whether the power-loss file system can be mounted. If not, prints `SKIPPED`, or fails in CI.
 fn layers() -> Result<bool, String> {
     let Err(why) = Layer::probe() else { return Ok(true) };
     if std::env::var("CI").is_ok_and(|value| value == "true") {
@@ -287,8 +288,8 @@ fn flushes(options: &Kills) -> Result<bool, String> {
     Ok(verdict.is_clean())
 }
 
-/// The command line of the foreign clients: Proton for Python, installed by the interop driver. `None`, with a sentence, where it
-/// cannot be had; in CI that is an error.
+/// Returns the command line of the third-party client, Proton for Python, which the interop driver installs. If it is
+/// unavailable, prints `SKIPPED` and returns `None`, or fails in CI.
 fn foreign(program: &Path) -> Result<Option<Vec<String>>, String> {
     let driver = program.with_file_name("packhorse-interop");
     let installed = Command::new(&driver).args(["--prepare", "proton"]).output();

@@ -1,17 +1,17 @@
-//! Valid sessions, damaged at random: what a broken or clever client might send.
+//! Mutates a valid session at random, to produce what a buggy or malicious client might send.
 
 use crate::peer::{OPEN, begin, close, detach, end, flow, frame, log_in, receiver, sender, transfer};
 use crate::random::Random;
 use packhorse_client_core::codec::{DeliveryState, Disposition, Role, Transfer};
 use packhorse_client_core::{Body, Draft};
 
-/// Bytes that mean something where constructors, sizes and descriptors stand.
+/// Byte values that are meaningful as constructors, sizes or descriptors.
 const TELLING: &[u8] = &[
     0x00, 0x01, 0x02, 0x07, 0x10, 0x11, 0x12, 0x13, 0x14, 0x15, 0x16, 0x17, 0x18, 0x40, 0x41, 0x43, 0x45, 0x52, 0x53,
     0x70, 0x7f, 0x80, 0xa0, 0xa1, 0xa3, 0xb0, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0, 0xfe, 0xff,
 ];
 
-/// A whole life of a client, header by header and frame by frame: logs in, sends, receives, settles, goes.
+/// Returns a complete session as its protocol headers and frames. It logs in, sends, receives, settles and closes.
 fn session() -> Vec<Vec<u8>> {
     let mut message = Vec::new();
     Draft { application: &[("key", "value")], priority: Some(5), ..Draft::new(Body::Text("mutation")) }
@@ -58,7 +58,7 @@ fn session() -> Vec<Vec<u8>> {
     ]
 }
 
-/// One damaged session.
+/// Returns a session with one to four mutations.
 pub fn damaged(random: &mut Random) -> Vec<u8> {
     let mut units = session();
     for _ in 0..1 + random.below(4) {
@@ -68,7 +68,7 @@ pub fn damaged(random: &mut Random) -> Vec<u8> {
 }
 
 fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
-    // Mostly behind the login, where there is most to reach.
+    // Usually leave the login intact, because most of the broker's code is only reachable after it.
     let low = if units.len() > 1 && random.below(8) > 0 { 1 } else { 0 };
     let at = low + random.below(units.len() - low);
     let other = random.below(units.len());
@@ -87,7 +87,7 @@ fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
         8 => {
             let bytes: Vec<u8> = (0..1 + random.below(12)).map(|_| random.byte()).collect();
             units[at].splice(place..place, bytes);
-            // Half of them with a size that fits, so that the damage is inside the frame.
+            // In half of the cases, correct the frame size, so that the damage is inside the frame.
             if random.below(2) == 0 && units[at].len() >= 8 && !units[at].starts_with(b"AMQP") {
                 let size = units[at].len() as u32;
                 units[at][..4].copy_from_slice(&size.to_be_bytes());
@@ -113,7 +113,7 @@ mod tests {
         let of = |seed| damaged(&mut Random::new(seed));
         assert_eq!(of(1), of(1));
         assert!((1..100).any(|seed| of(seed) != of(0)));
-        // Nothing here panics for want of a unit or a byte.
+        // No mutation may panic on an empty or missing frame.
         for seed in 0..20_000 {
             of(seed);
         }

@@ -1,4 +1,4 @@
-//! A well-behaved producer and consumer that work all the time while something else is done to the broker.
+//! A well-behaved producer and consumer that keep working while a test does something else to the broker.
 
 use crate::books::Books;
 use crate::broker::pause;
@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long the pair may stand still before that is an error; generous, for machines that do other things as well.
+/// Time without progress after which the pair fails. It is generous, to allow for busy machines.
 const STILL: Duration = Duration::from_secs(30);
 
-/// See the module. Its queue is `well-behaved`.
+/// A producer thread and a consumer thread on the queue `well-behaved`.
 pub struct Pair {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicBool>,
@@ -24,7 +24,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Starts both.
+    /// Starts both threads.
     pub fn start(to: SocketAddr) -> Pair {
         let [stop, done] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let [confirmed, received] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
@@ -32,7 +32,7 @@ impl Pair {
             let (stop, confirmed) = (Arc::clone(&stop), Arc::clone(&confirmed));
             std::thread::spawn(move || {
                 let mut producer = Producer::new(1, "well-behaved", 16, 200);
-                // They are to be there, not to take the machine.
+                // The pair only has to show progress, and must not saturate the machine.
                 producer.pace = Some(Duration::from_millis(2));
                 let end = producer.run(to, &stop, &confirmed);
                 (producer, end)
@@ -49,7 +49,7 @@ impl Pair {
         Pair { stop, done, confirmed, received, producer, consumer }
     }
 
-    /// Returns when both have got further; an error if one has ended or stands still.
+    /// Waits until both have made progress. Fails if one has exited or is stuck.
     pub fn goes_on(&self) -> Result<(), String> {
         let begin = (self.confirmed.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed));
         let until = Instant::now() + STILL;
@@ -68,12 +68,12 @@ impl Pair {
         }
     }
 
-    /// Messages confirmed so far.
+    /// Returns the number of messages confirmed so far.
     pub fn confirmed(&self) -> u64 {
         self.confirmed.load(Ordering::Relaxed)
     }
 
-    /// Stops both in order. The books, or why one of them ended before.
+    /// Stops both gracefully. Returns their records, or the error with which one of them ended early.
     pub fn finish(self) -> Result<Books, String> {
         self.stop.store(true, Ordering::Relaxed);
         let (producer, end) = self.producer.join().map_err(|_| "the producer panicked")?;

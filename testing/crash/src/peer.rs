@@ -1,5 +1,5 @@
-//! A peer that speaks bytes: frames as the test makes them, answers read one by one. For everything that a client's engine
-//! would never do.
+//! A raw AMQP peer, which sends the frames that a test builds and reads the replies one by one. It is for input that a
+//! real client would never send.
 
 use packhorse_client_core::Limits;
 use packhorse_client_core::codec::{
@@ -11,12 +11,12 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long the broker may say nothing where it must say something.
+/// Timeout for a reply that the broker must send.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a flood waits for the broker to take more before it counts as stopped.
+/// Time for which a write must block before a flood counts as stopped.
 const BLOCKED: Duration = Duration::from_millis(300);
 
-/// An `open` that asks for nothing.
+/// An `open` with default settings and no capabilities.
 pub const OPEN: Open<'static> = Open {
     container_id: "hostile",
     hostname: None,
@@ -30,14 +30,14 @@ pub const OPEN: Open<'static> = Open {
     properties: None,
 };
 
-/// One thing that the broker said, in short.
+/// A summary of one frame or protocol header from the broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
     /// `header`, `empty`, or the name of the performative.
     pub what: &'static str,
     /// The channel.
     pub channel: u16,
-    /// The handle, where there is one.
+    /// The link handle, if the frame has one.
     pub handle: Option<u32>,
     /// The link-credit of a flow.
     pub credit: Option<u32>,
@@ -45,18 +45,18 @@ pub struct Heard {
     pub delivery: Option<u32>,
     /// The outcome of a disposition, or the code of a SASL outcome.
     pub state: String,
-    /// Condition and sentence, of a rejection too.
+    /// The error's condition and description. Also set for a rejection.
     pub error: Option<(String, String)>,
 }
 
 impl Heard {
-    /// The condition, or nothing.
+    /// Returns the error condition, or an empty string.
     pub fn condition(&self) -> &str {
         self.error.as_ref().map_or("", |(condition, _)| condition)
     }
 }
 
-/// See the module.
+/// A blocking TCP connection to the broker, without a protocol engine.
 pub struct Peer {
     stream: TcpStream,
     held: Vec<u8>,
@@ -65,7 +65,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Connects and says nothing.
+    /// Connects without sending anything.
     pub fn connect(to: SocketAddr) -> Peer {
         let stream = TcpStream::connect(to).unwrap_or_else(|e| panic!("{to}: {e}: the broker does not listen"));
         stream.set_read_timeout(Some(PATIENCE)).expect("not zero");
@@ -74,7 +74,7 @@ impl Peer {
         Peer { stream, held: Vec::new(), ended: false }
     }
 
-    /// Logged in and opened as a container of its own, with the answers read.
+    /// Connects, logs in and opens with a unique container id. Reads up to the broker's `open`.
     pub fn opened(to: SocketAddr) -> Peer {
         let mut peer = Peer::connect(to);
         let port = peer.stream.local_addr().map_or(0, |address| address.port());
@@ -82,16 +82,16 @@ impl Peer {
         peer
     }
 
-    /// The same with a session on channel 0.
+    /// Like [`Peer::opened`], and also begins a session on channel 0.
     pub fn begun(to: SocketAddr) -> Peer {
         let mut peer = Peer::opened(to);
         peer.begin(0).until("begin");
         peer
     }
 
-    // ---- speaking ----
+    // ---- sending ----
 
-    /// Bytes. That the broker has gone meanwhile is no error.
+    /// Sends raw bytes. It is not an error if the broker has closed the connection.
     pub fn say(&mut self, bytes: &[u8]) -> &mut Peer {
         match self.stream.write_all(bytes) {
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
@@ -101,7 +101,7 @@ impl Peer {
         }
     }
 
-    /// Writes `bytes` again and again, until `most` times or until the broker takes no more: how many bytes it took.
+    /// Writes `bytes` up to `most` times, or until the broker stops reading. Returns the number of bytes written.
     pub fn flood(&mut self, bytes: &[u8], most: usize) -> usize {
         self.stream.set_write_timeout(Some(BLOCKED)).expect("not zero");
         let mut taken = 0;
@@ -123,59 +123,59 @@ impl Peer {
         taken
     }
 
-    /// An AMQP frame.
+    /// Sends an AMQP frame.
     pub fn frame(&mut self, channel: u16, fill: impl FnOnce(&mut Vec<u8>)) -> &mut Peer {
         let bytes = frame(channel, fill);
         self.say(&bytes)
     }
 
-    /// A SASL frame.
+    /// Sends a SASL frame.
     pub fn sasl(&mut self, fill: impl FnOnce(&mut Vec<u8>)) -> &mut Peer {
         let mut bytes = Vec::new();
         FrameHeader::encode(&mut bytes, FrameKind::Sasl, 0, fill);
         self.say(&bytes)
     }
 
-    /// ANONYMOUS, up to our AMQP header.
+    /// Sends the SASL header, an ANONYMOUS login and the AMQP header.
     pub fn log_in(&mut self) -> &mut Peer {
         let bytes = log_in();
         self.say(&bytes)
     }
 
-    /// `open`.
+    /// Sends an `open`.
     pub fn open(&mut self, open: &Open<'_>) -> &mut Peer {
         self.frame(0, |out| open.encode(out))
     }
 
-    /// `begin` with windows that allow everything.
+    /// Sends a `begin` with the largest windows.
     pub fn begin(&mut self, channel: u16) -> &mut Peer {
         self.frame(channel, |out| begin().encode(out))
     }
 
-    /// `attach` of a link on which we send, on channel 0.
+    /// Sends the `attach` of a sending link, on channel 0.
     pub fn sender(&mut self, handle: u32, address: &str) -> &mut Peer {
         let bytes = frame(0, |out| sender(&format!("out-{handle}"), handle, address).encode(out));
         self.say(&bytes)
     }
 
-    /// `attach` of a link on which we receive, on channel 0.
+    /// Sends the `attach` of a receiving link, on channel 0.
     pub fn receiver(&mut self, handle: u32, address: &str) -> &mut Peer {
         let bytes = frame(0, |out| receiver(&format!("in-{handle}"), handle, address).encode(out));
         self.say(&bytes)
     }
 
-    /// `flow` of a link on channel 0.
+    /// Sends a `flow` for a link on channel 0.
     pub fn flow(&mut self, handle: u32, delivery_count: u32, credit: u32) -> &mut Peer {
         self.frame(0, |out| flow(handle, delivery_count, credit).encode(out))
     }
 
-    /// A whole message on channel 0, unsettled.
+    /// Sends a whole message on channel 0, unsettled.
     pub fn transfer(&mut self, handle: u32, delivery: u32, message: &[u8]) -> &mut Peer {
         let bytes = transfer(handle, delivery, message);
         self.say(&bytes)
     }
 
-    /// Our outcome for deliveries of the broker, on channel 0.
+    /// Settles a range of the broker's deliveries on channel 0.
     pub fn settle(&mut self, first: u32, last: u32, state: DeliveryState<'_>) -> &mut Peer {
         let disposition = Disposition {
             role: Role::Receiver,
@@ -188,15 +188,15 @@ impl Peer {
         self.frame(0, |out| disposition.encode(out))
     }
 
-    /// Says that nothing more comes, so that the broker need not wait for our `close`.
+    /// Shuts down the sending side, so that the broker need not wait for a `close`.
     pub fn hang_up(&mut self) -> &mut Peer {
         let _ = self.stream.shutdown(Shutdown::Write);
         self
     }
 
-    // ---- hearing ----
+    // ---- receiving ----
 
-    /// Whether the broker has ended the connection, as far as is known without waiting.
+    /// Returns whether the broker has closed the socket, without blocking.
     pub fn is_ended(&mut self) -> bool {
         if !self.ended {
             self.stream.set_nonblocking(true).expect("a socket");
@@ -206,7 +206,7 @@ impl Peer {
         self.ended
     }
 
-    /// Reads what there is: true if bytes came, false at the end, nothing if none came in time.
+    /// Reads once. Returns true if bytes arrived, false at the end of the stream, and `None` on a timeout.
     fn read(&mut self) -> Option<bool> {
         let mut buffer = [0; 64 << 10];
         match self.stream.read(&mut buffer) {
@@ -217,13 +217,13 @@ impl Peer {
             }
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return None,
             Err(e) if e.kind() == ErrorKind::Interrupted => return Some(true),
-            // A reset: an end as well.
+            // A reset also ends the connection.
             Err(_) => self.ended = true,
         }
         Some(false)
     }
 
-    /// The next thing that the broker says; nothing when it has ended the connection.
+    /// Returns the broker's next frame, or `None` once it has closed the socket.
     pub fn hear(&mut self) -> Option<Heard> {
         loop {
             if let Some(size) = unit(&self.held) {
@@ -240,7 +240,7 @@ impl Peer {
         }
     }
 
-    /// Reads until the broker says this, which must come before it ends the connection.
+    /// Reads up to the first frame named `what`, which must arrive before the connection ends.
     pub fn until(&mut self, what: &str) -> Heard {
         let mut all = Vec::new();
         while let Some(heard) = self.hear() {
@@ -252,7 +252,7 @@ impl Peer {
         panic!("the broker ended the connection without {what}; it said {all:?}")
     }
 
-    /// Reads until the broker says one of these, which it must before it ends the connection.
+    /// Reads up to the first frame with one of these names, which must arrive before the connection ends.
     pub fn until_any(&mut self, what: &[&str]) -> Heard {
         loop {
             let heard = self.hear().unwrap_or_else(|| panic!("the end without {what:?}"));
@@ -262,7 +262,7 @@ impl Peer {
         }
     }
 
-    /// Reads until the broker's `close`, answers it, and reads to the end, before which nothing must come: the `close`.
+    /// Reads up to the broker's `close`, replies to it, and asserts that no frame follows. Returns the `close`.
     pub fn closed(&mut self) -> Heard {
         let told = self.until("close");
         let rest = self.say(&close()).rest();
@@ -270,7 +270,8 @@ impl Peer {
         told
     }
 
-    /// Reads until the broker has answered our `attach` and given credit for it. (Its handles are its own.)
+    /// Reads until the broker has answered an `attach` and granted credit, and returns the credit. Handles are not
+    /// compared, because the broker chooses its own.
     pub fn until_credit(&mut self) -> u32 {
         self.until("attach");
         loop {
@@ -280,7 +281,7 @@ impl Peer {
         }
     }
 
-    /// Everything that the broker says until it ends the connection.
+    /// Returns all frames until the connection ends.
     pub fn rest(&mut self) -> Vec<Heard> {
         let mut all = Vec::new();
         while let Some(heard) = self.hear() {
@@ -289,7 +290,7 @@ impl Peer {
         all
     }
 
-    /// Reads to the end without looking at it; true if the broker ends the connection in time.
+    /// Discards input until the connection ends. Returns false on a timeout.
     pub fn ends(&mut self) -> bool {
         loop {
             self.held.clear();
@@ -304,14 +305,14 @@ impl Peer {
 
 // ---- frames ----
 
-/// One AMQP frame.
+/// Encodes one AMQP frame.
 pub(crate) fn frame(channel: u16, fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::new();
     FrameHeader::encode(&mut bytes, FrameKind::Amqp, channel, fill);
     bytes
 }
 
-/// SASL header, ANONYMOUS, AMQP header.
+/// Encodes the SASL header, an ANONYMOUS login and the AMQP header.
 pub(crate) fn log_in() -> Vec<u8> {
     let mut bytes = SASL_PROTOCOL_HEADER.to_vec();
     FrameHeader::encode(&mut bytes, FrameKind::Sasl, 0, |out| {
@@ -348,7 +349,7 @@ pub(crate) fn receiver<'a>(name: &'a str, handle: u32, address: &'a str) -> Atta
     }
 }
 
-/// A flow of a link, or with its default values of the session.
+/// Returns a `flow` for a link, with fixed values in the session's fields.
 pub(crate) fn flow(handle: u32, delivery_count: u32, credit: u32) -> Flow<'static> {
     Flow {
         next_incoming_id: Some(0),
@@ -382,7 +383,7 @@ pub(crate) fn close() -> Vec<u8> {
     frame(0, |out| Close { error: None }.encode(out))
 }
 
-/// The size of the protocol header or frame at the front, if it is all there.
+/// Returns the size of the first protocol header or frame in `bytes`, if it is complete.
 fn unit(bytes: &[u8]) -> Option<usize> {
     if bytes.len() < 8 {
         return None;

@@ -1,7 +1,9 @@
-//! Faults planted in the broker on purpose: each must be found by the ordinary runs, within the kills or power cuts that CI makes.
+//! Tests the harness with faults planted in the broker: ordinary runs must detect each fault within the number of kills
+//! or power cuts that CI performs.
 //!
-//! The broker is one of feature `planted`, which is told by its environment what to do wrong, and lists what it can. That one with
-//! nothing chosen must be clean. Must not know what a fault does: what shows is judged like any other run.
+//! A broker built with the feature `planted` lists its faults, and enables the one named in its environment. With none
+//! enabled, its runs must be clean. This module must not depend on how a fault works: its runs are checked like any
+//! other.
 
 use crate::harness::{Campaign, Death, KillNine};
 use crate::power::{Layer, PowerCut};
@@ -12,13 +14,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// The variable by which a broker of feature `planted` is told.
+/// The environment variable that selects the planted fault.
 const VARIABLE: &str = "PACKHORSE_PLANTED";
-/// The one fault that kill -9 cannot show, for it leaves the page cache.
+/// The one fault that `kill -9` cannot expose, because the page cache survives a kill.
 const SKIP_FLUSH: &str = "skip-flush";
 
-/// Those that the harness must find. The simulator must find all (`cargo xtask sim --planted`); the others are rarer in a broker that
-/// is killed twenty times, or need measurements that no client makes.
+/// The faults that this harness must detect. The simulator must detect all (`cargo xtask sim --planted`). The others
+/// are too rare within twenty kills, or need measurements that no client makes.
 const OURS: [&str; 8] = [
     SKIP_FLUSH,
     "confirm-early",
@@ -30,21 +32,22 @@ const OURS: [&str; 8] = [
     "store-again",
 ];
 
-/// How the harness says that a broker finds its data damaged: after a power cut that is as bad as a message that is lost.
+/// The harness's message when a broker refuses to start on damaged data. After a power cut, that is as serious as a
+/// lost message.
 const REFUSED: &str = "did not become ready (exit status: 65)";
-/// Kills that an ordinary run in CI makes, and cuts within which the invariant must have shown: most are told before by a start
-/// that is refused, since what a later block says of the missing one is found.
+/// The number of kills in an ordinary CI run, and the number of power cuts within which a fault must be detected. Most
+/// cuts end in a refused start before any invariant is violated, because a later block refers to the missing one.
 const KILLS: u64 = 20;
 const CUTS: u64 = 20;
-/// Kills of the control, which must be clean.
+/// Number of kills for the control, which has no fault and must be clean.
 const CONTROL_KILLS: u64 = 3;
 
-/// What came of one fault.
+/// The result for one planted fault: a row of the table.
 struct Row {
     fault: String,
-    /// The invariants that were found broken, or what else told it.
+    /// The violated invariants, or how else the fault was detected.
     found: String,
-    /// Kills or cuts that it took, and their word.
+    /// The number of kills or cuts that it took. The next field says which of the two.
     made: u64,
     word: &'static str,
     took: Duration,
@@ -61,11 +64,12 @@ impl fmt::Display for Row {
     }
 }
 
-/// Runs the control and each fault that is for this harness, prints the table and a line of counts. `pattern`: broker, programs and
-/// folder; its numbers and environment are not used. Answer: all is as it must be.
+/// Runs the control and each of this harness's faults, and prints a table and a summary. `pattern` provides the broker,
+/// programs and directory; its kill counts and environment are ignored. Returns whether every fault was detected and
+/// the control was clean.
 ///
 /// # Errors
-/// The harness itself fails, or the broker is not one that can do something wrong: a sentence.
+/// The harness itself fails, or the broker was not built with the feature `planted`.
 pub fn run(pattern: &Campaign) -> Result<bool, String> {
     let known = faults(&pattern.bin)?;
     if let Some(missing) = OURS.iter().find(|name| !known.iter().any(|known| known == *name)) {
@@ -92,7 +96,7 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
     Ok(failed == 0)
 }
 
-/// What a broker lists.
+/// Returns the planted faults that a broker binary lists.
 fn faults(broker: &Path) -> Result<Vec<String>, String> {
     let output = Command::new(broker).args(["version", "--json"]).output();
     let output = output.map_err(|e| format!("{}: {e}", broker.display()))?;
@@ -106,7 +110,8 @@ fn faults(broker: &Path) -> Result<Vec<String>, String> {
     Ok(faults)
 }
 
-/// Runs until a fault breaks an invariant, or its kills or cuts are used up. Folders with what was found on purpose are removed.
+/// Runs until the fault violates an invariant, or the kills or cuts are used up. If the result is as expected, removes
+/// the runs' directories.
 fn one(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> Result<Row, String> {
     let name = fault.unwrap_or("none");
     println!("── {name}");
@@ -118,7 +123,7 @@ fn one(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> Result
     let mut campaign = Campaign {
         environment: fault.map(|fault| (VARIABLE.to_owned(), fault.to_owned())).into_iter().collect(),
         dir: pattern.dir.join(name),
-        // Judged after each, to know how many it takes.
+        // Check after every kill, to learn how many it takes.
         kills_per_run: if fault.is_none() { most as u32 } else { 1 },
         ..pattern.clone()
     };
@@ -133,7 +138,7 @@ fn one(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> Result
         if fault == Some(SKIP_FLUSH) && verdict.broken.iter().any(|why| why.contains(REFUSED)) {
             refused_after.get_or_insert(made);
         }
-        // Something else may tell it first: a start that is refused. The next run may show what it does to messages.
+        // A refused start may reveal the fault first. Continue, because a later run may show its effect on messages.
         if fault.is_none() || !verdict.violated.is_empty() || made >= most {
             break verdict;
         }

@@ -1,16 +1,16 @@
-//! Numbers from a seed: the same seed, the same run.
+//! Seeded random numbers, so that a seed reproduces a run.
 
 /// A small generator (SplitMix64).
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// From a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Random {
         Random(seed)
     }
 
-    /// From the variable `PACKHORSE_CRASH_SEED`, otherwise from the seed that is written in the test.
+    /// Seeds a generator from `PACKHORSE_CRASH_SEED`, or with `otherwise` if that is unset. Also returns the seed.
     pub fn from_environment(otherwise: u64) -> (Random, u64) {
         let seed = match std::env::var("PACKHORSE_CRASH_SEED") {
             Ok(text) => text.parse().unwrap_or_else(|e| panic!("PACKHORSE_CRASH_SEED={text}: {e}")),
@@ -19,7 +19,7 @@ impl Random {
         (Random::new(seed), seed)
     }
 
-    /// The next number.
+    /// Returns the next number.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -28,17 +28,17 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a number below `end`, which must not be 0.
     pub fn below(&mut self, end: usize) -> usize {
         (self.number() % end as u64) as usize
     }
 
-    /// A byte.
+    /// Returns a random byte.
     pub fn byte(&mut self) -> u8 {
         self.number() as u8
     }
 
-    /// One of these.
+    /// Returns a random element.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len())]
     }

@@ -1,4 +1,4 @@
-//! A consumer that takes messages one by one and says of each what becomes of it, as a test tells it.
+//! A blocking consumer with which a test receives messages one by one, and chooses the outcome of each.
 
 use crate::books;
 use crate::broker::Broker;
@@ -6,40 +6,40 @@ use crate::wire::{Broken, Wire, misuse};
 use packhorse_client_core::{BodySection, Event, Joiner, Limits, LinkId, MessageView, ReceiverOptions, Verdict};
 use std::time::{Duration, Instant};
 
-/// How long a turn waits when nothing comes.
+/// Maximum wait for input in one turn.
 const TURN: Duration = Duration::from_millis(20);
-/// How long the broker may say nothing where it must say something.
+/// Timeout for a reply that the broker must send.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A message as it came.
+/// A received message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// Its number among those of its producer; its body is whole.
+    /// The message's number within its producer. Its body has been verified.
     pub number: u64,
-    /// Earlier deliveries, as its header says.
+    /// The number of earlier deliveries, from the message header.
     pub deliveries: u32,
-    /// Of a dead letter: why it is one.
+    /// The dead-letter reason, if the message is a dead letter.
     pub reason: Option<String>,
-    /// The delivery's number in its session.
+    /// The delivery id.
     pub delivery: u32,
 }
 
-/// See the module. Dropped, it is gone as the process of a client that was killed.
+/// A connection with one consuming link. Dropping it looks to the broker like a killed client.
 pub struct Reader {
     wire: Wire,
     link: LinkId,
     joiner: Joiner,
-    /// Came, and was not asked for yet.
+    /// Messages that have arrived and that `take` has not yet returned.
     came: Vec<Read>,
-    /// Decided, and not answered.
+    /// Number of settlements that the broker has not yet confirmed.
     open: usize,
 }
 
 impl Reader {
-    /// Begins to take from a queue of a broker with this credit.
+    /// Connects, and attaches to a queue with this initial credit.
     ///
     /// # Errors
-    /// The broker is not there, or refuses.
+    /// The broker is unreachable or refuses the connection.
     pub fn open(broker: &Broker, queue: &str, credit: u32) -> Result<Reader, Broken> {
         let (mut wire, session) = Wire::open(broker.amqp(), "reader")?;
         let options = ReceiverOptions { name: "in", address: queue, presettled: false, credit, token: 0 };
@@ -47,34 +47,34 @@ impl Reader {
         Ok(Reader { wire, link, joiner: Joiner::default(), came: Vec::new(), open: 0 })
     }
 
-    /// The next messages, as soon as so many have come.
+    /// Waits for the next `count` messages, and returns them.
     ///
     /// # Errors
-    /// The connection breaks before, or a minute passes.
+    /// The connection breaks, or a minute passes.
     pub fn take(&mut self, count: usize) -> Result<Vec<Read>, Broken> {
         self.turns(|reader| reader.came.len() >= count)?;
         Ok(self.came.drain(..count).collect())
     }
 
-    /// Says what becomes of a message; the broker is to answer.
+    /// Gives a message an outcome, and asks the broker to confirm it.
     ///
     /// # Errors
-    /// The message is not this reader's.
+    /// The message was not delivered to this reader.
     pub fn decide(&mut self, message: &Read, verdict: Verdict<'_>) -> Result<(), Broken> {
         self.wire.client.decide(self.link, message.delivery, verdict).map_err(misuse)?;
         self.open += 1;
         Ok(())
     }
 
-    /// Until the broker has answered everything that was decided.
+    /// Waits until the broker has confirmed all outcomes.
     ///
     /// # Errors
-    /// The connection breaks before, or a minute passes.
+    /// The connection breaks, or a minute passes.
     pub fn answered(&mut self) -> Result<(), Broken> {
         self.turns(|reader| reader.open == 0)
     }
 
-    /// So many more may come from now on.
+    /// Sets the link's credit, so that `credit` more messages may arrive.
     ///
     /// # Errors
     /// The link is gone.

@@ -1,16 +1,16 @@
-//! The log of a data directory as whoever damages it sees it: blocks and bodies in its segments (`docs/formats/journal.md`).
+//! Locates and corrupts blocks and bodies in the journal segments of a data directory (`docs/formats/journal.md`).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Blocks begin at multiples of this.
+/// Alignment of blocks, in bytes.
 const UNIT: usize = 4096;
 
-/// A file and a byte in it.
+/// A file and a byte offset in it.
 pub type Place = (PathBuf, usize);
 
-/// See the module.
+/// The paths and contents of a journal's segment files.
 #[derive(Debug)]
 pub struct Segments(Vec<(PathBuf, Vec<u8>)>);
 
@@ -25,7 +25,7 @@ impl Segments {
         Segments(paths.into_iter().filter_map(read).collect())
     }
 
-    /// Where blocks begin, in the order of their numbers.
+    /// Returns the start of each block, in order of block number.
     pub fn blocks(&self) -> Vec<Place> {
         let mut blocks = Vec::new();
         for (path, bytes) in &self.0 {
@@ -38,12 +38,12 @@ impl Segments {
         blocks.into_iter().map(|(_, place)| place).collect()
     }
 
-    /// Where the body of a message of producer 1 begins.
+    /// Returns the start of the body of message `number` of producer 1.
     pub fn body(&self, number: u64) -> Option<Place> {
         let mut name = b"pair\0\0\0\x01".to_vec();
         name.extend_from_slice(&number.to_be_bytes());
         self.0.iter().find_map(|(path, bytes)| {
-            // Behind its CRC.
+            // The pattern follows the 4-byte CRC with which the body starts.
             let at = bytes.windows(name.len()).position(|window| window == name)?;
             Some((path.clone(), at - 4))
         })

@@ -1,4 +1,4 @@
-//! A client whose sessions do everything once: log in, send a message, take one and accept it, close.
+//! A client with minimal sessions: each logs in, sends one message, receives and accepts one, and closes.
 
 use crate::books::{self, Books};
 use crate::load::receipt;
@@ -7,30 +7,30 @@ use packhorse_client::{AckMode, Connection, Outcome, ProducerOptions};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a session may take on which nothing is done to the connection.
+/// Timeout for a session whose connection is not disturbed.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Bytes of a body.
+/// Size of a body in bytes.
 const BODY_BYTES: usize = 40;
 
-/// See the module.
+/// A client that runs minimal sessions, and records their sends and deliveries.
 #[derive(Debug)]
 pub struct Short {
-    /// Its number in bodies.
+    /// The producer id in message bodies.
     pub id: u32,
-    /// The queue to which it sends, and from which it takes.
+    /// The queue that it sends to and receives from.
     pub queue: &'static str,
-    /// What it did and saw in all sessions; each session is a life.
+    /// The records of all sessions. Each session has its own [`Receipt::life`](crate::Receipt::life).
     pub books: Books,
     sessions: u32,
 }
 
 impl Short {
-    /// A client that has done nothing.
+    /// Creates a client that has run no session.
     pub fn new(id: u32, queue: &'static str) -> Short {
         Short { id, queue, books: Books::default(), sessions: 0 }
     }
 
-    /// One session, from the first byte to the last, or until its connection breaks; the books say how far it came.
+    /// Runs one session to its end, or until its connection breaks. `books` records how far it got.
     ///
     /// # Errors
     /// The connection broke, or the broker refused something.

@@ -5,30 +5,30 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// Bytes read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// How long the broker may take to open a connection.
+/// Timeout for opening, writing to and closing a connection.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Why a connection is of no more use.
+/// The reason why a connection can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Broken {
-    /// The socket.
+    /// The socket was closed or failed.
     Lost(String),
-    /// The broker closed it with this condition and sentence.
+    /// The broker closed the connection.
     Closed {
-        /// The standard's condition.
+        /// The AMQP error condition, if any.
         condition: Option<String>,
-        /// What it says.
+        /// The description of the error.
         why: String,
     },
-    /// A link or session of ours ended, or the broker broke a rule.
+    /// A link or session ended, or the broker violated the protocol.
     Refused(String),
 }
 
-/// See the module.
+/// The client engine on a blocking socket.
 pub struct Wire {
-    /// The protocol.
+    /// The protocol engine.
     pub client: Client,
     socket: TcpStream,
     held: Vec<u8>,
@@ -43,7 +43,7 @@ impl Wire {
         Wire::open_with(to, options, |_| {})
     }
 
-    /// As [`Wire::open`], with every option as given; the broker's `open` is shown to `opened`.
+    /// Like [`Wire::open`], with explicit options. Passes the broker's `open` to `opened`.
     pub fn open_with(
         to: SocketAddr,
         options: Options,
@@ -51,7 +51,7 @@ impl Wire {
     ) -> Result<(Wire, SessionId), Broken> {
         let socket = TcpStream::connect(to).map_err(lost)?;
         socket.set_nodelay(true).map_err(lost)?;
-        // A broker that is full does not read; then writing must not hang either.
+        // A full broker stops reading, so writes need a timeout too.
         socket.set_write_timeout(Some(PATIENCE)).map_err(lost)?;
         let client = Client::new(options, 0);
         let mut wire = Wire { client, socket, held: Vec::new(), buffer: vec![0; READ_BYTES], start: Instant::now() };
@@ -76,8 +76,8 @@ impl Wire {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// Writes what is to be written, waits at most `patience` for bytes, hands out their events. The end of a link, a session or
-    /// the connection that we did not ask for is an error.
+    /// Writes pending output, waits at most `timeout` for input, and passes the resulting events to `on`. An
+    /// unrequested end of a link, a session or the connection is an error.
     pub fn turn(
         &mut self,
         patience: Duration,
@@ -108,7 +108,7 @@ impl Wire {
                 }
                 event => on(client, event),
             };
-            // A closed connection says more than the links that went with it.
+            // Prefer the error of a closed connection to those of the links that ended with it.
             if let Err(broken) = done
                 && (end.is_ok() || matches!(broken, Broken::Closed { .. }))
             {
@@ -118,7 +118,7 @@ impl Wire {
         end
     }
 
-    /// Writes what is to be written.
+    /// Writes all pending output.
     pub fn write(&mut self) -> Result<(), Broken> {
         let now_ms = self.now_ms();
         self.client.flush(now_ms);
@@ -127,7 +127,7 @@ impl Wire {
             match self.socket.write_vectored(&chunks) {
                 Ok(written) => self.client.written(written),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                // What the broker said before it went is still to be read.
+                // The broker's last frames can still be read, so this is not an error yet.
                 Err(e) if e.kind() == io::ErrorKind::BrokenPipe => break,
                 Err(e) => return Err(lost(e)),
             }
@@ -135,7 +135,7 @@ impl Wire {
         Ok(())
     }
 
-    /// Closes in order: returns when the broker has answered, so that everything before has taken effect.
+    /// Closes the connection gracefully. Returns when the broker has replied, so all earlier frames have taken effect.
     pub fn close(mut self) -> Result<(), Broken> {
         let now_ms = self.now_ms();
         self.client.close(now_ms).map_err(|e| Broken::Refused(e.to_string()))?;

@@ -1,4 +1,5 @@
-//! Runs, one after the other, until enough kills count; what they came to together.
+//! Repeats runs until enough kills have counted, and sums up their results. A kill counts if enough messages were in
+//! flight. A campaign that exercised too little to prove anything fails as "blind".
 
 use super::network::Hits;
 use super::plan::{Clients, Plan, is_foreign};
@@ -12,78 +13,78 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Of the persistent messages that were confirmed, so many of a hundred must have been judged for loss.
+/// Minimum percentage of the confirmed persistent messages that the checker must have checked for loss.
 const JUDGED_LEAST: u64 = 95;
-/// With faults of the network, each kind must hit once in so many kills: 20 times in 400.
+/// Each kind of network fault must hit at least once per this many kills, for example 20 times in 400.
 const KILLS_EACH: u64 = 20;
-/// Kills may be repeated: so many are made at most for each that is to count.
+/// Maximum number of kills attempted for each kill that must count.
 const MADE_MOST: u64 = 3;
 
-/// What is to be done.
+/// The parameters of a campaign.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// The broker.
+    /// Path of the broker binary.
     pub bin: PathBuf,
-    /// More variables of its environment.
+    /// Additional environment variables for the broker.
     pub environment: Vec<(String, String)>,
-    /// This program: its verbs are the clients.
+    /// Path of this program, whose subcommands are the clients.
     pub program: PathBuf,
-    /// Foreign clients for one run in four, with their first arguments.
+    /// Program and leading arguments of the third-party clients, which one run in four uses.
     pub foreign: Option<Vec<String>>,
-    /// Where runs put their files: a folder each, removed if nothing is broken.
+    /// Parent of the runs' directories. The directory of a clean run is removed.
     pub dir: PathBuf,
-    /// The first run's; each further run has the next one.
+    /// Seed of the first run. Each later run uses the next number.
     pub seed: u64,
-    /// So many kills are to count.
+    /// Number of kills that must count.
     pub kills: u64,
-    /// Kills of a run.
+    /// Number of kills per run.
     pub kills_per_run: u32,
-    /// Clients work through a proxy that disturbs their connections.
+    /// Whether clients connect through a proxy that injects network faults.
     pub faults: bool,
-    /// Folders of runs stay.
+    /// Whether to keep the directories of clean runs.
     pub keep: bool,
-    /// The command that makes these runs again, up to its numbers.
+    /// The command that repeats a run, without its kill count and seed.
     pub command: String,
 }
 
-/// What it came to. Runs end with the first in which something is broken.
+/// The accumulated results of a campaign, which stops at the first run that fails.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     /// The first run's seed.
     pub seed: u64,
-    /// Kills that count.
+    /// Kills that counted.
     pub counted: u64,
-    /// Kills made.
+    /// Kills performed, whether or not they counted.
     pub made: u64,
-    /// Runs.
+    /// Runs performed.
     pub runs: u64,
-    /// Of these with foreign clients.
+    /// Runs that used third-party clients.
     pub foreign: u64,
     /// Messages confirmed.
     pub confirmed: u64,
-    /// Acknowledgements answered.
+    /// Acknowledgements confirmed.
     pub acknowledged: u64,
-    /// Deliveries that were flagged.
+    /// Deliveries flagged as redelivered.
     pub redelivered: u64,
     /// Dead letters.
     pub dead_letters: u64,
-    /// Processes stopped and continued.
+    /// Times that a process was suspended and resumed.
     pub pauses: u64,
-    /// What the network did, where that was asked for.
+    /// Network faults, if they were enabled.
     pub hits: Option<Hits>,
     /// Brokers killed before they were ready.
     pub killed_starting: u64,
-    /// Brokers stopped in order, the last of each run aside.
+    /// Graceful shutdowns, not counting the one that ends each run.
     pub stopped: u64,
-    /// Segments that compaction emptied, at least.
+    /// A lower bound on the segments that compaction emptied.
     pub compacted: u64,
     /// Checkpoints written.
     pub checkpoints: u64,
-    /// Kills while one was being written.
+    /// Kills that interrupted the writing of a checkpoint.
     pub checkpoints_under_way: u64,
-    /// Times in which the machine was too slow for I9.
+    /// Periods in which the machine was too slow to check liveness (I9).
     pub stalls: u64,
-    /// Files of large messages at the kills.
+    /// Files of large messages that existed at the kills, summed.
     pub large_files: u64,
     /// Persistent messages that were confirmed.
     pub confirmed_persistent: u64,
@@ -91,26 +92,26 @@ pub struct Verdict {
     pub committed: u64,
     /// Branches that were decided.
     pub decided: u64,
-    /// Kills while the end of a transaction was asked for.
+    /// Kills while a prepare, commit or rollback was awaiting its reply.
     pub amid_decisions: u64,
     /// Kills while branches were in doubt.
     pub amid_doubt: u64,
-    /// By invariant, how much was judged.
+    /// Number of cases checked, by invariant.
     pub judged: Vec<(Invariant, u64)>,
-    /// Broken invariants, and how often.
+    /// The violated invariants, each with its number of violations.
     pub violated: Vec<(Invariant, u64)>,
-    /// What else is broken.
+    /// Failures other than violated invariants.
     pub broken: Vec<String>,
-    /// The first thing that is broken.
+    /// A description of the first failure.
     pub evidence: Option<String>,
-    /// How to do the run again in which something is broken.
+    /// The command that repeats the failed run.
     pub replay: Option<String>,
-    /// The word for a kill.
+    /// The name of a kill in reports, such as `kill` or `power cut`.
     pub word: &'static str,
 }
 
 impl Verdict {
-    /// Nothing is broken.
+    /// Returns whether there was no failure of any kind.
     pub fn is_clean(&self) -> bool {
         self.violated.is_empty() && self.broken.is_empty()
     }
@@ -206,7 +207,7 @@ impl fmt::Display for Verdict {
 }
 
 impl Campaign {
-    /// Makes the runs; prints a line for each. Err: the harness itself fails, a sentence.
+    /// Performs the runs and prints a line for each. Returns an error if the harness itself fails.
     pub fn run(&self, death: &mut dyn Death) -> Result<Verdict, String> {
         let hits = self.faults.then(Hits::default);
         let mut verdict = Verdict { word: death.word(), seed: self.seed, hits, ..Verdict::default() };
@@ -296,10 +297,10 @@ impl Campaign {
     }
 }
 
-/// Faults that hit too seldom for so many kills, and kills that met transactions too seldom, a sentence each.
+/// Returns one sentence for each network fault or transaction state that was hit too rarely for this number of kills.
 fn blind(verdict: &Verdict, kills: u64) -> Vec<String> {
     let least = match kills {
-        // One run alone, to do it again.
+        // So few kills are the replay of a single run, which has no minimum.
         0..10 => 0,
         kills => (kills / KILLS_EACH).max(1),
     };
@@ -309,7 +310,7 @@ fn blind(verdict: &Verdict, kills: u64) -> Vec<String> {
     seldom.map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}")).collect()
 }
 
-/// The commit of the sources, if git knows it.
+/// Returns the current git commit, if there is one.
 fn commit() -> Option<String> {
     let output = Command::new("git").args(["rev-parse", "--short=12", "HEAD"]).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
@@ -400,7 +401,7 @@ mod tests {
     }
 
     fn outcome(kills: &[u64], confirmed_persistent: u64) -> Outcome {
-        // A history of nobody who did anything: the checker has nothing to say.
+        // Without any history, the checker reports nothing.
         let none: [(String, Cursor<&[u8]>); 0] = [];
         let report = packhorse_history::check_files(none, &packhorse_history::Options::default()).unwrap();
         let kills =

@@ -1,6 +1,7 @@
-//! Watches the machine while a run goes on: a device flush and a short sleep, again and again. If that takes long, nobody can say
-//! that the broker is stuck (I9), and the history says so: a fault `stall` of the `machine`. The same goes for a time in which
-//! the broker has work and gets almost no CPU, which a thread that mostly sleeps would not notice by itself.
+//! Detects stalls of the machine during a run, by timing a disk flush and a short sleep in a loop. A slow iteration is
+//! recorded in the history as the fault `stall` of `machine`, so that the checker does not report the broker as stuck
+//! (I9). So is a period in which the broker is runnable but gets almost no CPU, which a mostly sleeping thread would
+//! not notice.
 
 use super::clock::{now_ns, pause};
 use super::diary::Diary;
@@ -15,14 +16,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Between two flushes.
+/// Sleep between two flushes.
 const NAP: Duration = Duration::from_millis(50);
-/// A flush and a nap that take longer than this are a stall. The broker may need two flushes before it delivers.
+/// A flush and a sleep that together take longer than this are a stall. The broker may need two flushes before it
+/// delivers.
 const LONG_NS: u64 = 250_000_000;
-/// The broker is starved if one of its threads waits for a CPU this share of the time.
+/// The broker is starved if one of its threads waits for a CPU for more than this share of the time.
 const STARVED_PERCENT: u64 = 80;
 
-/// See the module.
+/// The thread that watches for stalls.
 #[derive(Debug)]
 pub(super) struct Canary {
     stop: Arc<AtomicBool>,
@@ -31,7 +33,7 @@ pub(super) struct Canary {
 }
 
 impl Canary {
-    /// Begins to watch; writes `machine.jsonl` among the histories and a file beside them.
+    /// Starts watching. Writes the history `machine.jsonl`, and flushes a scratch file in `dir`.
     pub(super) fn start(dir: &Path, run: u64) -> Result<Canary, String> {
         let mut diary = Diary::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
         let path = dir.join("canary");
@@ -70,7 +72,7 @@ impl Canary {
         self.broker.store(pid, Ordering::Relaxed);
     }
 
-    /// Ends; answers how many stalls there were.
+    /// Stops watching, and returns the number of stalls.
     pub(super) fn end(self) -> Result<u64, String> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap_or_else(|_| Err("the watch over the machine panicked".into()))
@@ -82,7 +84,7 @@ impl Canary {
 struct CpuWaits(BTreeMap<PathBuf, u64>);
 
 impl CpuWaits {
-    /// Returns the longest wait of any thread since the last call, or 0 if the kernel does not tell.
+    /// Returns the longest wait of any thread since the last call, or 0 if the kernel does not report it.
     fn longest_ns(&mut self, pid: u32) -> u64 {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         let waits = threads.filter_map(|thread| {
@@ -94,9 +96,9 @@ impl CpuWaits {
     }
 }
 
-/// What the broker's own flushes may wait for: data, and the file system's books, for a new segment or a checkpoint changes those
-/// as well. (Seen: a large tree was removed beside a run, and for a second nothing that changed a file's size came back, while
-/// writes in place did.)
+/// Flushes both data and file system metadata, as the broker does for a new segment or a checkpoint. Metadata can stall
+/// on its own: while a large tree is being deleted, size changes can block for a second although in-place writes
+/// complete.
 fn flush(file: &File) -> io::Result<()> {
     file.set_len(0)?;
     file.write_all_at(&[0x55; 512], 0)?;

@@ -1,28 +1,29 @@
-//! The checkpoints of a data directory, seen from outside: how many there were, and whether one was being written.
+//! Inspects the checkpoint files of a data directory: how many checkpoints were written, and whether one is in
+//! progress.
 //!
-//! Knows of `docs/formats/journal.md` only where a checkpoint's number stands.
+//! Of the format in `docs/formats/journal.md`, this module reads only the magic and the checkpoint number.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// How a checkpoint begins.
+/// The first bytes of a checkpoint file.
 const MAGIC: &[u8; 8] = b"phCHECKP";
-/// Where its number stands.
+/// Offset of the checkpoint number.
 const NUMBER_AT: usize = 32;
 
-/// What the two files say.
+/// The state of the two checkpoint files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Checkpoints {
-    /// The number of the newest whole one: so many were written.
+    /// Number of the newest complete checkpoint, which is also how many were written.
     pub(super) newest: u64,
-    /// The other file was written to after it: the next one is under way.
+    /// The other file was modified later than the newest checkpoint, so the next one is in progress.
     pub(super) under_way: bool,
 }
 
 impl Checkpoints {
-    /// Looks.
+    /// Reads the checkpoint files in the data directory `data`.
     pub(super) fn look(data: &Path) -> Checkpoints {
         let mut both: Vec<(u64, SystemTime)> =
             ["ckpt.A", "ckpt.B"].iter().filter_map(|name| number(&data.join(name))).collect();
@@ -35,7 +36,7 @@ impl Checkpoints {
     }
 }
 
-/// A file's number, 0 if it has none yet, and when it was written to.
+/// Returns a file's checkpoint number (0 if it has none yet) and its modification time.
 fn number(path: &Path) -> Option<(u64, SystemTime)> {
     let mut file = File::open(path).ok()?;
     let at = file.metadata().and_then(|of| of.modified()).ok()?;

@@ -19,13 +19,13 @@ use std::time::Duration;
 
 /// Pause between two attempts to connect.
 pub(super) const RETRY: Duration = Duration::from_millis(3);
-/// Longest time until a client notices an order.
+/// Maximum time until a client notices a command from the coordinator.
 const POLL_US: u64 = 20_000;
 /// Longer than any pause or network fault of a run, also on a busy machine.
 const IDLE_MS: u32 = 30_000;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Runs a client until it is told to end.
+/// Runs a client until the coordinator tells it to exit.
 ///
 /// # Errors
 /// The client cannot continue, or it has found a violation.
@@ -71,7 +71,7 @@ struct Host<'a> {
     input: Vec<u8>,
     output: Vec<u8>,
     draw: Draw,
-    /// When the socket is next closed without warning. `None` once there is an order.
+    /// When the socket is next closed without warning. `None` once the coordinator has sent a command.
     cut_at_us: Option<u64>,
 }
 
@@ -109,7 +109,7 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Lets the client do something at this time.
+    /// Calls `work` on the client, with the history's clock set to `now_us`.
     fn with<T>(&mut self, now_us: u64, work: impl FnOnce(&mut Person, &mut Around<'_>) -> T) -> T {
         let Host { person, books, press, wrong, .. } = self;
         books.set_now(now_us);
@@ -122,7 +122,7 @@ impl<'a> Host<'a> {
         self.wait();
         self.connect();
         let result = self.read().and_then(|now_us| self.with(now_us, Person::act));
-        // No action may reach the socket before it is in the file.
+        // An action must be in the history file before its bytes reach the socket.
         self.save()?;
         let is_over = self.write().is_err() || result.is_err() || self.output.is_empty() && self.person.wants_close();
         if is_over || self.is_cut_due() {
@@ -162,7 +162,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Passes on all input. Returns a time at which none was left, because the client records a tick as such a time.
+    /// Passes all available input to the client. Returns a time at which no input was left, which is what a tick in the
+    /// history means.
     fn read(&mut self) -> Result<u64, String> {
         loop {
             let before_us = now_us();
@@ -199,7 +200,8 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// A client with nothing in flight is spared, or it might never get to work on a slow machine.
+    /// Returns whether to drop the connection now. A client with nothing in flight is spared, or it might never make
+    /// progress on a slow machine.
     fn is_cut_due(&mut self) -> bool {
         let is_due = self.cut_at_us.is_some_and(|at| at <= now_us()) && self.person.in_flight() > 0;
         if is_due {
@@ -214,7 +216,7 @@ impl<'a> Host<'a> {
 }
 
 fn person(options: &ClientOptions, book: usize, role: Role) -> Person {
-    // A second client of the process must not take over the name of the first.
+    // The final consumer of a process must not reuse the name of its first client.
     let number = 2 * options.number as usize + usize::from(matches!(&role, Role::Consume(consumer) if consumer.calm));
     let mut person = Person::new(options.seed, number, book, 0, role, 0);
     (person.protocol, person.idle_ms) = (options.protocol, IDLE_MS);

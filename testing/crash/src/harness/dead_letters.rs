@@ -1,4 +1,4 @@
-//! Reads the dead-letter or expiry queue to its end, as the last consumer of a run.
+//! Drains the dead-letter or expiry queue, as the last consumer of a run.
 
 use super::clock::now_ns;
 use super::diary::Diary;
@@ -10,19 +10,19 @@ use packhorse_history::Event;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The name of the queue.
+/// Name of the dead-letter queue.
 pub(super) const NAME: &str = "DLQ";
 pub(super) const EXPIRY: &str = "Expiry";
 const CREDIT: u32 = 500;
 
-/// A dead letter: what it is about, if it says that, and why it is one.
+/// A dead letter's origin, if it has one, and the reason why it was dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DeadLetter {
     pub(super) origin: Option<u64>,
     pub(super) reason: String,
 }
 
-/// Accepts and records everything in the queue, until the broker says that it is empty.
+/// Accepts and records all messages of the queue, until the broker reports it as empty.
 pub(super) fn read(
     name: &str,
     to: SocketAddr,
@@ -34,7 +34,7 @@ pub(super) fn read(
     let until = Instant::now() + patience;
     let mut found = Vec::new();
     loop {
-        // The time before the question.
+        // Take the time before the request, so that the `Drained` event is never later than the reading.
         let at = now_ns();
         let depth = broker.queue(name)?.map_or(Some(0), |queue| queue["depth"].as_u64());
         if depth == Some(0) {

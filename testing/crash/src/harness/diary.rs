@@ -1,6 +1,6 @@
-//! The history of one process of a run (`docs/formats/history.md`).
+//! Writes the history file of one process of a run (`docs/formats/history.md`).
 //!
-//! Owns the file. The caller keeps the rule: an act is put and flushed before its bytes go to a socket.
+//! The caller must record and flush an action before its bytes go to a socket.
 
 use super::clock::now_ns;
 use packhorse_history::{Event, Header, JsonlWriter};
@@ -8,30 +8,31 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// See the module.
+/// A buffered writer for one history file.
 pub(super) struct Diary {
     writer: JsonlWriter<File>,
 }
 
 impl Diary {
-    /// Begins a file. `process`: the name in reports; `run`: the number in all files and bodies of the run. Err: a sentence.
+    /// Creates the file. `process` is the name used in reports, and `run` is the id in all histories and bodies of the
+    /// run.
     pub(super) fn begin(path: &Path, process: &str, run: u64) -> Result<Diary, String> {
         let file = File::create(path).map_err(|e| format!("cannot write the history {}: {e}", path.display()))?;
         JsonlWriter::new(file, &header(process, run)).map(|writer| Diary { writer }).map_err(|e| lost(&e))
     }
 
-    /// Adds an event of this time.
+    /// Buffers an event with the given time.
     pub(super) fn put(&mut self, at_ns: u64, event: &Event<'_>) -> Result<(), String> {
         self.writer.put(at_ns, event).map_err(|e| lost(&e))
     }
 
-    /// Adds an event of now, and everything goes to the file.
+    /// Records an event with the current time, and flushes.
     pub(super) fn tell(&mut self, event: &Event<'_>) -> Result<(), String> {
         self.put(now_ns(), event)?;
         self.flush()
     }
 
-    /// Everything goes to the file.
+    /// Writes the buffered events to the file.
     pub(super) fn flush(&mut self) -> Result<(), String> {
         self.writer.flush().map_err(|e| lost(&e))
     }

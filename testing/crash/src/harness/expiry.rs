@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How often it checks whether to stop.
+/// Interval at which the consumer checks whether to stop.
 const POLL: Duration = Duration::from_millis(100);
 
 pub(super) struct ExpiryWatch {

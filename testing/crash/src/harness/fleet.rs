@@ -1,4 +1,4 @@
-//! The client processes of a run: started, told what to do, stopped and continued, watched.
+//! Starts, commands, suspends and monitors the client processes of a run.
 
 use super::clock::pause;
 use super::flow::{Board, Figures, Stage};
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The numbers of consuming clients, and of those that work in transactions.
+/// The index ranges of the consumers, and of the clients that use transactions.
 const CONSUMING: Range<usize> = PRODUCERS..PRODUCERS + CONSUMERS;
 const TRANSACTING: Range<usize> = CONSUMING.end..CLIENTS;
-/// The last of these manage branches.
+/// The index range of the XA managers, which are the last clients that use transactions.
 const MANAGING: Range<usize> = CONSUMING.end + TRANSACTORS..CLIENTS;
 
 /// One client process.
@@ -28,30 +28,30 @@ struct One {
     log: PathBuf,
 }
 
-/// See the module.
+/// All client processes of a run. They are killed on drop.
 #[derive(Debug)]
 pub(super) struct Fleet {
     clients: Vec<One>,
     board: Board,
 }
 
-/// Sums over clients.
+/// The clients' progress counters, summed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sums {
     /// Confirmed sends.
     pub(super) confirmed: u64,
-    /// Sends without an answer.
+    /// Sends that await their confirm.
     pub(super) unconfirmed: u64,
     /// Confirmed acknowledgements.
     pub(super) acknowledged: u64,
-    /// Deliveries without a confirmed end.
+    /// Deliveries whose settlement is not yet confirmed.
     pub(super) unacknowledged: u64,
     /// Branches in doubt.
     pub(super) in_doubt: u64,
 }
 
 impl Fleet {
-    /// Starts all of them, each connected to its own address; their histories go to `<dir>/history`.
+    /// Starts all clients. `to` gives each one's broker address. Their histories go to `<dir>/history`.
     pub(super) fn start(plan: &Plan, setup: &Setup, to: impl Fn(usize) -> SocketAddr) -> Result<Fleet, String> {
         let flow = setup.flow();
         let history = setup.dir.join("history");
@@ -87,7 +87,7 @@ impl Fleet {
         self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))
     }
 
-    /// What the clients show. Err: one of them has ended.
+    /// Returns the sums of the clients' counters, or an error if a client has exited.
     pub(super) fn sums(&mut self) -> Result<Sums, String> {
         self.all_alive(0..CLIENTS)?;
         let figures = self.figures()?;
@@ -110,17 +110,17 @@ impl Fleet {
         Ok(())
     }
 
-    /// How many clients there are.
+    /// Returns the number of clients.
     pub(super) fn count(&self) -> usize {
         self.clients.len()
     }
 
-    /// The client's name in histories.
+    /// Returns a client's name in the histories.
     pub(super) fn name(&self, which: usize) -> &str {
         &self.clients[which].name
     }
 
-    /// Sends a signal to one.
+    /// Sends a signal to one client.
     pub(super) fn signal(&self, which: usize, signal: Signal) {
         let _ = kill_process(Pid::from_child(&self.clients[which].child), signal);
     }
@@ -134,19 +134,19 @@ impl Fleet {
         Ok(())
     }
 
-    /// Producers come to an end: all that was sent has an answer.
+    /// Tells the producers to exit once all their sends are answered, and waits for them.
     pub(super) fn end_producers(&mut self, patience: Duration) -> Result<(), String> {
         self.tell(0..PRODUCERS, Order::End)?;
         self.wait_ended(0..PRODUCERS, patience)
     }
 
-    /// Clients that work in transactions come to an end: all transactions are over.
+    /// Tells the transactional clients to exit once their transactions are finished, and waits for them.
     pub(super) fn end_transactions(&mut self, patience: Duration) -> Result<(), String> {
         self.tell(TRANSACTING, Order::End)?;
         self.wait_ended(TRANSACTING, patience)
     }
 
-    /// Consumers give up their links and wait.
+    /// Tells the consumers to close their links and stay idle, and waits until they have.
     pub(super) fn hold_consumers(&mut self, patience: Duration) -> Result<(), String> {
         self.tell(CONSUMING, Order::Hold)?;
         let until = Instant::now() + patience;
@@ -163,18 +163,18 @@ impl Fleet {
         }
     }
 
-    /// Consumers take and accept everything from now on.
+    /// Tells the consumers to accept every message from now on.
     pub(super) fn let_finish(&mut self) -> Result<(), String> {
         self.tell(CONSUMING, Order::Finish)
     }
 
-    /// Consumers come to an end in order.
+    /// Tells the consumers to exit gracefully, and waits for them.
     pub(super) fn end_consumers(&mut self, patience: Duration) -> Result<(), String> {
         self.tell(CONSUMING, Order::End)?;
         self.wait_ended(CONSUMING, patience)
     }
 
-    /// Waits for all of them, so that each is heard which has found something.
+    /// Waits for all these clients, even after one has failed, so that every finding is reported.
     fn wait_ended(&mut self, which: Range<usize>, patience: Duration) -> Result<(), String> {
         let until = Instant::now() + patience;
         let ended = self.clients[which].iter_mut().map(|one| one.wait_ended(until));
@@ -206,7 +206,7 @@ impl Drop for Fleet {
     }
 }
 
-/// All files of histories in a directory, by name.
+/// Returns the history files in a directory, sorted by name.
 pub(super) fn histories(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let entries = std::fs::read_dir(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     let mut files: Vec<PathBuf> = entries.filter_map(Result::ok).map(|entry| entry.path()).collect();

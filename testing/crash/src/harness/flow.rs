@@ -1,25 +1,25 @@
-//! Figures that the client processes of a run show while they work: a small file with a place for each.
+//! Progress counters that the client processes publish during a run, in a small file with one slot per client.
 //!
-//! They say when enough is in flight for a kill and how far an order is carried out. What counts in the end is taken from
-//! the histories.
+//! The coordinator reads them to time its kills and to see whether a command has been carried out. The final results
+//! come from the histories instead.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Bytes of a place: four numbers, little-endian.
+/// Size of a slot: four little-endian u64 values.
 const PLACE_BYTES: usize = 32;
 
-/// How far a client is.
+/// The stage that a client has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// It works.
+    /// The client runs its workload.
     #[default]
     Working,
-    /// It holds no link, as it was told.
+    /// The client has closed its links, after the command `hold`.
     Held,
-    /// It accepts all that comes, as it was told.
+    /// The client accepts every message, after the command `finish`.
     Finishing,
 }
 
@@ -33,18 +33,18 @@ impl Stage {
     }
 }
 
-/// What a client shows.
+/// The counters that one client publishes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Figures {
-    /// Confirmed sends, or acknowledgements.
+    /// Confirmed sends or acknowledgements.
     pub(super) done: u64,
-    /// Sends without an answer, or deliveries without an end.
+    /// Unconfirmed sends, unsettled deliveries, or a manager's in-doubt branches.
     pub(super) open: u64,
-    /// How far it is.
+    /// The client's stage.
     pub(super) stage: Stage,
 }
 
-/// A client's own place.
+/// A client's slot in the file.
 #[derive(Debug)]
 pub(super) struct Place {
     file: File,
@@ -53,13 +53,13 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The place of this number in an existing file.
+    /// Opens the slot with this index in an existing file.
     pub(super) fn open(path: &Path, number: u32) -> io::Result<Place> {
         let file = File::options().write(true).open(path)?;
         Ok(Place { file, offset: u64::from(number) * PLACE_BYTES as u64, shown: None })
     }
 
-    /// Shows these from now on.
+    /// Writes the counters to the slot, if they have changed.
     pub(super) fn show(&mut self, figures: Figures) -> io::Result<()> {
         if self.shown == Some(figures) {
             return Ok(());
@@ -74,7 +74,7 @@ impl Place {
     }
 }
 
-/// All places.
+/// A reader for all slots.
 #[derive(Debug)]
 pub(super) struct Board {
     file: File,
@@ -82,19 +82,19 @@ pub(super) struct Board {
 }
 
 impl Board {
-    /// Makes the file.
+    /// Creates the file with zeroed slots.
     pub(super) fn make(path: &Path, places: usize) -> io::Result<Board> {
         let file = File::options().create(true).truncate(true).read(true).write(true).open(path)?;
         file.set_len((places * PLACE_BYTES) as u64)?;
         Ok(Board { file, places })
     }
 
-    /// The same file, for somebody else who looks.
+    /// Opens an existing file for another reader.
     pub(super) fn open(path: &Path, places: usize) -> io::Result<Board> {
         Ok(Board { file: File::open(path)?, places })
     }
 
-    /// What all clients show now, by number.
+    /// Returns the current counters of all clients, by index.
     pub(super) fn read(&self) -> io::Result<Vec<Figures>> {
         let mut bytes = vec![0; self.places * PLACE_BYTES];
         self.file.read_exact_at(&mut bytes, 0)?;

@@ -1,17 +1,17 @@
-//! Messages of a run: encoded, and taken apart again.
+//! Encodes and decodes the messages of a run.
 
 use packhorse_client_core::{Body, BodySection, Draft, Limits, MessageView};
 use packhorse_history::body::{self, Checked};
 use packhorse_history::{Event, MessageId};
 
-/// What a message is to be.
+/// The attributes of a message to encode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Kind {
-    /// Bytes of its body.
+    /// Size of the body in bytes.
     pub(super) size: usize,
-    /// Whether it survives the broker.
+    /// Whether the message must survive a restart.
     pub(super) persistent: bool,
-    /// 0 to 9.
+    /// Priority, from 0 to 9.
     pub(super) priority: u8,
 }
 
@@ -43,18 +43,18 @@ impl Encoder {
     }
 }
 
-/// What a delivery says of itself.
+/// The fields of a received message that the harness checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Whose it is.
+    /// The message's id, read from its body.
     pub(super) message: MessageId,
-    /// The body is what its sender made.
+    /// Whether the body is intact.
     pub(super) whole: bool,
     /// The delivery count.
     pub(super) count: u32,
-    /// Why it is a dead letter; empty if it is none.
+    /// The dead-letter reason, or empty if the message is not a dead letter.
     pub(super) reason: String,
-    /// What it is about, if it says that.
+    /// The origin from the correlation id, if there is one.
     pub(super) origin: Option<u64>,
 }
 
@@ -65,7 +65,7 @@ impl Seen {
         Event::Recv { message, consumer, queue, delivery_count: count, redelivered: count > 0, crc_ok: whole, tx: None }
     }
 
-    /// Takes a message apart.
+    /// Decodes a message and verifies its body.
     pub(super) fn of(run: u64, bytes: &[u8]) -> Seen {
         let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
         let Ok(view) = MessageView::parse(bytes, &limits) else {

@@ -1,8 +1,9 @@
-//! The kill harness: clients in processes of their own live through many lives of a broker, and a checker that knows only what they
-//! saw judges.
+//! The kill harness. Clients run in their own processes while the broker is killed and restarted. A checker then
+//! verifies the broker's guarantees, using only what the clients observed.
 //!
-//! A [`Plan`] is drawn from a seed; [`run`] carries it out with a [`Death`]; a [`Campaign`] makes runs until enough kills
-//! count. Must not know the broker but by command line, its protocols, HTTP, exit codes, signals, and the number in a checkpoint's file.
+//! A [`Plan`] is drawn from a seed, and [`run`] executes it with a [`Death`]. A [`Campaign`] repeats runs until enough
+//! kills count. The harness must use only the broker's command line, protocols, HTTP API, exit codes and signals, and
+//! the number in its checkpoint files.
 
 mod campaign;
 mod canary;

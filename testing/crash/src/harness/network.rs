@@ -1,7 +1,7 @@
-//! Faults of the network between the clients of a run and its broker, one after the other, beside kills and pauses.
+//! Injects network faults between the clients and the broker, one at a time, in addition to the kills and pauses.
 //!
-//! Owns the proxy and `network.jsonl`. A fault is a hit only if its client had something in flight when it began and the proxy says that
-//! it met the connection.
+//! This module owns the proxy and the history `network.jsonl`. A fault counts as a hit only if its client had work in
+//! flight when it began, and the proxy reports that it affected the connection.
 
 use super::clock::pause;
 use super::diary::Diary;
@@ -17,14 +17,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Times that a client with something in flight is looked for.
+/// Maximum number of polls for a client with work in flight.
 const LOOKS: usize = 50;
-/// A kind that missed is tried so often again before others have their turn.
+/// Maximum number of attempts at one kind of fault before the next kind has its turn.
 const AGAIN: usize = 3;
-/// How long the proxy may take beyond a fault's own time.
+/// Time that the proxy may take in addition to a fault's own duration.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Faults made, and those that hit, by kind.
+/// The number of faults injected and the number that hit, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hits {
     made: [u64; Kind::ALL.len()],
@@ -32,17 +32,17 @@ pub struct Hits {
 }
 
 impl Hits {
-    /// Each kind with its hits.
+    /// Returns the name and hit count of each kind.
     pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> {
         Kind::ALL.iter().map(|kind| kind.name()).zip(self.hit)
     }
 
-    /// All hits.
+    /// Returns the total number of hits.
     pub fn sum(&self) -> u64 {
         self.hit.iter().sum()
     }
 
-    /// Adds those of another run.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Hits) {
         self.made.iter_mut().zip(other.made).for_each(|(sum, made)| *sum += made);
         self.hit.iter_mut().zip(other.hit).for_each(|(sum, hit)| *sum += hit);
@@ -57,7 +57,7 @@ impl fmt::Display for Hits {
     }
 }
 
-/// See the module.
+/// The proxy of a run, and the thread that injects faults through it.
 #[derive(Debug)]
 pub(super) struct Network {
     proxy: Arc<Proxy>,
@@ -67,18 +67,18 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// A door for each client, to its listener; nothing is done to anybody yet.
+    /// Starts the proxy with one port per client, each forwarding to that client's listener. Injects no faults yet.
     pub(super) fn open(listeners: &[SocketAddr]) -> Result<Network, String> {
         let proxy = Proxy::start_each(listeners).map_err(|e| format!("no proxy: {e}"))?;
         Ok(Network { proxy: Arc::new(proxy), stop: Arc::default(), thread: None, hits: Hits::default() })
     }
 
-    /// Where a client is to connect.
+    /// Returns the proxy address to which a client must connect.
     pub(super) fn door(&self, client: usize) -> SocketAddr {
         self.proxy.door(client)
     }
 
-    /// Faults begin. `names`: of the clients; `flow`: the figures that they show.
+    /// Starts injecting faults. `names` are the clients' names, and `flow` is the file with their progress counters.
     pub(super) fn disturb(
         &mut self,
         dir: &Path,
@@ -96,15 +96,14 @@ impl Network {
         Ok(())
     }
 
-    /// Faults end, and nothing of old connections is left. Answers what there was.
-    /// Connections that stand are carried on.
+    /// Stops injecting faults, resets leftover connections, and returns the counts. Healthy connections stay open.
     pub(super) fn calm(&mut self) -> Result<Hits, String> {
         self.stop.store(true, Ordering::Relaxed);
-        // One that is under way is over then.
+        // End the fault in progress, which the thread is waiting for.
         self.proxy.calm();
         if let Some(thread) = self.thread.take() {
             self.hits = thread.join().unwrap_or_else(|_| Err("what disturbs the network panicked".into()))?;
-            // And one that began just then.
+            // Also end a fault that the thread started in the meantime.
             self.proxy.calm();
         }
         Ok(self.hits)
@@ -113,12 +112,12 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Nobody is left to be told.
+        // There is no caller to report an error to.
         let _ = self.calm();
     }
 }
 
-/// What happens in the thread.
+/// The state of the thread that injects faults.
 struct Disturber {
     proxy: Arc<Proxy>,
     stop: Arc<AtomicBool>,
@@ -130,7 +129,8 @@ struct Disturber {
 }
 
 impl Disturber {
-    /// Until it is told to stop: all kinds in an order of the seed's, then a rest in which a broker that is stuck shows.
+    /// Injects all kinds in random order and then pauses, so that a stuck broker becomes visible. Repeats until
+    /// stopped.
     fn work(mut self) -> Result<Hits, String> {
         while !self.stopped() {
             let mut kinds: Vec<usize> = (0..Kind::ALL.len()).collect();
@@ -165,7 +165,7 @@ impl Disturber {
         from + self.random.number() % (to - from)
     }
 
-    /// One fault, from its beginning to its end. True: a hit.
+    /// Injects one fault and waits for its end. Returns whether it hit.
     fn one(&mut self, which: usize) -> Result<bool, String> {
         let fault = Fault::draw(Kind::ALL[which], &mut self.random);
         let Some(client) = self.somebody_at_work()? else { return Ok(false) };
@@ -180,7 +180,7 @@ impl Disturber {
         Ok(felt.done)
     }
 
-    /// A client with something in flight.
+    /// Returns a random client that has work in flight, if one appears soon.
     fn somebody_at_work(&mut self) -> Result<Option<usize>, String> {
         for _ in 0..LOOKS {
             let figures = self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))?;

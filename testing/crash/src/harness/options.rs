@@ -1,4 +1,4 @@
-//! What a client process is told when it is started.
+//! The command-line options of a client process.
 
 use packhorse_workload::Protocol;
 use std::net::SocketAddr;
@@ -7,40 +7,40 @@ use std::path::PathBuf;
 /// The command line of a client process.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClientOptions {
-    /// Its number among the clients; producers and consumers have numbers of their own in the history, made from it.
+    /// The client's index, from which the ids of its links in the history are derived.
     #[arg(long)]
     pub number: u32,
-    /// The broker.
+    /// The broker's address.
     #[arg(long)]
     pub to: SocketAddr,
-    /// What it speaks there.
+    /// The protocol to use.
     #[arg(long, default_value = "amqp")]
     pub protocol: Protocol,
-    /// The run, as in bodies and histories.
+    /// The run's id, as used in bodies and histories.
     #[arg(long)]
     pub run: u64,
-    /// What it does is drawn from this.
+    /// The seed for the client's random choices.
     #[arg(long)]
     pub seed: u64,
-    /// Its history.
+    /// The history file to write.
     #[arg(long)]
     pub history: PathBuf,
-    /// The file of the figures that all clients show.
+    /// The file in which all clients publish their progress counters.
     #[arg(long)]
     pub flow: PathBuf,
-    /// Its queues: a link for each.
+    /// The queues to use, with one link each.
     #[arg(long, value_delimiter = ',')]
     pub queue: Vec<String>,
-    /// A queue that is used at most once: sent to and received from on pre-settled links.
+    /// A queue with at-most-once delivery: its sending and receiving links are pre-settled.
     #[arg(long)]
     pub once: Option<String>,
 }
 
-/// Links, and transactions, that one client process may have in its life.
+/// Maximum number of links, and of transactions, in one client process.
 const LINKS: u32 = 1_000_000;
 
 impl ClientOptions {
-    /// Returns where the numbers of its links and transactions begin.
+    /// Returns the first id for this client's links and transactions.
     pub(super) fn first_number(&self) -> u32 {
         self.number * LINKS
     }

@@ -1,23 +1,23 @@
-//! What the coordinator tells a client: one word a line on the client's standard input.
+//! The coordinator's commands to a client, sent as one word per line on the client's standard input.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-/// An order.
+/// A command from the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Give up all links in order, and wait.
+    /// Close all links gracefully, and wait.
     Hold,
-    /// Take everything that comes and accept it.
+    /// Accept every message that arrives.
     Finish,
-    /// Come to an end in order.
+    /// Finish the work in progress, and exit.
     End,
 }
 
 impl Order {
-    /// The word for it.
+    /// Returns the command's text.
     pub(super) fn word(self) -> &'static str {
         match self {
             Order::Hold => "hold",
@@ -32,14 +32,14 @@ impl Order {
     }
 }
 
-/// Standard input, as orders.
+/// A non-blocking reader of commands from standard input.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     held: Vec<u8>,
 }
 
 impl Orders {
-    /// The next order, if one is there. Err: the coordinator is gone, or says what nobody understands.
+    /// Returns the next command if one has arrived. Fails if the coordinator has exited or the command is unknown.
     pub(super) fn next(&mut self) -> Result<Option<Order>, String> {
         if let Some(order) = self.held_order()? {
             return Ok(Some(order));
@@ -67,16 +67,16 @@ impl Orders {
     }
 }
 
-/// Standard input, to wait for.
+/// Returns standard input as a descriptor that can be polled.
 fn input() -> BorrowedFd<'static> {
     rustix::stdio::stdin()
 }
 
-/// Waits until there is an order, or for so long.
+/// Waits until a command arrives, or for at most `most`.
 pub(super) fn wait(most: Duration) {
     let mut stdin = [PollFd::from_borrowed_fd(input(), PollFlags::IN)];
     let timeout = Timespec { tv_sec: most.as_secs() as i64, tv_nsec: most.subsec_nanos().into() };
-    // Interrupted or not: the caller looks again.
+    // An interrupted wait is harmless, because the caller polls again.
     let _ = poll(&mut stdin, Some(&timeout));
 }
 

@@ -1,4 +1,4 @@
-//! What one run is to be: everything that is drawn from its seed.
+//! The plan of one run, drawn from its seed.
 
 use super::roles::{Kind, ONCE};
 use crate::Random;
@@ -6,73 +6,74 @@ use packhorse_workload::Protocol;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Producing processes.
+/// Number of producer processes.
 pub(super) const PRODUCERS: usize = 8;
-/// Consuming processes.
+/// Number of consumer processes.
 pub(super) const CONSUMERS: usize = 8;
-/// Processes with local transactions.
+/// Number of processes that use local transactions.
 pub(super) const TRANSACTORS: usize = 2;
-/// Processes that manage branches.
+/// Number of processes that manage XA branches.
 pub(super) const MANAGERS: usize = 2;
-/// All client processes: producers first, then consumers, and so on.
+/// Total number of client processes. They are numbered in the order of the constants above.
 pub(super) const CLIENTS: usize = PRODUCERS + CONSUMERS + TRANSACTORS + MANAGERS;
-/// Queues that a process with transactions sends to; it receives from the first.
+/// Number of queues that a transactional client sends to. It receives from the first of them.
 const SPREAD: usize = 3;
-/// Links of a client.
+/// Number of links per producer or consumer.
 const LINKS: usize = 2;
-/// One run in so many has foreign clients.
+/// One run in this many uses third-party clients.
 const FOREIGN_EACH: u64 = 4;
 
-/// Which producers and consumers.
+/// The implementation of the producers and consumers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Clients {
-    /// This program's.
+    /// The clients built into this program.
     Ours,
-    /// A program with its first arguments that takes the same verbs and flags. Work in transactions has our own.
+    /// A third-party program with its leading arguments, which takes the same subcommands and flags. Transactional
+    /// clients are still the built-in ones.
     Foreign(Vec<String>),
 }
 
-/// One run.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Everything is drawn from it.
+    /// The seed from which every random choice is derived.
     pub seed: u64,
-    /// Kills in it.
+    /// Number of kills.
     pub kills: u32,
-    /// Its number in bodies and histories.
+    /// The run's id in bodies and histories.
     pub run: u64,
-    /// The queues.
+    /// The queues with at-least-once delivery.
     pub queues: Vec<String>,
     /// A queue for pre-settled links on both sides.
     pub once: Option<String>,
-    /// The broker's settings, `section.key=value`.
+    /// The broker's settings, each as `section.key=value`.
     pub settings: Vec<String>,
-    /// The failed attempts after which it dead-letters a message.
+    /// Number of failed attempts after which the broker dead-letters a message.
     pub(super) delivery_limit: u32,
-    /// Its shards: each start takes one of these.
+    /// The shard counts, of which each start picks one.
     pub shards: Vec<u16>,
-    /// Milliseconds that the broker lives once enough is in flight: from, to.
+    /// Minimum and maximum time, in milliseconds, that the broker keeps running once enough is in flight.
     pub life_ms: (u64, u64),
-    /// Clients work through a proxy that disturbs their connections.
+    /// Whether clients connect through a proxy that injects network faults.
     pub faults: bool,
-    /// This program: its verbs are the clients.
+    /// Path of this program, whose subcommands are the clients.
     program: PathBuf,
     clients: Clients,
 }
 
-/// Whether the run of this seed is one with foreign clients.
+/// Returns whether the run with this seed uses third-party clients.
 pub fn is_foreign(seed: u64) -> bool {
     seed % FOREIGN_EACH == FOREIGN_EACH - 1
 }
 
 impl Plan {
-    /// The run of this seed.
+    /// Draws the plan for a seed.
     pub fn new(seed: u64, kills: u32, program: PathBuf, clients: Clients) -> Plan {
         let mut random = Random::new(seed);
         let queues = 8 + random.below(9);
         let shards = [vec![1], vec![2], vec![1, 2, 3]][random.below(3)].clone();
         let mut settings = Vec::new();
-        // Small files in most runs, so that kills meet checkpoints, compaction and segments that are used again.
+        // Most runs use small files, so that kills hit checkpoints, compaction and recycled segments.
         if random.below(4) > 0 {
             let mib = 1 + random.below(4);
             settings.push(format!("data.segment_bytes={}", mib << 20));
@@ -97,22 +98,23 @@ impl Plan {
         }
     }
 
-    /// All queues that clients use.
+    /// Returns all queues that clients use.
     pub fn all_queues(&self) -> impl Iterator<Item = &String> {
         self.queues.iter().chain(&self.once)
     }
 
-    /// The queues of the n-th producer, and of the n-th consumer. With eight queues each has two of both, with sixteen one.
+    /// Returns the queues of the `nth` producer, which are also those of the `nth` consumer. With 8 queues, each has
+    /// two producers and two consumers; with 16, one of each.
     pub fn queues_of(&self, nth: usize) -> Vec<String> {
         (0..LINKS).map(|link| self.queues[(nth + link * PRODUCERS) % self.queues.len()].clone()).collect()
     }
 
-    /// The queues of the n-th process with transactions: it receives from the first, and sends to all.
+    /// Returns the queues of the `nth` transactional client, which receives from the first and sends to all.
     pub fn queues_of_transactions(&self, nth: usize) -> Vec<String> {
         (0..SPREAD).map(|link| self.queues[(nth * SPREAD + link) % self.queues.len()].clone()).collect()
     }
 
-    /// What a client draws from.
+    /// Returns the seed of a client.
     pub fn client_seed(&self, number: usize) -> u64 {
         Random::new(self.seed ^ ((number as u64 + 1) << 32)).number()
     }
@@ -126,7 +128,7 @@ impl Plan {
         }
     }
 
-    /// Returns the program and first arguments of a client that is not ours.
+    /// Returns the program and leading arguments for clients of this kind, if they are third-party clients.
     fn foreign_program(&self, kind: Kind) -> Option<&[String]> {
         match &self.clients {
             Clients::Foreign(words) if matches!(kind, Kind::Producer | Kind::Consumer) => Some(words),
@@ -134,7 +136,8 @@ impl Plan {
         }
     }
 
-    /// Returns what a client speaks. The consumers' turn is shifted, so that most messages change their protocol.
+    /// Returns a client's protocol. The consumers' rotation is offset, so that most messages are consumed over a
+    /// different protocol than they were sent with.
     pub(super) fn protocol(&self, number: usize) -> Protocol {
         let (kind, nth) = Plan::kind(number);
         let turn = nth + (self.run % 4) as usize + if kind == Kind::Consumer { (self.run / 4 % 4) as usize } else { 0 };
@@ -145,7 +148,7 @@ impl Plan {
         }
     }
 
-    /// Returns the command line of a client, up to the flags that all programs have.
+    /// Returns the command for a client, without the flags that all client programs share.
     pub(super) fn client(&self, number: usize) -> Command {
         let kind = Plan::kind(number).0;
         let foreign = self.foreign_program(kind);
@@ -157,7 +160,7 @@ impl Plan {
         command
     }
 
-    /// Whether the clients are foreign ones.
+    /// Returns whether the run uses third-party clients.
     pub fn foreign(&self) -> bool {
         matches!(self.clients, Clients::Foreign(_))
     }

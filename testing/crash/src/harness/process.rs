@@ -1,6 +1,6 @@
-//! The broker's process over all its lives: always on the same ports and data directory.
+//! Starts and stops the broker process of a run, always on the same ports and data directory.
 //!
-//! How it is killed is a [`Death`], so that a power cut can take the place of kill -9.
+//! The [`Death`] trait abstracts how it is killed, so that a power cut can replace `kill -9`.
 
 use super::clock::{now_ns, pause};
 use packhorse_workload::Protocol;
@@ -13,39 +13,39 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a broker may take to end or to answer.
+/// Maximum time for a broker to exit.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How the broker's process ends, and what happens to its data directory before the next start.
+/// A way of terminating the broker, including what happens to its data directory before the next start.
 pub trait Death {
-    /// What it is called in histories and reports: `kill`, `power cut`.
+    /// Returns the name used in histories and reports, such as `kill` or `power cut`.
     fn word(&self) -> &'static str;
 
-    /// Before a run: `setup.data` may be moved to where this can drop things.
+    /// Called before a run. May move `setup.data` to a file system that can lose data.
     fn begin_run(&mut self, _setup: &mut Setup) -> Result<(), String> {
         Ok(())
     }
 
-    /// Before a start of the broker, the first one too: what is to be undone, what the command needs.
+    /// Called before every start of the broker, including the first, to undo faults or adjust the command.
     fn before_start(&mut self, _command: &mut Command) -> Result<(), String> {
         Ok(())
     }
 
-    /// Ends the process now; when this returns it is gone.
+    /// Terminates the process, and returns once it has exited.
     fn kill(&mut self, broker: &mut Child) -> Result<(), String>;
 
-    /// Whether an error in the broker's log is what this death brings with it.
+    /// Returns whether an error line in the broker's log is an expected result of this kind of termination.
     fn explains(&self, _line: &str) -> bool {
         false
     }
 
-    /// After a run, before its files may be removed. `clean`: they will not be looked at.
+    /// Called after a run, before its files may be removed. `clean` means that they are not needed for inspection.
     fn end_run(&mut self, _clean: bool) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// `kill -9`: what was written stays, what was in memory is gone.
+/// `kill -9`: written data survives in the page cache, and the process's memory is lost.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KillNine;
 
@@ -59,34 +59,34 @@ impl Death for KillNine {
     }
 }
 
-/// How to start it.
+/// The configuration with which the broker is started.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The binary.
+    /// Path of the broker binary.
     pub bin: PathBuf,
     /// The data directory.
     pub data: PathBuf,
-    /// A directory for its log and ready file.
+    /// Directory for the broker's log and the run's other files.
     pub dir: PathBuf,
-    /// `section.key=value`.
+    /// Settings, each as `section.key=value`.
     pub settings: Vec<String>,
-    /// Shards of the next start.
+    /// Number of shards for the next start.
     pub shards: u16,
-    /// More variables of its environment.
+    /// Additional environment variables.
     pub environment: Vec<(String, String)>,
-    /// Where it serves AMQP.
+    /// Address of the AMQP listener.
     pub amqp: SocketAddr,
-    /// Where it serves OpenWire.
+    /// Address of the OpenWire listener.
     pub openwire: SocketAddr,
-    /// Where it serves STOMP.
+    /// Address of the STOMP listener.
     pub stomp: SocketAddr,
-    /// Where it serves HTTP.
+    /// Address of the HTTP listener.
     pub http: SocketAddr,
 }
 
 impl Setup {
-    /// Four ports that are free now and stay so: below those that the system gives to connections, for a client that tries to reach
-    /// a broker that is not there could be connected to itself.
+    /// Finds four free ports below the ephemeral range. There they stay free across restarts, and a client that dials a
+    /// stopped broker cannot be connected to itself.
     pub fn free_ports(seed: u64) -> Result<[SocketAddr; 4], String> {
         const FIRST: u64 = 12_000;
         const MANY: u64 = 18_000;
@@ -104,7 +104,7 @@ impl Setup {
         Err("no four free ports between 12000 and 30000".into())
     }
 
-    /// Returns where it serves a protocol.
+    /// Returns the address of the listener for a protocol.
     pub(super) fn address(&self, protocol: Protocol) -> SocketAddr {
         match protocol {
             Protocol::Amqp => self.amqp,
@@ -113,7 +113,7 @@ impl Setup {
         }
     }
 
-    /// The command line of a start.
+    /// Returns the command that starts the broker.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.bin);
         for (name, _) in std::env::vars_os() {
@@ -132,18 +132,18 @@ impl Setup {
         command
     }
 
-    /// Files of large messages, those in the attic left out.
+    /// Counts the files of large messages, excluding those in the attic.
     pub fn large_files(&self) -> u64 {
         let Ok(entries) = std::fs::read_dir(self.data.join("large")) else { return 0 };
         entries.filter_map(Result::ok).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file())).count() as u64
     }
 
-    /// The figures that clients show.
+    /// Returns the path of the file with the clients' progress counters.
     pub(super) fn flow(&self) -> PathBuf {
         self.dir.join("flow")
     }
 
-    /// Where all lives write their log.
+    /// Returns the path of the log, to which every start appends.
     pub fn log(&self) -> PathBuf {
         self.dir.join("broker.log")
     }
@@ -154,12 +154,12 @@ impl Setup {
 pub struct Broker {
     child: Child,
     http: SocketAddr,
-    /// When it said that it is ready.
+    /// Monotonic time at which the broker reported that it was ready.
     pub ready_ns: u64,
 }
 
 impl Broker {
-    /// Starts it and waits until it is ready. Err: a sentence; it is gone.
+    /// Starts the broker and waits until it is ready. On an error, the process is no longer running.
     pub fn start(setup: &Setup, death: &mut dyn Death) -> Result<Broker, String> {
         Broker::begin(setup, death)?.await_ready(setup)
     }
@@ -179,7 +179,7 @@ impl Broker {
         Err(format!("the broker did not become ready ({}): {log}", ended.map_or_else(|e| e, |how| how.to_string())))
     }
 
-    /// Starts it and does not wait.
+    /// Starts the broker without waiting for it.
     pub fn begin(setup: &Setup, death: &mut dyn Death) -> Result<Broker, String> {
         let log = File::options().create(true).append(true).open(setup.log());
         let log = log.map_err(|e| format!("cannot write {}: {e}", setup.log().display()))?;
@@ -194,17 +194,17 @@ impl Broker {
         self.child.id()
     }
 
-    /// Kills it.
+    /// Terminates the broker with `death`.
     pub fn kill(mut self, death: &mut dyn Death) -> Result<(), String> {
         death.kill(&mut self.child)
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Asks it to stop in order, and waits for it.
+    /// Requests a graceful shutdown, and waits for the process to exit.
     pub fn stop(mut self) -> Result<ExitStatus, String> {
         self.signal(Signal::TERM);
         self.end()
@@ -212,7 +212,7 @@ impl Broker {
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        // One that has ended is found out by whoever looks.
+        // If the process has already exited, the next call of `ended` reports that.
         let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 
@@ -227,7 +227,7 @@ impl Broker {
         }
     }
 
-    /// A queue as the broker shows it; `None`: there is none of this name.
+    /// Returns the broker's report on a queue, or `None` if the queue does not exist.
     pub fn queue(&self, name: &str) -> Result<Option<Value>, String> {
         match crate::http::request(self.http, "GET", &format!("/api/v1/queues/{name}"), "")? {
             (200, queue) => Ok(Some(queue)),
@@ -244,7 +244,7 @@ impl Drop for Broker {
     }
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log.
 pub(super) fn tail(path: &Path) -> String {
     let text = std::fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

@@ -1,11 +1,11 @@
-//! What a campaign came to, for the programs that keep such figures: one JSON object in a file.
+//! Writes the results of a campaign as one JSON object, for the tools that record them.
 
 use super::campaign::Verdict;
 use serde_json::{Value, json};
 use std::path::Path;
 
 impl Verdict {
-    /// Counts and faults in the order in which they are to be shown, the seeds, and what was broken.
+    /// Returns the seeds, the counts and faults in display order, and the failures.
     pub fn report(&self) -> Value {
         let word = self.word;
         let counts = [
@@ -44,10 +44,10 @@ impl Verdict {
         })
     }
 
-    /// Writes that.
+    /// Writes [`Verdict::report`] to a file.
     ///
     /// # Errors
-    /// The file cannot be written: a sentence.
+    /// The file cannot be written.
     pub fn write_report(&self, path: &Path) -> Result<(), String> {
         std::fs::write(path, format!("{:#}\n", self.report())).map_err(|e| format!("{}: {e}", path.display()))
     }

@@ -1,4 +1,4 @@
-//! What the clients of a run do, sized so that hundreds of messages are in flight at every kill.
+//! The workloads of the clients, sized so that hundreds of messages are in flight at every kill.
 
 use super::options::ClientOptions;
 use packhorse_workload::Protocol;
@@ -19,7 +19,7 @@ const UNLIMITED: u64 = 1 << 40;
 pub enum Kind {
     /// Keeps its windows full.
     Producer,
-    /// Holds deliveries, gives them every outcome, and ends its links in every way.
+    /// Holds deliveries, settles them with every outcome, and ends its links in every possible way.
     Consumer,
     /// Works in local transactions.
     Transactor,
@@ -28,7 +28,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns its command, which also begins its name in the history.
+    /// Returns the subcommand, which is also the prefix of the client's name in the history.
     pub(super) fn name(self) -> &'static str {
         ["producer", "consumer", "transactor", "manager"][self as usize]
     }
@@ -74,11 +74,12 @@ pub(super) fn final_consumer(options: &ClientOptions, draw: &mut Draw) -> Role {
     Role::Consume(consumer)
 }
 
-/// Most producers do not resend, because that would hide a loss. One in three does, and nothing may be stored twice.
+/// Returns a producer's links. Most producers do not resend, because that would hide a loss. One in three does, and the
+/// broker must not store its messages twice.
 fn outs(options: &ClientOptions, draw: &mut Draw) -> Vec<Out> {
     let out = |(queue, presettled)| {
         if presettled {
-            // Only the confirmed half of the messages limits the rate.
+            // Half of the messages are pre-settled. The window of one applies to the other half, and limits the rate.
             return Out::new(queue, Habits { volatile: 0, settled: 50, huge: 0, ..HABITS }, 1, UNLIMITED);
         }
         let out = Out::new(queue, HABITS, draw.range(48, 208) as usize, UNLIMITED);
@@ -108,7 +109,7 @@ fn ins(options: &ClientOptions, draw: &mut Draw) -> Vec<In> {
     queues(options).map(input).collect()
 }
 
-/// It receives from its first queue, and sends to all.
+/// Returns the links of a transactional client, which receives from its first queue and sends to all.
 fn work(options: &ClientOptions) -> Work {
     let manner = Manner { careful: false, presettled: false, credit: 12, hold: 4, hold_us: 5_000, accepts: 92 };
     let outs = queues(options).map(|(queue, _)| Out::new(queue, HABITS, 100, 0));

@@ -1,5 +1,5 @@
-//! One run: one data directory, clients that live through all of it, a broker that does not; then everything is drained, counted
-//! and judged.
+//! One run: clients work on one data directory while the broker is killed and restarted. Then all queues are drained
+//! and counted, and the histories are checked.
 
 use super::canary::Canary;
 use super::checkpoints::Checkpoints;
@@ -21,88 +21,89 @@ use std::io::BufReader;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// So much is to be in flight before the broker's time begins to run, and at its end: a little more than what counts.
+/// Number of sends and of deliveries that must be in flight when the kill timer starts and when it fires. It is a
+/// little more than a kill needs in order to count.
 const ENOUGH: u64 = 260;
-/// So many branches are to be in doubt: one of them may be decided before the broker dies.
+/// Number of branches that must be in doubt. One of them may be decided before the broker dies.
 const ENOUGH_IN_DOUBT: u64 = 2;
-/// And so many messages are to be confirmed in this life.
+/// Number of messages that must have been confirmed since the last start.
 const ENOUGH_CONFIRMED: u64 = 300;
-/// How long anything may take that must come at last.
+/// Timeout for anything that must eventually happen.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a kill waits for enough in flight when its time has come.
+/// Maximum time that a due kill waits for enough to be in flight.
 const LATE: Duration = Duration::from_millis(500);
 
 /// The redeliveries after which activemq-client dead-letters a message.
 const CLIENT_LIMIT: u32 = 6;
 
-/// Some queues delay redeliveries, by much less than what the checker takes for a stall.
+/// Gives some queues a redelivery delay, which is far below the checker's threshold for a stall.
 const ADDRESSES: &str = "address = [
     { match = 'queue-0', redelivery_delay_ms = 5, redelivery_multiplier = 2 },
     { match = 'queue-1', redelivery_delay_ms = 50 },
 ]";
 
-/// What a run came to.
+/// The results of one run.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// Whether its clients were foreign ones.
+    /// Whether the run used third-party clients.
     pub foreign: bool,
-    /// In flight at each kill, and how much there was to judge.
+    /// What was in flight at each kill, and how much work there was to check.
     pub tally: Tally,
-    /// What the checker says; `None`: it could not judge.
+    /// The checker's report, or `None` if it could not read the histories.
     pub report: Option<Report>,
-    /// What went wrong beside: the broker did not start, ended by itself, kept messages …
+    /// Other failures, for example that the broker did not start, exited unexpectedly or kept messages.
     pub broken: Vec<String>,
     /// Dead letters found.
     pub dead_letters: u64,
-    /// Processes stopped and continued.
+    /// Times that a process was suspended and resumed.
     pub pauses: u64,
-    /// What the network did.
+    /// Network faults.
     pub hits: Hits,
     /// Brokers killed before they were ready.
     pub killed_starting: u64,
-    /// Brokers stopped in order.
+    /// Graceful shutdowns before the final one.
     pub stopped: u64,
     /// Segments that compaction emptied, as far as the broker logged them before it was killed.
     pub compacted: u64,
     /// Checkpoints that were written.
     pub checkpoints: u64,
-    /// Kills while one was being written.
+    /// Kills that interrupted the writing of a checkpoint.
     pub checkpoints_under_way: u64,
-    /// Files of large messages at the kills.
+    /// Files of large messages that existed at the kills, summed.
     pub large_files: u64,
-    /// Times in which the machine was too slow for anybody to say that the broker is stuck.
+    /// Periods in which the machine was too slow to check the broker's liveness.
     pub stalls: u64,
-    /// How long it took.
+    /// Duration of the run.
     pub took: Duration,
 }
 
 impl Outcome {
-    /// Kills with enough in flight.
+    /// Returns the number of kills at which enough was in flight.
     pub fn counted(&self) -> usize {
         self.tally.kills.iter().filter(|kill| kill.counts()).count()
     }
 
-    /// The invariants that are broken, and how often.
+    /// Returns the violated invariants, each with its number of violations.
     pub fn violated(&self) -> Vec<(Invariant, u64)> {
         let all = Invariant::ALL.iter().map(|&one| (one, self.report.as_ref().map_or(0, |report| report.count(one))));
         all.filter(|(_, count)| *count > 0).collect()
     }
 
-    /// Nothing is broken.
+    /// Returns whether the run had no failure of any kind.
     pub fn is_clean(&self) -> bool {
         self.broken.is_empty() && self.report.as_ref().is_some_and(Report::is_clean)
     }
 
-    /// The first thing that is broken, in a sentence.
+    /// Describes the first failure.
     pub fn evidence(&self) -> Option<String> {
         let violation = self.report.as_ref().and_then(|report| report.violations().first());
         violation.map(ToString::to_string).or_else(|| self.broken.first().cloned())
     }
 }
 
-/// What does not change while a run goes on, and what is written down of it.
+/// The state of a run in progress.
 struct Run<'a> {
     plan: &'a Plan,
     setup: Setup,
@@ -110,7 +111,7 @@ struct Run<'a> {
     diary: Diary,
     fleet: Fleet,
     canary: Canary,
-    /// While there are faults of the network, and the proxy after that.
+    /// Set if the run has network faults. The proxy keeps forwarding after they have ended.
     network: Option<Network>,
     random: Random,
     killed_at: Vec<u64>,
@@ -119,10 +120,11 @@ struct Run<'a> {
     outcome: Outcome,
 }
 
-/// Something about the broker that ends the run before its time: what was seen until then is judged all the same.
+/// A broker failure that ends the run early. The histories up to that point are still checked.
 type Broken = String;
 
-/// Runs it. `setup.dir` is made and must be empty; histories, logs and the data directory stay in it. Err: the harness itself fails.
+/// Executes a plan. `setup.dir` is created if necessary and must be empty. The histories, logs and data directory
+/// remain in it. Returns an error if the harness itself fails.
 pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outcome, String> {
     let begin = Instant::now();
     let dir = setup.dir.join("history");
@@ -160,7 +162,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     run.calm()?;
     run.outcome.checkpoints = Checkpoints::look(&run.setup.data).newest;
     let Run { fleet, canary, mut outcome, killed_at, setup, death, .. } = run;
-    // Whoever still runs is killed: their files are what they are.
+    // Kill any clients that are still running, so that their histories no longer change.
     drop(fleet);
     outcome.stalls = canary.end()?;
     let log = fs::read(setup.log()).unwrap_or_default();
@@ -176,7 +178,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     Ok(outcome)
 }
 
-/// Reads the histories: what was in flight, and what the checker says.
+/// Reads the histories to count what was in flight and to run the checker.
 fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<(), String> {
     outcome.tally = Tally::of(files.iter().map(PathBuf::as_path), killed_at)?;
     let sources = files.iter().map(|path| {
@@ -222,7 +224,7 @@ impl Run<'_> {
         self.outcome.broken.extend(expiry.finish().err());
 
         let finished = self.finish(&broker);
-        // That it has ended says more than that it does not answer.
+        // If the broker has exited, report that, because it explains any error of `finish`.
         self.still_there(&mut broker)?;
         finished?;
         self.stop_at_last(broker)
@@ -261,7 +263,7 @@ impl Run<'_> {
         self.setup.shards = *self.random.pick(&self.plan.shards);
     }
 
-    /// Until enough is in flight, and then as long as the seed says, with pauses.
+    /// Waits until enough is in flight, and then for a random time in which random processes are suspended.
     fn live(&mut self, broker: &mut Broker) -> Result<(), Broken> {
         let before = self.fleet.sums()?.confirmed;
         let until = Instant::now() + PATIENCE;
@@ -306,7 +308,7 @@ impl Run<'_> {
         self.outcome.pauses += 1;
         let which = self.random.below(self.fleet.count() * 2);
         let time = Duration::from_millis(10 + self.random.number() % 250);
-        // The broker as often as all clients together.
+        // The broker is chosen as often as all clients together.
         let target = if which < self.fleet.count() { self.fleet.name(which).to_owned() } else { "broker".to_owned() };
         let fault = |start| Event::Fault { kind: "pause", target: &target, start };
         let signal = |signal| match which < self.fleet.count() {
@@ -330,12 +332,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// It is gone now: what it confirmed since the death began, which may take its time, is of this life too.
+    /// Records the kill a second time, now that the process is gone. Terminating it can take a while, and what it
+    /// confirmed in the meantime belongs to that same process.
     fn gone(&mut self) -> Result<(), Broken> {
         self.tell(BrokerChange::Kill)
     }
 
-    /// A start that is killed before it can be ready, or just then.
+    /// Starts the broker, and kills it before or just as it becomes ready.
     fn kill_starting(&mut self) -> Result<(), Broken> {
         self.draw_shards();
         let broker = Broker::begin(&self.setup, self.death)?;
@@ -347,7 +350,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A stop in order, and a start.
+    /// Shuts the broker down gracefully, and starts it again.
     fn stop(&mut self, broker: Broker) -> Result<Broker, Broken> {
         self.stop_in_order(broker)?;
         self.outcome.stopped += 1;
@@ -384,7 +387,7 @@ impl Run<'_> {
         Err(format!("a stop in order ended with {status}: {}", tail(&self.setup.log())))
     }
 
-    /// The network does nothing more on purpose, and nothing is under way on old connections.
+    /// Stops the network faults, so that no data is left in transit on old connections.
     fn calm(&mut self) -> Result<(), Broken> {
         if let Some(network) = &mut self.network {
             self.outcome.hits = network.calm()?;
@@ -392,11 +395,11 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Drains everything, with quiet readings before and after.
+    /// Drains all queues, and records their idle counters before and after.
     fn finish(&mut self, broker: &Broker) -> Result<(), Broken> {
         self.calm()?;
         self.fleet.end_producers(PATIENCE)?;
-        // What they found is told, and what became of messages is judged all the same.
+        // Report the clients' findings but carry on, so that the messages are still checked.
         if let Err(found) = self.fleet.end_transactions(PATIENCE) {
             self.outcome.broken.push(found);
         }
@@ -439,7 +442,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Nobody does anything: the broker's counters, once they stand still.
+    /// Records the counters of each queue once they have stopped changing. All clients must be idle.
     fn quiet(&mut self, broker: &Broker) -> Result<(), Broken> {
         let until = Instant::now() + PATIENCE;
         for name in self.plan.all_queues() {
@@ -457,7 +460,7 @@ impl Run<'_> {
                     acknowledged: count("acknowledged_total"),
                     dead_lettered: count("dead_lettered_total"),
                 };
-                // Dead letters may still be moving, which is not what anybody does.
+                // The broker may still be moving dead letters although the clients are idle.
                 let still = [count("scheduled"), count("moving"), count("staged"), count("removing")]
                     .iter()
                     .all(|n| n.unwrap_or(0) == 0);

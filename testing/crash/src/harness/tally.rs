@@ -1,4 +1,4 @@
-//! What the histories of a run say beside violations: how much was in flight at each kill, and how much was there to judge.
+//! Statistics from the histories of a run: how much was in flight at each kill, and how much work there was to check.
 
 use super::roles::ONCE;
 use packhorse_history::{Event, HistoryError, Source, XaVerb};
@@ -7,59 +7,59 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-/// A kill counts from so many sends without an answer.
+/// Minimum number of unconfirmed sends for a kill to count.
 pub const UNCONFIRMED_LEAST: u64 = 200;
-/// And from so many deliveries without a confirmed end.
+/// Minimum number of unacknowledged deliveries for a kill to count.
 pub const UNACKNOWLEDGED_LEAST: u64 = 200;
 
 /// What was in flight at one kill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InFlight {
-    /// Sends without an answer, on links that get answers.
+    /// Unconfirmed sends on links that are not pre-settled.
     pub unconfirmed: u64,
-    /// Deliveries without an end, or without the answer to an acknowledgement where answers are asked for.
+    /// Unsettled deliveries, plus unconfirmed acknowledgements on links that ask for confirms.
     pub unacknowledged: u64,
-    /// Transactions whose prepare, commit or rollback is asked for and not answered.
+    /// Transactions whose prepare, commit or rollback awaits its reply.
     pub deciding: u64,
-    /// Branches that are prepared, as their managers know, and not decided.
+    /// Branches that their managers know to be prepared and have not decided.
     pub in_doubt: u64,
 }
 
 impl InFlight {
-    /// Whether a kill then tells anything.
+    /// Returns whether enough was in flight for the kill to count.
     pub fn counts(&self) -> bool {
         self.unconfirmed >= UNCONFIRMED_LEAST && self.unacknowledged >= UNACKNOWLEDGED_LEAST
     }
 }
 
-/// See the module.
+/// The statistics of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// By kill, in order.
+    /// What was in flight at each kill, in order.
     pub kills: Vec<InFlight>,
-    /// Persistent messages that were confirmed, those sent in transactions by the answer to these.
+    /// Persistent messages that were confirmed. Those sent in a transaction are confirmed by its commit.
     pub confirmed_persistent: u64,
-    /// Deliveries that were flagged.
+    /// Deliveries flagged as redelivered.
     pub redelivered: u64,
-    /// Commits of local transactions that were answered with a yes, also afterwards.
+    /// Local transactions whose commit was confirmed, including by a later status query.
     pub committed: u64,
-    /// Commits and rollbacks of branches that were answered with a yes.
+    /// Commits and rollbacks of branches that succeeded.
     pub decided: u64,
 }
 
-/// A producing link while its file is read.
+/// The state of a producing link while its history is read.
 #[derive(Default)]
 struct Sender {
     open: u64,
     answered: bool,
     volatile: HashSet<u64>,
-    /// Without an answer when a connection died; they may be sent again.
+    /// Messages that were unconfirmed when a connection was lost. They may be sent again.
     lost: HashSet<u64>,
     at_kills: Vec<(usize, u64)>,
 }
 
 impl Sender {
-    /// A message has an answer. It is not in flight any more, if it was not given up for lost before.
+    /// Takes a message out of flight, unless the loss of its connection has already done so.
     fn answer(&mut self, sequence: u64) {
         if !self.lost.remove(&sequence) {
             self.open = self.open.saturating_sub(1);
@@ -67,7 +67,7 @@ impl Sender {
     }
 }
 
-/// A consuming link.
+/// The state of a consuming link while its history is read.
 #[derive(Default)]
 struct Receiver {
     open: u64,
@@ -76,14 +76,14 @@ struct Receiver {
     at_kills: Vec<(usize, u64, u64)>,
 }
 
-/// The transactions of one file.
+/// The state of the transactions while one history is read.
 #[derive(Default)]
 struct Transactions {
-    /// Of each persistent messages, by its number.
+    /// Number of persistent messages sent in each transaction.
     sent: HashMap<u64, u64>,
-    /// Numbers of branches.
+    /// The transaction number of each XID.
     branches: HashMap<String, u64>,
-    /// Local transactions, and branches, whose end is asked for and not answered on this connection.
+    /// Local transactions whose commit awaits its reply on this connection. The next field has the same for branches.
     committing: HashSet<u64>,
     asked: HashSet<String>,
     in_doubt: HashSet<String>,
@@ -91,7 +91,7 @@ struct Transactions {
 }
 
 impl Transactions {
-    /// Takes what concerns transactions. The persistent messages that are confirmed by it.
+    /// Applies an event if it concerns transactions. Returns the number of persistent messages that it confirms.
     fn take(&mut self, event: &Event<'_>, tally: &mut Tally) -> u64 {
         match *event {
             Event::TxBegin { tx, xid: Some(xid), .. } => {
@@ -131,7 +131,7 @@ impl Transactions {
                     return sent.filter(|_| verb == XaVerb::Commit).unwrap_or(0);
                 }
             }
-            // The connection is gone: what has no answer will have none.
+            // The connection is gone, so pending requests will get no reply.
             Event::Detach { .. } => self.asked.clear(),
             _ => {}
         }
@@ -140,14 +140,14 @@ impl Transactions {
 
     fn at_kill(&mut self, kill: usize) {
         let deciding = (self.committing.len() + self.asked.len()) as u64;
-        // Of those, the answer may be one that nobody saw.
+        // Exclude branches with a pending request, which the broker may already have decided.
         let in_doubt = self.in_doubt.difference(&self.asked).count() as u64;
         self.at_kills.push((kill, deciding, in_doubt));
     }
 }
 
 impl Tally {
-    /// Reads the files. `kills`: when the broker was killed, ascending.
+    /// Computes the statistics from history files. `kills` are the times of the kills, in ascending order.
     pub fn of<'a>(files: impl IntoIterator<Item = &'a Path>, kills: &[u64]) -> Result<Tally, String> {
         let mut tally = Tally { kills: vec![InFlight::default(); kills.len()], ..Tally::default() };
         for path in files {
@@ -273,9 +273,9 @@ mod tests {
             (20, Event::SentOk { message: id(0) }),
             (21, Event::SentOk { message: id(1) }),
             (30, Event::SentUnknown { message: id(2) }),
-            // A link that never gets an answer sends pre-settled: nothing of it is unconfirmed.
+            // A link that never gets a confirm is pre-settled, so its sends do not count as unconfirmed.
             (31, send(2, 0, true)),
-            // One that was given up is sent again, and answered: another one is still in flight.
+            // Message 2 is resent and confirmed, which must not take message 3 out of flight.
             (32, send(1, 3, true)),
             (33, Event::SentOk { message: id(2) }),
             (50, Event::Tick),

@@ -1,4 +1,4 @@
-//! The topic workload of a run: a thread that publishes and consumes through all deaths of the broker.
+//! The topic workload of a run: a thread that publishes and consumes across all restarts of the broker.
 
 use super::client::RETRY;
 use super::clock::now_ns;
@@ -21,7 +21,7 @@ const TOPIC: &str = "prices.eu";
 
 const BURST: u64 = 5;
 
-/// The longest that one connection is used, which ends the wait for a broker that is stuck.
+/// Maximum lifetime of one connection, which bounds the wait for a stuck broker.
 const CONNECTION_TIME: Duration = Duration::from_secs(300);
 
 /// Ends the workload when it is dropped.
@@ -46,7 +46,7 @@ impl TopicLoad {
         TopicLoad { stop, thread: std::thread::spawn(|| client::block_on(worker.run())) }
     }
 
-    /// Drains the subscriptions of a running broker. Fails with the violations.
+    /// Drains the subscriptions of a running broker. Returns any violations as an error.
     pub(super) fn finish(self) -> Result<(), String> {
         drop(self.stop);
         let oracle = self.thread.join().map_err(|_| "the topic workload panicked")??;
@@ -175,7 +175,7 @@ fn name(subscription: usize) -> String {
     format!("s{subscription}")
 }
 
-/// No link has this producer number.
+/// Returns the history id of a published message. No link uses its producer number.
 fn id(number: u64) -> MessageId {
     MessageId::new(u32::MAX - 1, number)
 }

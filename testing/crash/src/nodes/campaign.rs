@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-/// The queue whose producer is on node n, and whose consumer is on the next node.
+/// Queue `n` has its producer on node `n`, and its consumer on the next node.
 const DIRECT: [&str; 5] = ["direct.0", "direct.1", "direct.2", "direct.3", "direct.4"];
 /// Gets one message per round, of a size that brokers stream from a file.
 const LARGE: &str = "large";
@@ -50,7 +50,7 @@ pub struct Plan {
 
 struct Campaign {
     nodes: Vec<Node>,
-    /// With the index of their node.
+    /// The producers, each with the index of its node.
     producers: Vec<(usize, Producer)>,
     /// The consumer of [`ROAMING`] is the last.
     consumers: Vec<Running<Consumer>>,
@@ -164,7 +164,8 @@ impl Campaign {
         self.consumers.iter().map(Running::count).sum()
     }
 
-    /// The nodes are read one after the other, so only two equal readings show that no message passed between them.
+    /// Waits until all queues are empty. The nodes are read one after another, so only two equal readings show that no
+    /// message passed between them.
     fn await_empty_queues(&self) {
         let read = || self.nodes.iter().map(|node| node.get("status")["totals"].take()).collect::<Vec<_>>();
         self.until("empty queues", 20, || {

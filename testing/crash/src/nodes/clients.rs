@@ -1,4 +1,4 @@
-//! Producers and consumers that reconnect to a node until they are done, and the verdict on what they saw.
+//! Producers and consumers that reconnect to a node until they are done, and the check of what they observed.
 
 use super::Node;
 use crate::broker::pause;

@@ -48,7 +48,7 @@ impl Node {
         self
     }
 
-    /// Makes the node found a cluster, or join that of `seed`.
+    /// Configures the node to start a new cluster, or to join the cluster of `seed`.
     #[must_use]
     pub fn member(mut self, seed: Option<&Node>) -> Node {
         self.environment.push(("PACKHORSE_CLUSTER__SECRET", SECRET.into()));
@@ -106,7 +106,7 @@ impl Node {
         ended.code
     }
 
-    /// Another process may get the ports of a broker that has ended.
+    /// Stops using the ports of a broker that has exited, because another process may get them.
     fn forget_ports(&self) {
         *self.clients.lock().expect("no panic under this lock") = None;
         self.isolate();

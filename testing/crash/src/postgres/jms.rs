@@ -18,7 +18,8 @@ pub struct Jms {
 }
 
 impl Jms {
-    /// Installs the client if necessary. It gives up on a silent broker after `timeout_ms`.
+    /// Starts the application, after installing the client if necessary. It gives up on a silent broker after
+    /// `timeout_ms`.
     pub fn start(holder: SocketAddr, timeout_ms: u64) -> Jms {
         let driver = binary().with_file_name("packhorse-interop");
         let prepared = Command::new(driver).args(["--prepare", "qpid-jms", "--with-arguments"]).output();

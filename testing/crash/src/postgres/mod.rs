@@ -39,7 +39,8 @@ pub(crate) fn expire_leases(server: &Postgres) {
     server.query("DO $$ BEGIN UPDATE packhorse.node SET holder = NULL; EXCEPTION WHEN undefined_table THEN END $$");
 }
 
-/// A killed broker's last statement, such as a claim, may still be running.
+/// Waits until the brokers' database sessions have ended. A killed broker's last statement, such as a claim, may still
+/// be running.
 fn await_no_sessions(server: &Postgres) {
     server.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE usename = 'packhorse'");
 }

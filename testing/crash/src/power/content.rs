@@ -1,8 +1,10 @@
-//! A file as the system shows it, and as it is on the medium: writes that were not synced keep what they replaced.
+//! The contents of one file, both as readers see them and as they are on the medium. Each unsynced change keeps the
+//! bytes that it replaced, so that it can be undone.
 //!
-//! Knows bytes and order, nothing of names, requests or time. What of the unsynced survives is asked of the caller.
+//! This module deals only with bytes and their order, not with names, requests or time. The caller decides which
+//! unsynced changes survive.
 
-/// The size that a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(crate) const SECTOR: usize = 512;
 
 /// One unsynced change.
@@ -10,9 +12,9 @@ pub(crate) const SECTOR: usize = 512;
 struct Change {
     number: u64,
     kind: Kind,
-    /// The size before.
+    /// The file's size before the change.
     size: usize,
-    /// What was there before, from [`Change::at`] on, as far as there was anything.
+    /// The previous contents from [`Change::at`] on, as far as the file reached.
     old: Vec<u8>,
 }
 
@@ -31,47 +33,48 @@ impl Change {
     }
 }
 
-/// A change that was taken back, with what it had written.
+/// A change that was undone, with the bytes that it had written.
 struct Redo {
     number: u64,
     kind: Kind,
     new: Vec<u8>,
 }
 
-/// Asked for each change that is not synced, in order.
+/// Decides which parts of the unsynced changes survive. It is consulted for each change in order.
 pub(crate) trait Fate {
-    /// Of how many bytes the pieces of the next write are: each is kept or lost as a whole. At most 4096, at least [`SECTOR`].
+    /// Returns the size of the pieces of the next write, from [`SECTOR`] to 4096. Each piece is kept or lost as a
+    /// whole.
     fn piece(&mut self) -> usize;
-    /// Whether the next piece of `bytes` bytes is kept.
+    /// Returns whether the next piece, of `bytes` bytes, is kept.
     fn keeps(&mut self, bytes: usize) -> bool;
-    /// Whether a change of the size is kept.
+    /// Returns whether a change of the file's size is kept.
     fn keeps_size(&mut self) -> bool;
-    /// A write is through: how many of its pieces were kept, of how many.
+    /// Called after each write, with the number of its pieces that were kept and their total.
     fn written(&mut self, kept: usize, pieces: usize);
 }
 
-/// See the module.
+/// A file's current bytes and its unsynced changes.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     live: Vec<u8>,
     pending: Vec<Change>,
-    /// Of the last change.
+    /// The number of the latest change.
     number: u64,
 }
 
 impl Content {
-    /// Bytes, as the system shows it.
+    /// Returns the size that readers see.
     pub(crate) fn size(&self) -> usize {
         self.live.len()
     }
 
-    /// As the system shows it.
+    /// Returns the bytes that readers see in this range.
     pub(crate) fn read(&self, offset: usize, length: usize) -> &[u8] {
         let end = self.live.len().min(offset.saturating_add(length));
         &self.live[offset.min(end)..end]
     }
 
-    /// Writes; a gap before it is zeros. `by`: the thread that does.
+    /// Writes bytes, filling any gap before them with zeros. `by` is the id of the writing thread.
     pub(crate) fn write(&mut self, offset: usize, bytes: &[u8], by: u32) {
         let (size, end) = (self.live.len(), offset + bytes.len());
         let old = self.read(offset, bytes.len()).to_vec();
@@ -82,7 +85,7 @@ impl Content {
         self.changed(Kind::Write { offset, length: bytes.len(), by }, size, old);
     }
 
-    /// Cuts the file off, or appends zeros.
+    /// Truncates the file, or extends it with zeros.
     pub(crate) fn resize(&mut self, to: usize) {
         let size = self.live.len();
         if to != size {
@@ -97,17 +100,17 @@ impl Content {
         self.pending.push(Change { number: self.number, kind, size, old });
     }
 
-    /// The number of the last change: what a sync that begins now makes safe.
+    /// Returns the number of the latest change. A sync that starts now covers all changes up to it.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 
-    /// Changes up to this one are on the medium.
+    /// Marks the changes up to `number` as durable.
     pub(crate) fn sync(&mut self, number: u64) {
         self.pending.retain(|change| change.number > number);
     }
 
-    /// Unsynced changes and the bytes that they wrote.
+    /// Returns the number of unsynced changes, and the bytes that they wrote.
     pub(crate) fn unsynced(&self) -> (usize, usize) {
         let bytes = self.pending.iter().map(|change| match change.kind {
             Kind::Write { length, .. } => length,
@@ -116,7 +119,7 @@ impl Content {
         (self.pending.len(), bytes.sum())
     }
 
-    /// Whether several threads have written what is not synced.
+    /// Returns whether the unsynced writes come from more than one thread.
     pub(crate) fn overlaps(&self) -> bool {
         let mut by = self.pending.iter().filter_map(|change| match change.kind {
             Kind::Write { by, .. } => Some(by),
@@ -126,15 +129,15 @@ impl Content {
         by.any(|by| Some(by) != first)
     }
 
-    /// The power is gone: of what was not synced, what `fate` keeps.
+    /// Applies a power cut: only the unsynced data that `fate` keeps survives.
     pub(crate) fn cut(&mut self, fate: &mut dyn Fate) {
         for redo in self.take_back() {
             self.redo(&redo, fate, false);
         }
     }
 
-    /// A sync of the changes up to this one has failed, and the system says that their pages are clean: what did not reach the
-    /// medium is gone, although the page cache above us still shows it.
+    /// Applies a failed sync of the changes up to `number`, after which the kernel marks their pages clean. The data
+    /// that did not reach the medium is lost, although the kernel's page cache still shows it.
     pub(crate) fn drop_pages(&mut self, number: u64, fate: &mut dyn Fate) {
         for redo in self.take_back() {
             if redo.number <= number {
@@ -148,7 +151,7 @@ impl Content {
         }
     }
 
-    /// Back to what is on the medium; what was taken back, in order.
+    /// Undoes all unsynced changes, and returns them in their original order.
     fn take_back(&mut self) -> Vec<Redo> {
         let mut redo = Vec::new();
         for change in std::mem::take(&mut self.pending).into_iter().rev() {
@@ -184,7 +187,7 @@ impl Content {
                     pieces += 1;
                     if fate.keeps(next - at) {
                         kept += 1;
-                        // What lies behind the end of the file is there, but nobody can see it.
+                        // Data beyond the end of the file reached the medium, but cannot be read.
                         let seen = next.min(self.live.len());
                         if at < seen {
                             self.live[at..seen].copy_from_slice(&redo.new[at - offset..seen - offset]);
@@ -204,7 +207,7 @@ mod tests {
     use super::*;
     use crate::Random;
 
-    /// Keeps the pieces and sizes whose turn is in the list, by number.
+    /// Takes its decisions on pieces and sizes from two lists, in order.
     struct Listed {
         pieces: Vec<bool>,
         sizes: Vec<bool>,
@@ -242,7 +245,7 @@ mod tests {
         content.write(256, &[2; 1024], 1);
         content.write(512, &[3; 512], 1);
         assert_eq!(content.unsynced(), (2, 1536));
-        // 256..512, 512..1024, 1024..1280 of the first; 512..1024 of the second.
+        // The pieces are 256..512, 512..1024 and 1024..1280 of the first write, and 512..1024 of the second.
         cut(&mut content, &[true, true, false, false], &[]);
         let mut expected = vec![1; 1536];
         expected[256..1024].fill(2);
@@ -304,13 +307,13 @@ mod tests {
         for seed in 0..400 {
             let mut random = Random::new(seed);
             let mut content = Content::default();
-            // As it was after each change since what is safe, with the number of the change.
+            // The durable contents and the contents after each later change, each with the change's number.
             let mut since = vec![(0, Vec::new())];
             for step in 1..60 {
                 match random.below(8) {
                     0 => content.resize(random.below(6000)),
                     1 => {
-                        // It began some changes ago.
+                        // Complete a sync that started some changes ago.
                         let begun = random.below(since.len());
                         content.sync(since[begun].0);
                         since.drain(..begun);

@@ -1,4 +1,4 @@
-//! Power cuts and failed flushes in the place of kill -9: the harness's runs with the data directory on a layer.
+//! Power cuts and failed flushes as alternatives to `kill -9`. Both put a run's data directory on a [`Layer`].
 
 use super::{Cuts, Fault, Faulty, Layer, Moment, Options, Pages, Side, Traffic};
 use crate::Random;
@@ -10,18 +10,18 @@ use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a cut waits for the request at which it is to come. Names change seldom.
+/// Maximum time that a cut waits for its chosen request. Directory changes are rare, so that request may not come.
 const PATIENCE: Duration = Duration::from_millis(150);
-/// How long a fault may wait for its request: the slowest clients send a few messages a second.
+/// Maximum time until a fault must have triggered. The slowest clients send only a few messages per second.
 const STRIKES: Duration = Duration::from_secs(30);
-/// A broker whose flush fails is gone after this.
+/// Time within which a broker must exit after a failed flush.
 const GONE: Duration = Duration::from_secs(1);
-/// And is not waited for any longer.
+/// Time after which the harness stops waiting for that exit.
 const GIVEN_UP: Duration = Duration::from_secs(30);
 /// The exit code of a broker whose storage failed.
 const STORAGE_FAILED: i32 = 70;
 
-/// A layer, and what is drawn for it.
+/// The layer of one run, and its random numbers.
 struct Run {
     layer: Layer,
     random: Random,
@@ -29,20 +29,22 @@ struct Run {
 }
 
 impl Run {
-    /// Mounts beside the run's folder: if this process is killed, a dead mount must not stand in the way of the next run.
+    /// Mounts a layer outside the run's directory, so that a stale mount does not block the next run if this process is
+    /// killed.
     fn begin(setup: &mut Setup) -> Result<Run, String> {
         static MOUNTS: AtomicU32 = AtomicU32::new(0);
         let number = MOUNTS.fetch_add(1, Ordering::Relaxed);
         let name = format!("packhorse-power-{}-{number}", std::process::id());
         let layer = Layer::mount(&std::env::temp_dir().join(name), Options::default())?;
-        // The folder's name has the run's seed in it.
+        // The directory's name contains the run's seed.
         let name = setup.dir.file_name().unwrap_or_default().as_encoded_bytes();
         let random = Random::new(u64::from(crc32c::crc32c(name)));
         setup.data = layer.path().join("data");
         Ok(Run { layer, random, dir: setup.dir.clone() })
     }
 
-    /// The medium is memory: if anybody will look at it, it is copied to where the run's other files are.
+    /// Unmounts the layer. Its contents exist only in memory, so unless the run is `clean` they are first copied to the
+    /// run's directory.
     fn end(self, clean: bool) -> Result<Traffic, String> {
         let Run { layer, dir, .. } = self;
         if !clean {
@@ -59,20 +61,20 @@ fn none() -> String {
     "no run has begun".into()
 }
 
-/// Power cuts.
+/// Terminates the broker with a power cut.
 #[derive(Default)]
 pub struct PowerCut {
     run: Option<Run>,
-    /// What the cuts did.
+    /// The accumulated effects of the cuts.
     pub cuts: Cuts,
-    /// Of them, at a request that was chosen.
+    /// Number of cuts that happened at a chosen request.
     pub chosen: u64,
-    /// What went through the layers.
+    /// The accumulated I/O of all layers.
     pub traffic: Traffic,
 }
 
 impl PowerCut {
-    /// Why its runs show nothing, if they do not.
+    /// Returns an explanation if the runs prove nothing, because no cut lost any data.
     pub fn blind(&self) -> Option<String> {
         (self.cuts.lossy == 0).then(|| format!("blind: no cut lost anything: {self}"))
     }
@@ -106,12 +108,12 @@ impl Death for PowerCut {
             Moment::Overlap => (Side::After, 0),
             _ => (*random.pick(&[Side::Before, Side::After]), random.below(4) as u32),
         };
-        // Before a sync, there is always something to lose.
+        // Fall back to the moment before a sync, when there is always unsynced data to lose.
         let came =
             layer.freeze_at(moment, side, more, PATIENCE) || layer.freeze_at(Moment::Sync, Side::Before, 0, PATIENCE);
         layer.freeze();
         broker.kill().map_err(|e| format!("cannot kill the broker: {e}"))?;
-        // Its threads that wait for an answer can end when the layer gives up on them.
+        // Threads that are blocked in a request can exit only once the cut has aborted it.
         self.cuts += layer.cut(random);
         self.chosen += u64::from(came);
         broker.wait().map(|_| ()).map_err(|e| format!("cannot wait for the broker: {e}"))
@@ -124,16 +126,16 @@ impl Death for PowerCut {
     }
 }
 
-/// Requests that fail under load: the broker must end by itself, at once. The next one starts on what the page cache shows, or on
-/// what the medium has.
+/// Makes I/O requests fail under load, after which the broker must exit promptly. It then restarts either on the
+/// contents of the page cache or, after a power cut, on those of the medium.
 #[derive(Default)]
 pub struct FailedFlush {
     run: Option<Run>,
-    /// Faults that struck.
+    /// Number of faults that triggered.
     pub faults: u64,
-    /// Followed by a power cut.
+    /// The effects of the power cuts that followed some of the faults.
     pub cuts: Cuts,
-    /// The longest time from a fault to the broker's end.
+    /// The longest time from a fault to the broker's exit.
     pub slowest: Duration,
 }
 
@@ -144,7 +146,7 @@ impl fmt::Display for FailedFlush {
     }
 }
 
-/// Fails one of the requests that a broker under load makes.
+/// Draws a fault for one of the requests that a broker makes under load.
 fn draw(random: &mut Random) -> Fault {
     let (op, path) = *random.pick(&[
         (Faulty::Sync, "journal/"),
@@ -156,9 +158,10 @@ fn draw(random: &mut Random) -> Fault {
         (Faulty::SyncFolder, "journal"),
         (Faulty::Name, "pool"),
     ]);
-    // Once, and the next would go well, as systems do; or until it is mended.
+    // A fault triggers either once, as on real systems where the retry succeeds, or until it is healed.
     let times = match op {
-        // The first part of a long write may have gone well: the system tells how much, and the rest is written anew.
+        // If only a later part of a long write failed once, the kernel would report a short write and the retry would
+        // succeed.
         Faulty::Write => u64::MAX,
         _ => *random.pick(&[1, u64::MAX]),
     };
@@ -182,7 +185,7 @@ impl Death for FailedFlush {
         layer.fail(fault.clone());
         let mut since = layer.until_failed(PATIENCE * 4);
         if since.is_none() {
-            // Large files, as segments of the default size are, are seldom begun.
+            // The chosen request may be rare: with the default segment size, new files are seldom created.
             fault = Fault { op: Faulty::Sync, path: String::new(), after: 0, ..fault };
             layer.fail(fault.clone());
             since = layer.until_failed(STRIKES);
@@ -212,7 +215,7 @@ impl Death for FailedFlush {
     }
 }
 
-/// Waits for an end that nobody but the process itself brings about.
+/// Waits for the broker to exit without being killed.
 fn wait(broker: &mut Child) -> Result<ExitStatus, String> {
     let until = Instant::now() + GIVEN_UP;
     loop {

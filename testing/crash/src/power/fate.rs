@@ -1,34 +1,35 @@
-//! What a power cut leaves of what was not synced: drawn from a seed, and counted.
+//! Decides at random which unsynced data survives a power cut, and counts the result.
 //!
-//! Each cut has a temper: everything is lost, everything is kept, or writes are kept and lost in pieces, in the ways disks do it.
+//! Each cut follows one policy: it loses everything, keeps everything, or keeps parts of writes in one of the ways that
+//! disks do.
 
 use super::content::{Fate, SECTOR};
 use crate::random::Random;
 use std::fmt;
 use std::ops::AddAssign;
 
-/// What cuts did; adds up over the cuts of a run.
+/// The effects of one power cut, or their sum over several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cuts {
     /// Power cuts.
     pub cuts: u64,
-    /// Of these, how many lost something.
+    /// Cuts that lost something.
     pub lossy: u64,
-    /// Writes that were not synced.
+    /// Writes that were unsynced at a cut.
     pub writes: u64,
-    /// Of these, kept in part.
+    /// Unsynced writes that were only partly kept.
     pub torn: u64,
-    /// Files with unsynced writes of several threads.
+    /// Files with unsynced writes from more than one thread.
     pub overlaps: u64,
-    /// Sectors of 512 bytes in these writes that were kept.
+    /// Unsynced 512-byte sectors that were kept.
     pub sectors_kept: u64,
-    /// Sectors that were lost.
+    /// Unsynced 512-byte sectors that were lost.
     pub sectors_lost: u64,
-    /// Changes of a size that were undone.
+    /// Changes of a file's size that were undone.
     pub sizes_undone: u64,
-    /// Creations, renames and removals that were not synced and happened.
+    /// Unsynced creations, renames and removals that were kept.
     pub names_kept: u64,
-    /// Those that had not happened.
+    /// Unsynced creations, renames and removals that were undone.
     pub names_undone: u64,
 }
 
@@ -72,27 +73,27 @@ impl fmt::Display for Cuts {
     }
 }
 
-/// How a cut treats pieces of writes.
+/// Which pieces of the unsynced writes a cut keeps.
 #[derive(Clone, Copy, Debug)]
 enum Temper {
     Lose,
     Keep,
-    /// Each piece by itself, this many of 16.
+    /// Keeps each piece independently, with a probability of this many sixteenths.
     Pieces(usize),
-    /// A write from its begin to some place.
+    /// Keeps a prefix of each write.
     Begin,
-    /// A write from some place to its end.
+    /// Keeps a suffix of each write.
     End,
-    /// Whole writes.
+    /// Keeps or loses each write as a whole.
     Whole,
 }
 
-/// See the module.
+/// The random decisions of one cut, and their counts.
 pub(crate) struct Drawn<'a> {
     random: &'a mut Random,
     temper: Temper,
     piece: usize,
-    /// For writes that are kept up to a place or from one: pieces until then, drawn with the write.
+    /// Number of pieces of the current write seen so far. `at` is the piece at which a prefix ends or a suffix begins.
     turn: usize,
     at: usize,
     whole: bool,
@@ -114,12 +115,12 @@ impl Drawn<'_> {
         Drawn::with(random, temper)
     }
 
-    /// Nothing is kept.
+    /// Returns decisions that keep nothing.
     pub(crate) fn nothing(random: &mut Random) -> Drawn<'_> {
         Drawn::with(random, Temper::Lose)
     }
 
-    /// Some pages reach the medium, some do not, as when a sync fails.
+    /// Returns decisions that keep some pages and lose others, as a failed sync does.
     pub(crate) fn some(random: &mut Random) -> Drawn<'_> {
         Drawn::with(random, Temper::Pieces(4))
     }
@@ -134,7 +135,7 @@ impl Drawn<'_> {
         self.random.below(2) == 0
     }
 
-    /// How many of a folder's `n` changes were made.
+    /// Returns how many of a directory's `n` unsynced changes are kept.
     pub(crate) fn below(&mut self, n: usize) -> usize {
         match self.temper {
             Temper::Lose => 0,
@@ -143,7 +144,7 @@ impl Drawn<'_> {
         }
     }
 
-    /// The names are settled: this many of their changes kept, this many undone. The end of the cut.
+    /// Finishes the cut, given the numbers of directory changes that were kept and undone. Returns its counts.
     pub(crate) fn end(mut self, (kept, undone): (usize, usize)) -> Cuts {
         self.did.names_kept += kept as u64;
         self.did.names_undone += undone as u64;
@@ -155,7 +156,7 @@ impl Drawn<'_> {
 
 impl Fate for Drawn<'_> {
     fn piece(&mut self) -> usize {
-        // Short ones often, so that writes of one page are torn as well as those of hundreds.
+        // Often choose an early position, so that one-page writes are torn as well as writes of hundreds of pages.
         let reach = if self.coin() { 16 } else { 2048 };
         self.turn = 0;
         self.at = self.random.below(reach);

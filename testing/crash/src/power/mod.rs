@@ -1,12 +1,16 @@
-//! Power loss for a real process: a file system that knows what was synced, and forgets the rest when the power is cut.
+//! Power loss for a real process: a file system that tracks what was synced, and loses the rest when the power is cut.
 //!
-//! `kill -9` leaves the page cache, so it cannot show that a flush is missing. A [`Layer`] is mounted (FUSE) under a data
-//! directory; the kernel's page cache works above it as above a disk, and below it the layer keeps apart what was synced and what
-//! was only written. [`Layer::freeze`] is the moment of the power cut: from there on nothing takes effect and nobody gets an
-//! answer. The process is then killed, [`Layer::cut`] draws from a seed what survives of the unsynced, and mounts that anew.
-//! Writes and syncs can also be made to fail, in both ways that systems treat the pages of a failed sync.
+//! The page cache survives `kill -9`, so a kill cannot reveal a missing flush. A [`Layer`] is a FUSE file system that
+//! is mounted below a data directory. The kernel's page cache works on top of it as it does on a disk, while the layer
+//! distinguishes synced data from data that was only written. A power cut has three steps:
 //!
-//! Content lies in memory. Must not know: what the files are, and whose.
+//! 1. [`Layer::freeze`] stops all requests from taking effect or being answered.
+//! 2. The caller kills the process.
+//! 3. [`Layer::cut`] draws from a seed which unsynced data survives, and mounts the result.
+//!
+//! Writes and syncs can also be made to fail, with both of the ways in which systems treat the pages of a failed sync.
+//!
+//! File contents are kept in memory. The layer must not depend on what the files are or who uses them.
 
 mod content;
 mod death;
@@ -33,21 +37,21 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Threads that answer. Two flushers, one more writer and a reader may each wait for a sync.
+/// Number of threads that serve requests. Two flushers, one other writer and a reader may each be waiting for a sync.
 const WORKERS: usize = 5;
 
-/// One write in so many takes longer.
+/// One write in this many is delayed by [`Options::stall`].
 const STALL_EACH: u64 = 32;
 
-/// What a layer is like.
+/// The timing and capacity of a layer.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How long a sync takes at least.
+    /// Minimum duration of a sync.
     pub sync: Duration,
-    /// How long one write in 32 takes at least. The kernel lets nobody else write to a file while it is synced, but
-    /// hands it over after a write to whoever has waited for 4 ms: so flushes overlap here, too.
+    /// Minimum duration of one write in 32. This makes flushes overlap: the kernel blocks other writers while a file is
+    /// being synced, but after a write it hands the file's lock to a thread that has waited for 4 ms.
     pub stall: Duration,
-    /// Bytes of all files together; more is ENOSPC.
+    /// Total capacity of all files. A request that exceeds it fails with `ENOSPC`.
     pub bytes: usize,
 }
 
@@ -60,71 +64,73 @@ impl Default for Options {
 /// A kind of request at which the power may be cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// Bytes are written.
+    /// A write.
     Write,
-    /// A file or folder is synced.
+    /// A sync of a file or directory.
     Sync,
-    /// A file is created, renamed or removed.
+    /// The creation, renaming or removal of a file.
     Name,
-    /// Bytes are written to a file that has unsynced ones of another thread: two flushes overlap. Always after it.
+    /// A write to a file that has unsynced writes from another thread, so that two flushes overlap. Only with
+    /// [`Side::After`].
     Overlap,
 }
 
-/// Before a request takes effect, or after it, without an answer.
+/// Whether the power is cut before or after a request takes effect. The request is never answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// It did not happen.
+    /// The request has no effect.
     Before,
-    /// It happened, and nobody was told.
+    /// The request takes effect.
     After,
 }
 
-/// What may fail.
+/// A kind of request that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Faulty {
     /// Syncs of files.
     Sync,
-    /// Syncs of folders.
+    /// Syncs of directories.
     SyncFolder,
-    /// Creations, renames and removals; one that fails changes nothing.
+    /// Creations, renames and removals. A failed one changes nothing.
     Name,
-    /// Writes; nothing of one that fails is written.
+    /// Writes. A failed one writes nothing.
     Write,
 }
 
-/// What becomes of unsynced pages when their sync fails.
+/// What happens to the unsynced pages when a sync fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pages {
-    /// They stay unsynced: a later sync may make them safe.
+    /// The pages stay dirty, so a later sync can make them durable.
     Dirty,
-    /// They count as clean. The page cache shows them until it drops them; the medium has some and will never have the others.
+    /// The pages are marked clean, and the page cache shows them until it evicts them. Only some have reached the
+    /// medium, and the others never will.
     Dropped,
 }
 
-/// Requests answered with EIO.
+/// Selects requests that fail with `EIO`.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Which.
+    /// The kind of request.
     pub op: Faulty,
-    /// Of files and folders whose path below the mount contains this; empty: of all. The path of a creation or removal is its
-    /// folder's, that of a rename the folder's from which it goes.
+    /// Matches the files and directories whose path below the mount contains this text; empty matches all. A creation
+    /// or removal has the path of its directory, and a rename that of its source directory.
     pub path: String,
-    /// So many of them go well first.
+    /// Number of matching requests that succeed first.
     pub after: u64,
-    /// So many fail then; those after them go well.
+    /// Number of matching requests that then fail. Later ones succeed.
     pub times: u64,
-    /// For syncs.
+    /// The effect of a failed sync on its pages.
     pub pages: Pages,
 }
 
-/// What went through a layer since it was made.
+/// The I/O that a layer has served since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Writes.
+    /// Number of writes.
     pub writes: u64,
-    /// Bytes in them.
+    /// Bytes written.
     pub bytes: u64,
-    /// Syncs of files and folders.
+    /// Number of syncs of files and directories.
     pub syncs: u64,
 }
 
@@ -138,11 +144,11 @@ impl AddAssign for Traffic {
 
 struct Session {
     workers: Vec<JoinHandle<()>>,
-    /// Requests wait for an answer as long as somebody has the device open.
+    /// Keeps the device open, because pending requests fail as soon as it is closed.
     _device: Arc<File>,
 }
 
-/// See the module. Unmounted when dropped; what it held is gone then.
+/// A mounted file system that can lose unsynced data. Dropping it unmounts it and discards its contents.
 pub struct Layer {
     at: PathBuf,
     shared: Arc<Shared>,
@@ -150,10 +156,10 @@ pub struct Layer {
 }
 
 impl Layer {
-    /// Mounts an empty one on the folder `at`, which is made if it is not there.
+    /// Mounts an empty layer on the directory `at`, which is created if necessary.
     ///
     /// # Errors
-    /// Why it cannot be mounted, as a sentence's end.
+    /// The reason why it cannot be mounted, worded to follow a colon.
     pub fn mount(at: &Path, options: Options) -> Result<Layer, String> {
         let state = State {
             tree: tree::Tree::new(),
@@ -173,7 +179,8 @@ impl Layer {
         Ok(layer)
     }
 
-    /// The same for tests: nothing where this user may not mount. A person is told so, in CI it is a failure.
+    /// Like [`Layer::mount`], for tests. If mounting is not possible, prints `SKIPPED` and returns `None`, or panics in
+    /// CI.
     pub fn or_skip(at: &Path, options: Options) -> Option<Layer> {
         match Layer::mount(at, options) {
             Ok(layer) => Some(layer),
@@ -186,14 +193,14 @@ impl Layer {
         }
     }
 
-    /// Whether one can be mounted: tries it.
+    /// Checks that a layer can be mounted, by mounting one.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why it cannot be mounted.
     pub fn probe() -> Result<(), String> {
         let at = std::env::temp_dir().join(format!("packhorse-power-{}", std::process::id()));
         let tried = Layer::mount(&at, Options::default()).map(drop);
-        // Whatever could not be removed is an empty folder.
+        // At worst, this leaves an empty directory behind.
         let _ = std::fs::remove_dir(&at);
         tried
     }
@@ -215,17 +222,18 @@ impl Layer {
         Ok(())
     }
 
-    /// The folder under which it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.at
     }
 
-    /// The power goes now: nothing takes effect any more, nobody gets an answer. Whoever waits for one waits until [`Layer::cut`].
+    /// Cuts the power now: no further request takes effect or is answered. Callers stay blocked until [`Layer::cut`].
     pub fn freeze(&self) {
         self.shared.lock().frozen = true;
     }
 
-    /// The power goes at such a request, after `more` others of its kind. Whether one came within `patience`; if not, it has not gone.
+    /// Freezes the layer at a request of kind `moment`, after letting `more` of them pass. Returns false, without
+    /// freezing, if that request does not arrive within `timeout`.
     pub fn freeze_at(&self, moment: Moment, side: Side, more: u32, patience: Duration) -> bool {
         let mut state = self.shared.lock();
         state.at = Some((moment, side, more));
@@ -241,16 +249,17 @@ impl Layer {
         true
     }
 
-    /// Ends all requests that wait, draws what survives of what was not synced, and mounts that. Freezes first if that was not
-    /// done. Processes that use the layer must have been sent SIGKILL, or they see errors; they can be waited for afterwards.
+    /// Freezes the layer if necessary, aborts all pending requests, draws which unsynced data survives, and mounts the
+    /// result. Send `SIGKILL` to the processes that use the layer first, or they will see errors. They can be reaped
+    /// afterwards.
     ///
     /// # Panics
-    /// When it cannot be mounted again.
+    /// If the layer cannot be mounted again.
     pub fn cut(&mut self, random: &mut Random) -> Cuts {
         self.cut_as(Drawn::new(random))
     }
 
-    /// The same, and nothing survives that was not synced.
+    /// Like [`Layer::cut`], but all unsynced data is lost.
     pub fn lose(&mut self) -> Cuts {
         self.cut_as(Drawn::nothing(&mut Random::new(0)))
     }
@@ -259,7 +268,7 @@ impl Layer {
         self.freeze();
         self.end();
         let mut state = self.shared.lock();
-        // A file whose name is lost is lost with it.
+        // Resolve the names first, because a file whose name is lost disappears with its contents.
         let names = state.tree.cut(|n| drawn.below(n));
         for content in state.tree.files_mut() {
             drawn.did.overlaps += u64::from(content.overlaps());
@@ -274,36 +283,36 @@ impl Layer {
         did
     }
 
-    /// From now on, these requests fail; earlier faults stay.
+    /// Adds a fault. Earlier faults stay in effect.
     pub fn fail(&self, fault: Fault) {
         self.shared.lock().faults.push(fault);
     }
 
-    /// No request fails any more.
+    /// Removes all faults, and resets the failure count.
     pub fn heal(&self) {
         let mut state = self.shared.lock();
         state.faults.clear();
         state.failed = None;
     }
 
-    /// Waits until a fault strikes: when the first one did; none if that takes longer than `patience`.
+    /// Waits until a fault has triggered. Returns the time of the first failure, or `None` after `timeout`.
     pub fn until_failed(&self, patience: Duration) -> Option<Instant> {
         let state = self.shared.lock();
         let waited = self.shared.news.wait_timeout_while(state, patience, |state| state.failed.is_none());
         waited.expect("no thread panics under this lock").0.failed.map(|(since, _)| since)
     }
 
-    /// How many requests a fault has struck since it was set or healed.
+    /// Returns the number of requests that have failed since the layer was created or last healed.
     pub fn failures(&self) -> u64 {
         self.shared.lock().failed.map_or(0, |(_, times)| times)
     }
 
-    /// What went through it.
+    /// Returns the I/O served so far.
     pub fn traffic(&self) -> Traffic {
         self.shared.lock().traffic
     }
 
-    /// Writes, their bytes, and changes of names that a cut could undo now.
+    /// Returns what a cut could undo now: the numbers of writes, of their bytes, and of directory changes.
     pub fn unsynced(&self) -> (usize, usize, usize) {
         let state = self.shared.lock();
         let files = state.tree.files().map(content::Content::unsynced);
@@ -313,7 +322,7 @@ impl Layer {
 
     fn end(&mut self) {
         if let Some(session) = self.session.take() {
-            // With force, requests that wait end with an error, and the threads with them.
+            // A forced unmount aborts the pending requests, and ends the threads.
             let _unmounted = unmount(&self.at, UnmountFlags::FORCE | UnmountFlags::DETACH);
             for worker in session.workers {
                 worker.join().expect("a worker does not panic");

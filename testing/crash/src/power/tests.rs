@@ -1,4 +1,4 @@
-//! The layer through its mount: what the system shows, what a cut leaves, what a failed sync says.
+//! Tests the layer through its mount: normal file operations, the results of a cut, and failing requests.
 
 use super::*;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock};
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-/// Syncs at once: nothing here is about time.
+/// Options without delays, because these tests do not depend on timing.
 const QUICK: Options = Options { sync: Duration::ZERO, stall: Duration::ZERO, bytes: 64 << 20 };
 
 fn layer(dir: &tempfile::TempDir) -> Option<Layer> {
@@ -38,7 +38,7 @@ fn it_is_a_file_system_as_the_broker_needs_it() {
     let file = create(&path);
     fallocate(&file, FallocateFlags::empty(), 0, 5 << 20).unwrap();
     assert_eq!(fs::metadata(&path).unwrap().len(), 5 << 20);
-    // More than one request carries.
+    // Write more than fits in one FUSE request.
     let bytes: Vec<u8> = (0..3 << 20).map(|i| (i / 7) as u8).collect();
     file.write_all_at(&bytes, 4096).unwrap();
     file.sync_data().unwrap();
@@ -95,7 +95,7 @@ fn what_was_synced_survives_each_cut_and_what_was_not_may_be_lost() {
         let did = layer.cut(&mut Random::new(seed));
         assert_eq!((did.cuts, did.sectors_kept + did.sectors_lost, did.names_kept + did.names_undone), (1, 16, 1));
         let content = fs::read(&path).unwrap();
-        // Whole sectors, old or new, and nothing else; as many as the report says.
+        // Every sector is entirely old or entirely new, in the numbers that the cut reported.
         let new = content.chunks(512).filter(|sector| **sector == [2; 512]).count();
         let old = content.chunks(512).filter(|sector| **sector == [1; 512]).count();
         assert_eq!((old + new, new as u64), (16, did.sectors_kept), "seed {seed}");
@@ -106,7 +106,7 @@ fn what_was_synced_survives_each_cut_and_what_was_not_may_be_lost() {
             _ => "torn",
         });
         seen.insert(if did.names_kept == 1 { "created" } else { "not created" });
-        // Back to the beginning.
+        // Restore the initial state.
         let _ = fs::remove_file(layer.path().join("new"));
         let file = File::options().write(true).open(&path).unwrap();
         file.write_all_at(&[1; 8192], 0).unwrap();
@@ -159,13 +159,13 @@ fn a_frozen_layer_changes_nothing_and_answers_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut layer) = layer(&dir) else { return };
     let path = layer.path().join("file");
-    // What it was told last is what there is; or what was synced behind its back.
+    // The file holds the last confirmed write, or the next one if its sync took effect without a reply.
     for (moment, side, more) in [(Moment::Write, Side::Before, 0), (Moment::Sync, Side::After, 1)] {
         let file = create(&path);
         file.write_all_at(&[0; 512], 0).unwrap();
         file.sync_all().unwrap();
         sync_folder(layer.path());
-        // Writes, and is told that it is safe, again and again.
+        // Write and sync in a loop, counting the successful rounds.
         let writer = std::thread::spawn(move || {
             let mut told = 0_u8;
             while file.write_all_at(&[told.wrapping_add(1); 512], 0).and_then(|()| file.sync_data()).is_ok() {
@@ -202,7 +202,7 @@ fn a_failing_sync_says_so_and_leaves_its_pages_dirty_or_drops_them() {
         let error = file.sync_data().unwrap_err();
         assert_eq!(error.raw_os_error(), Some(protocol::errno::EIO));
         assert!(layer.failures() == 1 && layer.until_failed(Duration::ZERO).is_some());
-        // As systems do: the next one says that all is well, and so does the page cache.
+        // As on real systems, the next sync succeeds and the page cache still shows the new data.
         file.sync_data().unwrap();
         drop(file);
         assert_eq!(fs::read(&path).unwrap(), [2; 65536]);

@@ -1,21 +1,24 @@
-//! Folders and files: the names as the system shows them, and as they are on the medium.
+//! The directory tree, both as processes see it and as it is on the medium.
 //!
-//! The rules, of POSIX and no better: a change of names is safe once its folder was synced, a rename once either of its two
-//! folders was. A rename happens or does not, as a whole. Changes of one folder become safe in their order; those of different
-//! folders in any, except that a change needs those of the same file and the same name before it. Syncing a file makes nothing of
-//! its name safe, syncing a folder nothing of its own.
+//! It gives only the guarantees of POSIX:
+//!
+//! - A directory change is durable once its directory is synced. For a rename, either of the two directories is enough.
+//! - A rename is atomic.
+//! - The changes of one directory become durable in order. Those of different directories become durable in any order,
+//!   except that a change requires the earlier changes to the same file or the same name.
+//! - Syncing a file or directory does not make its own name durable.
 
 use super::content::Content;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-/// The number of a file or folder, never used again. The root has 1.
+/// An inode number. Numbers are never reused.
 pub(crate) type Node = u64;
 
-/// The folder that is mounted.
+/// The root directory of the mount.
 pub(crate) const ROOT: Node = 1;
 
-/// Names of a folder.
+/// The entries of a directory, by name.
 pub(crate) type Entries = BTreeMap<Vec<u8>, Node>;
 
 #[derive(Debug, Default)]
@@ -33,15 +36,15 @@ pub(crate) enum Body {
 #[derive(Debug)]
 pub(crate) struct Item {
     pub(crate) body: Body,
-    /// Below the mount, as it was last called; for messages and for faults of chosen files.
+    /// The most recent path below the mount, for messages and for matching faults.
     pub(crate) path: String,
-    /// Times it is open.
+    /// Number of open handles.
     pub(crate) opens: u32,
-    /// When it was last written to.
+    /// Time of the last write.
     pub(crate) written: SystemTime,
 }
 
-/// A change of names that is not safe.
+/// A directory change that is not yet durable.
 #[derive(Debug)]
 struct Change {
     folder: Node,
@@ -54,7 +57,7 @@ struct Change {
 enum Kind {
     Add,
     Remove,
-    /// Moved here from there.
+    /// The entry was moved here from this directory and name.
     Rename {
         folder: Node,
         name: Vec<u8>,
@@ -77,7 +80,7 @@ impl Change {
     }
 }
 
-/// Why a request on names is refused.
+/// The reason why a directory operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
     NotFound,
@@ -87,7 +90,7 @@ pub(crate) enum Refused {
     NotEmpty,
 }
 
-/// See the module.
+/// All files and directories, and the directory changes that are not yet durable.
 #[derive(Debug)]
 pub(crate) struct Tree {
     items: BTreeMap<Node, Item>,
@@ -134,7 +137,7 @@ impl Tree {
         format!("{above}{slash}{}", String::from_utf8_lossy(name))
     }
 
-    /// A new file or folder.
+    /// Creates a file or directory.
     pub(crate) fn add(&mut self, folder: Node, name: &[u8], body: Body) -> Result<Node, Refused> {
         if self.folder(folder)?.live.contains_key(name) {
             return Err(Refused::Exists);
@@ -147,7 +150,7 @@ impl Tree {
         Ok(node)
     }
 
-    /// Takes a name away: of a file, or of an empty folder.
+    /// Removes a file or an empty directory.
     pub(crate) fn remove(&mut self, folder: Node, name: &[u8], is_folder: bool) -> Result<(), Refused> {
         let node = self.lookup(folder, name)?;
         match &self.item(node)?.body {
@@ -162,7 +165,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Renames a file, over another one if there is one.
+    /// Renames a file, replacing the target if it exists.
     pub(crate) fn rename(&mut self, from: (Node, &[u8]), to: (Node, &[u8])) -> Result<(), Refused> {
         let node = self.lookup(from.0, from.1)?;
         if self.folder(to.0)?.live.get(to.1) == Some(&node) {
@@ -178,20 +181,20 @@ impl Tree {
         Ok(())
     }
 
-    /// A folder was synced.
+    /// Makes the changes of a directory durable.
     pub(crate) fn sync(&mut self, folder: Node) {
         let chosen = self.pending.iter().map(|change| change.names().any(|(f, _)| f == folder)).collect();
         self.make_safe(chosen);
         self.sweep();
     }
 
-    /// Changes of names that are not safe.
+    /// Returns the number of directory changes that are not yet durable.
     pub(crate) fn unsynced(&self) -> usize {
         self.pending.len()
     }
 
-    /// The power is gone. `below(n)` says how many of a folder's `n` changes were made. How many changes were kept, and how many
-    /// undone.
+    /// Applies a power cut. `below(n)` chooses how many of a directory's `n` unsynced changes survive. Returns the
+    /// numbers of changes that were kept and undone.
     pub(crate) fn cut(&mut self, mut below: impl FnMut(usize) -> usize) -> (usize, usize) {
         let all = self.pending.len();
         let folders: BTreeSet<Node> = self.pending.iter().map(|change| change.folder).collect();
@@ -215,7 +218,7 @@ impl Tree {
         (all - undone, undone)
     }
 
-    /// Paths after a cut: what was renamed may be called as before.
+    /// Recomputes the paths after a cut, which may have undone renames.
     fn name_again(&mut self, folder: Node) {
         let Ok(Folder { live, .. }) = self.folder(folder) else { return };
         for (name, node) in live.clone() {
@@ -227,7 +230,7 @@ impl Tree {
         }
     }
 
-    /// The chosen changes and those that they need happen on the medium.
+    /// Makes the chosen changes durable, together with the changes that they require.
     fn make_safe(&mut self, mut chosen: Vec<bool>) {
         for later in (0..chosen.len()).rev().filter(|i| chosen[*i]).collect::<Vec<_>>() {
             self.choose_needed(later, &mut chosen);
@@ -259,7 +262,7 @@ impl Tree {
         }
     }
 
-    /// Forgets files and folders that have no name, neither seen nor safe nor on the way, and are not open.
+    /// Frees the files and directories that are not open and have no visible, durable or pending name.
     pub(crate) fn sweep(&mut self) {
         let mut named: BTreeSet<Node> = self.pending.iter().map(|change| change.node).collect();
         named.insert(ROOT);
@@ -271,7 +274,7 @@ impl Tree {
         self.items.retain(|node, item| item.opens > 0 || named.contains(node));
     }
 
-    /// All files, in the order of their making.
+    /// Returns all files, in order of creation.
     pub(crate) fn files_mut(&mut self) -> impl Iterator<Item = &mut Content> {
         self.items.values_mut().filter_map(|item| match &mut item.body {
             Body::File(content) => Some(content),
@@ -279,7 +282,7 @@ impl Tree {
         })
     }
 
-    /// All files.
+    /// Returns all files.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Content> {
         self.items.values().filter_map(|item| match &item.body {
             Body::File(content) => Some(content),
@@ -305,7 +308,7 @@ mod tests {
         live.keys().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
     }
 
-    /// With two folders that are safe.
+    /// Returns a tree with two durable directories.
     fn tree() -> (Tree, Node, Node) {
         let mut tree = Tree::new();
         let a = tree.add(ROOT, b"a", folder()).unwrap();
@@ -377,7 +380,7 @@ mod tests {
         tree.sync(a);
         tree.rename((a, b"1"), (b, b"2")).unwrap();
         tree.add(a, b"1", file()).unwrap();
-        // Only the new name is chosen: the first file must not be lost by that.
+        // Making the reused name durable must not lose the file that had it before.
         tree.sync(a);
         lose_all(&mut tree);
         assert_eq!(tree.lookup(b, b"2"), Ok(first));

@@ -1,28 +1,28 @@
-//! Where frames begin in a stream of AMQP: a header of eight bytes, or a frame that begins with its size.
+//! Finds the frame boundaries in an AMQP stream, which consists of 8-byte protocol headers and size-prefixed frames.
 //!
-//! In a stream of another protocol each read counts as a frame, so a cut still leaves a part of something.
+//! In a stream of another protocol, each read counts as a frame, so that a cut still leaves a partial unit.
 
-/// Bytes of a frame, or of a protocol header, that tell its size.
+/// Number of leading bytes that determine the size of a frame or protocol header.
 const HEAD_BYTES: usize = 4;
-/// Bytes of a protocol header.
+/// Size of a protocol header.
 const PROTOCOL_BYTES: u64 = 8;
 
-/// See the module.
+/// An incremental scanner for one direction of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Boundary {
     head: [u8; HEAD_BYTES],
     known: usize,
-    /// Bytes left of the frame after its head.
+    /// Bytes of the current frame that are still to come after its size.
     left: u64,
-    /// All bytes so far.
+    /// Total bytes scanned.
     position: u64,
     is_other_protocol: bool,
-    /// A size that none can have: there is nothing to tell any more.
+    /// An invalid size was read, so no further boundary can be found.
     lost: bool,
 }
 
 impl Boundary {
-    /// Goes over the next bytes of the stream; tells of each frame whose size is now known: where it begins, and its size.
+    /// Scans the next bytes of the stream. Calls `on` with the offset and size of each frame whose size is now known.
     pub(super) fn pass(&mut self, mut bytes: &[u8], mut on: impl FnMut(u64, u64)) {
         self.is_other_protocol |= self.position == 0 && bytes.first().is_some_and(|first| *first != b'A');
         if self.is_other_protocol {

@@ -1,9 +1,9 @@
-//! A TCP proxy that does to connections what networks do: it holds bytes back, cuts, forgets one side, lets an old connection
-//! live on beside the new one.
+//! A TCP proxy that injects network faults: it delays bytes, cuts connections, leaves them half-open, or keeps an old
+//! connection alive next to its replacement.
 //!
-//! One thread carries all connections. Each client has a *door*, a port of its own, so that a fault can be aimed at a client; the faults of
-//! one connection come one after the other. At most 256 KiB are held for each direction of a connection, and eight connections
-//! live behind a door. Must not know AMQP beyond the first bytes of its frames.
+//! One thread serves all connections. Each client has a *door*, a port of its own, so that a fault can target that
+//! client. A connection has one fault at a time. The proxy buffers at most 256 KiB per direction, and keeps at most
+//! eight connections per door. It must not depend on AMQP beyond the frame size.
 
 mod boundary;
 mod pair;
@@ -22,38 +22,40 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Which way bytes go.
+/// The direction of traffic on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// From the client.
+    /// From the client to the broker.
     ToBroker,
-    /// From the broker.
+    /// From the broker to the client.
     ToClient,
 }
 
-/// What is done to a connection.
+/// A kind of network fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Bytes of one way are held back, and so is news of an end. It heals, or ends in a reset.
+    /// Holds back the bytes of one direction, including the end of the stream. Then either releases them or resets the
+    /// connection.
     Blackhole(Way),
-    /// Both ends are reset.
+    /// Resets both ends.
     Reset,
-    /// The broker's end is reset; the client hears and is heard by nobody, and is reset at last.
+    /// Resets the broker's end. The client stays connected, with no traffic passing, and is reset later.
     HalfOpenClient,
-    /// The client's end is reset; the broker hears and is heard by nobody, and is reset at last.
+    /// Resets the client's end. The broker stays connected, with no traffic passing, and is reset later.
     HalfOpenBroker,
-    /// The connection is cut towards the client only. What it had sent reaches the broker when its next connection works.
+    /// Cuts only the client's end. The bytes that it had sent reach the broker once the client's next connection is in
+    /// use.
     OldAlive,
-    /// Both ways one byte at a time.
+    /// Forwards one byte at a time in both directions.
     OneByte,
-    /// Both ways late.
+    /// Delays both directions.
     Delay,
-    /// Cut inside the next frame that goes this way.
+    /// Cuts the connection in the middle of the next frame in this direction.
     Cut(Way),
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Kind; 10] = [
         Kind::Blackhole(Way::ToBroker),
         Kind::Blackhole(Way::ToClient),
@@ -67,7 +69,7 @@ impl Kind {
         Kind::Cut(Way::ToClient),
     ];
 
-    /// What it is called in histories and reports.
+    /// Returns the name used in histories and reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Blackhole(Way::ToBroker) => "blackhole to broker",
@@ -84,18 +86,18 @@ impl Kind {
     }
 }
 
-/// One fault with everything that may be drawn for it.
+/// A fault and its parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
-    /// What.
+    /// The kind of fault.
     pub kind: Kind,
-    /// How long it lasts, or is waited for at most.
+    /// The fault's duration, or the longest wait for the event that it needs.
     pub time: Duration,
-    /// How late bytes are in a `Delay`; how long they are gathered before an `OldAlive` is cut.
+    /// For `Delay`, the added latency. For `OldAlive`, how long bytes are collected before the client is cut.
     pub late: Duration,
-    /// A `Cut` leaves 1 + this modulo the frame's size less one bytes of the frame.
+    /// A `Cut` forwards `1 + at % (size - 1)` bytes of the frame.
     pub at: u32,
-    /// A `Blackhole` ends in a reset. Where something else is cut: with a reset instead of an end.
+    /// Whether a `Blackhole` ends in a reset. For other faults, whether a cut uses a reset instead of a normal close.
     pub rude: bool,
 }
 
@@ -108,7 +110,7 @@ impl Fault {
             Kind::HalfOpenClient | Kind::HalfOpenBroker => between(20, 400),
             Kind::OneByte => between(10, 60),
             Kind::Delay => between(30, 300),
-            // How long it is waited for.
+            // For these two, the time is the longest wait for the next connection or frame.
             Kind::OldAlive => 1_500,
             Kind::Cut(_) => 500,
             Kind::Reset => 0,
@@ -122,17 +124,17 @@ impl Fault {
     }
 }
 
-/// What came of a fault.
+/// The effect that a fault had.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Felt {
-    /// It met a connection, and something of it: bytes were held back, a frame was cut, the client's next connection worked before
-    /// what was left of the old one reached the broker …
+    /// Whether the fault affected a connection. For example, bytes were held back, a frame was cut, or the old
+    /// connection's bytes reached the broker after the new connection was in use.
     pub done: bool,
-    /// Bytes concerned: held back, gathered, late, sent alone; all of its way until it was cut.
+    /// Number of bytes held back, collected, delayed or sent singly. For a cut, all bytes forwarded in that direction.
     pub bytes: u64,
 }
 
-/// See the module. It ends when dropped, and all its connections with it.
+/// A handle to the proxy's thread. Dropping it stops the thread and closes all connections.
 #[derive(Debug)]
 pub struct Proxy {
     doors: Vec<SocketAddr>,
@@ -142,11 +144,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Opens so many doors on this machine to one address, which need not be served yet: a connection that finds nobody there is
-    /// reset.
+    /// Opens `doors` loopback ports that forward to `to`. While nothing listens at `to`, connections are reset.
     ///
     /// # Errors
-    /// The system has no ports, or no thread.
+    /// A port or the thread cannot be created.
     pub fn start(to: SocketAddr, doors: usize) -> io::Result<Proxy> {
         Proxy::unconnected(doors).inspect(|proxy| proxy.redirect(Some(to)))
     }
@@ -174,42 +175,44 @@ impl Proxy {
         self.wait_for(|begun| Order::Redirect { to: vec![to; self.doors.len()], begun });
     }
 
-    /// The address of a door, from 0.
+    /// Returns the address of a door, counted from 0.
     pub fn door(&self, nth: usize) -> SocketAddr {
         self.doors[nth]
     }
 
-    /// Does something to the newest connection through a door, from now on. The answer comes when it is over; at once, with nothing done, if there is
-    /// no connection on which bytes went both ways.
+    /// Starts a fault on the newest connection of a door. The result arrives when the fault is over. If there is no
+    /// connection that has carried data in both directions, it arrives immediately and reports no effect.
     pub fn begin(&self, door: usize, fault: Fault) -> Receiver<Felt> {
         let (reply, felt) = channel();
         self.wait_for(|begun| Order::Fault { door, fault, reply, begun });
         felt
     }
 
-    /// The next connection through a door is cut after so many bytes of one way: that end hears an end, or with `rude` a reset, after
-    /// exactly these bytes; the other end is reset. The answer comes when it is cut, or has ended before that.
+    /// Cuts the door's next connection after exactly `bytes` bytes in direction `way`. The receiving end then sees a
+    /// close, or a reset if `rude` is set, and the other end is reset. The result arrives at the cut, or when the
+    /// connection ends earlier.
     pub fn cut_next(&self, door: usize, way: Way, bytes: u64, rude: bool) -> Receiver<Felt> {
         let (reply, felt) = channel();
         self.wait_for(|begun| Order::CutNext { door, ordered: Ordered { way, bytes, rude, reply }, begun });
         felt
     }
 
-    /// Ends all faults: what was held back goes on, what is left of connections without a client is reset. Returns when that is done.
+    /// Ends all faults, and returns when that is done. Held bytes are released, and connections without a client are
+    /// reset.
     pub fn calm(&self) {
         self.wait_for(|begun| Order::Calm { begun });
     }
 
-    /// Gives an order and waits until the thread has taken it.
+    /// Sends a command, and waits until the thread has applied it.
     fn wait_for(&self, order: impl FnOnce(Sender<()>) -> Order) {
         let (begun, done) = channel();
         self.order(order(begun));
-        // An answer that does not come means that the thread is gone; whoever uses a connection finds out.
+        // No reply means that the thread has exited, which the users of its connections will notice.
         let _ = done.recv();
     }
 
     fn order(&self, order: Order) {
-        // Without the thread the answer's sender is dropped, which its receiver is told.
+        // If the thread has exited, the reply's sender is dropped, which wakes its receiver.
         let _ = self.orders.send(order);
         let _ = (&self.wake).write_all(&[0]);
     }

@@ -1,4 +1,4 @@
-//! One connection: the client's socket, the broker's, a pipe each way, and what is being done to it.
+//! One proxied connection: the client's socket, the broker's socket, a pipe for each direction, and the active fault.
 
 use super::pipe::{Flow, Pipe, Source};
 use super::{Fault, Felt, Kind, Way};
@@ -8,32 +8,32 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-/// Bytes that a connection on which work is done has carried to the broker: its login, a session and a link take less.
+/// Bytes sent to the broker after which a connection counts as in use. A login, a session and a link take fewer.
 const WORKS_BYTES: u64 = 600;
-/// Bytes each way after which there is something to be hurt.
+/// Bytes in each direction after which a connection is established enough for a fault.
 const STANDS_BYTES: u64 = 200;
-/// How long an end in order may take when nobody else waits for it.
+/// Time allowed for a graceful close when the other end is already gone.
 const FAREWELL_NS: u64 = 500_000_000;
-/// Bytes that must go alone for that to have been tried.
+/// Number of bytes that must be forwarded singly for `OneByte` to count as a hit.
 const ALONE_BYTES: u64 = 50;
 
-/// How far a fault is.
+/// The stage of an active fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It lasts until its time is over.
+    /// The fault lasts until its deadline.
     Lasts,
-    /// Bytes of a client that will be cut are gathered.
+    /// `OldAlive` is collecting the bytes of the client that it will cut.
     Gathers,
-    /// The client is cut; its next connection is waited for.
+    /// `OldAlive` has cut the client, and waits for its next connection.
     Waits,
-    /// What was gathered goes.
+    /// `OldAlive` is forwarding the collected bytes.
     Releases {
-        /// Written before that.
+        /// Bytes that had been forwarded to the broker before this stage.
         before: u64,
     },
 }
 
-/// A fault under way.
+/// A fault in progress.
 #[derive(Debug)]
 struct Trouble {
     fault: Fault,
@@ -42,7 +42,7 @@ struct Trouble {
     reply: Sender<Felt>,
 }
 
-/// A cut at a byte, from the connection's first one on.
+/// A planned cut at a byte offset from the start of the connection.
 #[derive(Debug)]
 pub(super) struct Ordered {
     pub(super) way: Way,
@@ -51,10 +51,10 @@ pub(super) struct Ordered {
     pub(super) reply: Sender<Felt>,
 }
 
-/// See the module.
+/// A client's connection and the matching connection to the broker.
 #[derive(Debug)]
 pub(super) struct Pair {
-    /// Connections have ascending numbers.
+    /// The connection's number. Newer connections have higher numbers.
     pub(super) number: u64,
     pub(super) door: usize,
     client: Option<TcpStream>,
@@ -63,13 +63,13 @@ pub(super) struct Pair {
     down: Pipe,
     trouble: Option<Trouble>,
     ordered: Option<Ordered>,
-    /// Nothing is waited for beyond this: one side was told of the end.
+    /// Deadline for a graceful close, set once one side has been sent the end of the stream.
     farewell: Option<u64>,
     over: bool,
 }
 
 impl Pair {
-    /// Two connected sockets that never block.
+    /// Joins two connected, non-blocking sockets.
     pub(super) fn new(
         number: u64,
         door: usize,
@@ -86,23 +86,23 @@ impl Pair {
         Pair { number, door, client, broker, up, down, trouble: None, ordered, farewell: None, over: false }
     }
 
-    /// Nothing is left to do.
+    /// Returns whether the connection is finished.
     pub(super) fn is_over(&self) -> bool {
         self.over
     }
 
-    /// Its client uses it: work went to the broker, and the broker answers.
+    /// Returns whether the client is using the connection: it has sent work, and the broker has replied.
     pub(super) fn works(&self) -> bool {
         self.client.is_some() && self.up.written >= WORKS_BYTES && self.down.written >= STANDS_BYTES
     }
 
-    /// A fault can begin on it.
+    /// Returns whether a fault can start on this connection.
     pub(super) fn stands(&self) -> bool {
         let carried = self.up.written >= STANDS_BYTES && self.down.written >= STANDS_BYTES;
         carried && self.trouble.is_none() && self.ordered.is_none() && self.client.is_some() && self.broker.is_some()
     }
 
-    /// What is to be waited for: for each socket, to read, to write.
+    /// Returns each socket, with whether to poll it for reading and for writing.
     pub(super) fn wants(&self, now: u64) -> [(Option<&TcpStream>, bool, bool); 2] {
         [
             (self.client.as_ref(), self.up.reads(), self.down.writable(now) > 0),
@@ -110,13 +110,13 @@ impl Pair {
         ]
     }
 
-    /// When it must be looked at even if nothing happens.
+    /// Returns when `step` must next be called even without socket events.
     pub(super) fn next_deadline(&self, now: u64) -> Option<u64> {
         let until = self.trouble.as_ref().map(|trouble| trouble.until);
         [until, self.farewell, self.up.next_due(now), self.down.next_due(now)].into_iter().flatten().min()
     }
 
-    /// A fault begins.
+    /// Starts a fault.
     pub(super) fn begin(&mut self, fault: Fault, reply: Sender<Felt>, now: u64) {
         let mut until = now + fault.time.as_nanos() as u64;
         let late = fault.late.as_nanos() as u64;
@@ -147,7 +147,8 @@ impl Pair {
         }
     }
 
-    /// Carries what can be carried, and what is due of a fault happens. `newer`: the client's next connection works.
+    /// Forwards what can be forwarded, and advances the fault. `newer` says that the client's next connection is in
+    /// use.
     pub(super) fn step(&mut self, now: u64, newer: bool) {
         self.carry(now);
         if let Some(trouble) = self.trouble.take() {
@@ -178,7 +179,7 @@ impl Pair {
         }
     }
 
-    /// A fault goes on; `None`: it is over.
+    /// Advances a fault. Returns `None` once it is over and its result has been sent.
     fn suffer(&mut self, mut trouble: Trouble, now: u64, newer: bool) -> Option<Trouble> {
         let Fault { kind, rude, .. } = trouble.fault;
         let late = now >= trouble.until;
@@ -190,7 +191,7 @@ impl Pair {
                 felt(true, bytes)
             }
             (Kind::OldAlive, Stage::Gathers) if late => {
-                // What it has sent until now is under way; it learns nothing more.
+                // Collect everything that the client has sent so far. It receives nothing more.
                 if let Some(client) = &self.client {
                     self.up.read(client, now);
                 }
@@ -198,7 +199,7 @@ impl Pair {
                     self.up.set_free();
                     felt(false, 0)
                 } else {
-                    // Without a reset it is ended in order, unless it has more to say.
+                    // A plain close is graceful, unless unread input turns it into a reset.
                     if rude {
                         reset(&mut self.client)
                     } else {
@@ -226,7 +227,7 @@ impl Pair {
             }
             (Kind::OldAlive, Stage::Releases { before }) if late || self.up.is_done() => {
                 let bytes = self.up.written - before;
-                // It ends after that, as `end_if_done` says.
+                // Otherwise `end_if_done` closes the connection.
                 if late {
                     self.abort()
                 }
@@ -271,14 +272,14 @@ impl Pair {
         None
     }
 
-    /// Bytes of a way that have come as far as here.
+    /// Returns the bytes of one direction that have reached the proxy and have not been forwarded.
     fn withheld(&self, way: Way) -> u64 {
         let (pipe, source) = if way == Way::ToBroker { (&self.up, &self.client) } else { (&self.down, &self.broker) };
         let waiting = source.as_ref().and_then(|socket| ioctl_fionread(socket).ok()).unwrap_or(0);
         waiting + pipe.held() as u64
     }
 
-    /// The end to which a way goes hears its end after what was written; the other one is reset.
+    /// Closes or resets the receiving end of `way` after the bytes already written, and resets the other end.
     fn cut(&mut self, way: Way, rude: bool, now: u64) {
         let (near, far) = match way {
             Way::ToBroker => (&mut self.broker, &mut self.client),
@@ -298,19 +299,19 @@ impl Pair {
         self.farewell = Some(now + FAREWELL_NS);
     }
 
-    /// Both ends are reset, and what is held is gone.
+    /// Resets both ends, and discards the buffered bytes.
     pub(super) fn abort(&mut self) {
         reset(&mut self.client);
         reset(&mut self.broker);
         self.over = true;
     }
 
-    /// Passes ends on, and is over when nobody is left.
+    /// Forwards closes and resets, and marks the connection as finished when both ends are gone.
     fn end_if_done(&mut self, now: u64) {
         let was_reset = |pipe: &Pipe| pipe.source == Source::Reset;
         let silent = self.trouble.as_ref().is_some_and(|trouble| trouble.fault.kind != Kind::OldAlive);
         if silent && (self.up.flow == Flow::Held || self.down.flow == Flow::Held) {
-            // News of an end is held back as well.
+            // The fault also holds back the end of the stream.
             return;
         }
         if self.farewell.is_some_and(|until| now >= until) {
@@ -318,7 +319,7 @@ impl Pair {
         }
         let (up, down) = (self.up.is_done(), self.down.is_done());
         if (up && (down || was_reset(&self.up))) || (down && was_reset(&self.down)) {
-            // A reset end gets no answer any more.
+            // An end that was reset cannot receive a reply, so there is no need to wait for the other direction.
             let rude = was_reset(&self.up) || was_reset(&self.down);
             if rude { self.abort() } else { self.over = true }
         } else if up || down {
@@ -326,7 +327,7 @@ impl Pair {
             match to {
                 Some(socket) if self.farewell.is_none() => {
                     let _ = socket.shutdown(Shutdown::Write);
-                    // One whose client is gone waits for nobody; otherwise the other side says when it is through.
+                    // If the client is gone, bound the wait. Otherwise, wait for the other side to close.
                     if self.client.is_none() {
                         self.farewell = Some(now + FAREWELL_NS);
                     }
@@ -343,7 +344,7 @@ impl Pair {
         }
     }
 
-    /// Whoever waits for something that will not happen any more is told.
+    /// Sends the results of a fault or planned cut whose connection has ended first.
     fn answer(&mut self) {
         if let Some(trouble) = self.trouble.take() {
             let slowed = self.up.slowed + self.down.slowed;
@@ -356,7 +357,7 @@ impl Pair {
         }
     }
 
-    /// A fault ends before its time.
+    /// Ends the active fault early.
     pub(super) fn calm(&mut self, now: u64) {
         let Some(trouble) = &mut self.trouble else {
             if self.client.is_none() {
@@ -368,7 +369,7 @@ impl Pair {
         match trouble.fault.kind {
             Kind::Blackhole(_) | Kind::OneByte | Kind::Delay | Kind::Cut(_) if stands => {
                 (trouble.fault.rude, trouble.until) = (false, now);
-                // A cut that has not come does not come any more.
+                // Cancel a cut that has not happened yet.
                 (self.up.cut_frame, self.down.cut_frame) = (None, None);
                 (self.up.limit, self.down.limit) = (None, None);
             }
@@ -378,10 +379,10 @@ impl Pair {
     }
 }
 
-/// Closes a socket so that its peer is told with a reset.
+/// Closes a socket so that its peer receives a reset.
 pub(super) fn reset(socket: &mut Option<TcpStream>) {
     if let Some(socket) = socket.take() {
-        // Where that cannot be set, it is an end instead.
+        // If this fails, the peer sees a normal close instead.
         let _ = set_socket_linger(&socket, Some(Duration::ZERO));
     }
 }

@@ -1,4 +1,5 @@
-//! One way of a connection: bytes that were read and are not written yet, and the rule by which they go.
+//! One direction of a proxied connection: the bytes that were read but not yet written, and the rule for forwarding
+//! them.
 
 use super::boundary::Boundary;
 use rustix::buffer::spare_capacity;
@@ -7,57 +8,57 @@ use rustix::net::{RecvFlags, SendFlags, recv, send};
 use std::collections::VecDeque;
 use std::net::TcpStream;
 
-/// Bytes that are held at most.
+/// Number of buffered bytes at which the pipe stops reading.
 const HELD_BYTES: usize = 256 << 10;
-/// Bytes read at once.
+/// Space reserved for one read.
 const READ_BYTES: usize = 64 << 10;
 
-/// How bytes go.
+/// How a pipe forwards bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flow {
-    /// As they come.
+    /// Forwards bytes as they arrive.
     Free,
-    /// Neither read nor written.
+    /// Neither reads nor writes.
     Held,
-    /// Read and kept.
+    /// Reads and buffers, but does not write.
     Gathered,
-    /// Read and forgotten.
+    /// Reads and discards.
     Dropped,
-    /// One at a time.
+    /// Writes one byte at a time.
     Bytewise,
-    /// So many nanoseconds after they came.
+    /// Writes bytes this many nanoseconds after they arrived.
     Late(u64),
 }
 
-/// How a source stands.
+/// The state of the socket that a pipe reads from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// It may send more.
+    /// The sender may send more.
     Open,
-    /// It has ended its stream.
+    /// The sender has closed its stream.
     Ended,
-    /// It was reset.
+    /// The sender has reset the connection.
     Reset,
 }
 
-/// See the module.
+/// The buffer and forwarding state of one direction.
 #[derive(Debug)]
 pub(super) struct Pipe {
     pub(super) flow: Flow,
     pub(super) source: Source,
-    /// The other end takes nothing any more.
+    /// The receiver accepts no more bytes.
     pub(super) broken: bool,
-    /// Bytes that were written.
+    /// Total bytes written.
     pub(super) written: u64,
-    /// Bytes that went late or alone since this was last set to 0.
+    /// Bytes that were delayed or written singly since this counter was last reset.
     pub(super) slowed: u64,
-    /// Inside which frame it is to be cut: the draw of `Fault::at`.
+    /// If set, the next frame is cut at this position, as defined by `Fault::at`.
     pub(super) cut_frame: Option<u32>,
-    /// Nothing is written beyond this byte of the stream.
+    /// The stream offset beyond which nothing is written.
     pub(super) limit: Option<u64>,
     held: Vec<u8>,
     start: usize,
-    /// Of the held bytes of a late way: how many, and when they may go.
+    /// The delayed chunks in the buffer: the length of each, and when it may be written.
     due: VecDeque<(usize, u64)>,
     boundary: Boundary,
 }
@@ -79,28 +80,28 @@ impl Pipe {
         }
     }
 
-    /// Bytes that are held.
+    /// Returns the number of buffered bytes.
     pub(super) fn held(&self) -> usize {
         self.held.len() - self.start
     }
 
-    /// Whether it would read now.
+    /// Returns whether the pipe wants to read.
     pub(super) fn reads(&self) -> bool {
         let room = self.held() < HELD_BYTES || self.broken || self.flow == Flow::Dropped;
         self.source == Source::Open && self.flow != Flow::Held && room
     }
 
-    /// Whether everything that its source sent has gone.
+    /// Returns whether the source has ended and no bytes are left to forward.
     pub(super) fn is_done(&self) -> bool {
         self.source != Source::Open && self.flow != Flow::Held && (self.held() == 0 || self.broken)
     }
 
-    /// Whether it has come to the byte at which it is to be cut.
+    /// Returns whether the pipe has written up to its cut.
     pub(super) fn at_limit(&self) -> bool {
         self.limit == Some(self.written)
     }
 
-    /// Reads what is there, at most a little.
+    /// Reads once from the source, without blocking.
     pub(super) fn read(&mut self, from: &TcpStream, now: u64) {
         if !self.reads() {
             return;
@@ -140,21 +141,21 @@ impl Pipe {
         }
     }
 
-    /// Throws away what is held.
+    /// Discards the buffered bytes.
     pub(super) fn forget(&mut self) {
         self.held.clear();
         self.start = 0;
         self.due.clear();
     }
 
-    /// Everything goes as it comes from now on.
+    /// Forwards bytes without delay from now on.
     pub(super) fn set_free(&mut self) {
         self.flow = Flow::Free;
         self.due.clear();
         self.cut_frame = None;
     }
 
-    /// Bytes that may be written now.
+    /// Returns the number of bytes that may be written now.
     pub(super) fn writable(&self, now: u64) -> usize {
         let count = match self.flow {
             _ if self.broken => 0,
@@ -162,7 +163,7 @@ impl Pipe {
             Flow::Held | Flow::Gathered | Flow::Dropped => 0,
             Flow::Bytewise => self.held().min(1),
             Flow::Late(_) => {
-                // What came before it was late goes at once.
+                // Bytes that arrived before the delay began are written immediately.
                 let late: usize = self.due.iter().filter(|(_, due)| *due > now).map(|(count, _)| count).sum();
                 self.held() - late
             }
@@ -171,7 +172,7 @@ impl Pipe {
         count.min(usize::try_from(most).unwrap_or(usize::MAX))
     }
 
-    /// When more may be written, if that is a matter of time.
+    /// Returns when the next delayed chunk becomes due.
     pub(super) fn next_due(&self, now: u64) -> Option<u64> {
         match self.flow {
             Flow::Late(_) => self.due.iter().map(|(_, due)| *due).find(|due| *due > now),
@@ -179,7 +180,7 @@ impl Pipe {
         }
     }
 
-    /// Writes what may go and the other end takes.
+    /// Writes as many of the due bytes as the receiver accepts.
     pub(super) fn write(&mut self, to: &TcpStream, now: u64) {
         let count = self.writable(now);
         if count == 0 {
@@ -203,10 +204,10 @@ impl Pipe {
         }
     }
 
-    /// Takes what was written out of what is due: the last ones to come are late the longest.
+    /// Removes written bytes from the list of delayed chunks, oldest first.
     fn went(&mut self, mut written: usize) {
         let late: usize = self.due.iter().map(|(count, _)| count).sum();
-        // Held from before it was late.
+        // Skip the bytes that were buffered before the delay began, which are not in the list.
         written = written.saturating_sub((self.held() + written).saturating_sub(late));
         while let Some((count, _)) = self.due.front_mut().filter(|_| written > 0) {
             let gone = written.min(*count);

@@ -1,4 +1,4 @@
-//! The proxy's thread: takes connections, waits for all of their sockets and for orders, lets pairs take steps.
+//! The proxy's thread. It accepts connections, polls all sockets and the command channel, and steps each connection.
 
 use super::pair::{Ordered, Pair};
 use super::{Fault, Felt};
@@ -10,35 +10,35 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
-/// How long connecting may take: the broker is on this machine, or not there.
+/// Timeout for connecting to the broker, which is either on this machine or down.
 const CONNECT: Duration = Duration::from_millis(500);
-/// Connections of a door; one more, and the oldest is reset.
+/// Maximum number of connections per door. A further one resets the oldest.
 const PAIRS: usize = 8;
 
-/// What is asked of the thread.
+/// A command to the proxy's thread.
 #[derive(Debug)]
 pub(super) enum Order {
-    /// See `Proxy::begin`.
+    /// Starts a fault, for `Proxy::begin`.
     Fault { door: usize, fault: Fault, reply: Sender<Felt>, begun: Sender<()> },
-    /// See `Proxy::cut_next`.
+    /// Plans a cut of the next connection, for `Proxy::cut_next`.
     CutNext { door: usize, ordered: Ordered, begun: Sender<()> },
-    /// See `Proxy::calm`.
+    /// Ends all faults, for `Proxy::calm`.
     Calm { begun: Sender<()> },
-    /// See `Proxy::redirect`.
+    /// Sets the target of each door, for `Proxy::redirect`.
     Redirect { to: Vec<Option<SocketAddr>>, begun: Sender<()> },
-    /// It is to end.
+    /// Stops the thread.
     Stop,
 }
 
-/// A port for one client.
+/// The listening port of one client.
 #[derive(Debug)]
 struct Door {
     listener: TcpListener,
-    /// For the next connection.
+    /// The cut that is planned for the next connection.
     ordered: Option<Ordered>,
 }
 
-/// See the module.
+/// The state of the proxy's thread.
 #[derive(Debug)]
 pub(super) struct Relay {
     /// The target of each door.
@@ -50,7 +50,7 @@ pub(super) struct Relay {
     next: u64,
 }
 
-/// What a file descriptor that was waited for belongs to.
+/// The owner of a polled file descriptor.
 #[derive(Clone, Copy, Debug)]
 enum Owner {
     Orders,
@@ -66,7 +66,7 @@ impl Relay {
         Ok(Relay { to: vec![None; doors.len()], doors, woken, orders, pairs: Vec::new(), next: 0 })
     }
 
-    /// Until it is told to stop.
+    /// Runs the event loop until it is told to stop.
     pub(super) fn work(mut self) {
         let mut ready = Vec::new();
         loop {
@@ -98,7 +98,7 @@ impl Relay {
         self.pairs[at].step(now, newer);
     }
 
-    /// Who has something to do.
+    /// Polls until an event or a deadline, and appends the owners of the ready descriptors to `ready`.
     fn wait(&self, ready: &mut Vec<Owner>) {
         let now = now_ns();
         let mut owners = vec![Owner::Orders];
@@ -110,7 +110,7 @@ impl Relay {
         let mut deadline = None;
         for (at, pair) in self.pairs.iter().enumerate() {
             for (socket, reads, writes) in pair.wants(now) {
-                // A socket from which nothing is wanted is left out: its end would be told again and again.
+                // Do not poll a socket that needs no event, because its hang-up would be reported in a busy loop.
                 let flags = PollFlags::empty()
                     | if reads { PollFlags::IN } else { PollFlags::empty() }
                     | if writes { PollFlags::OUT } else { PollFlags::empty() };
@@ -125,7 +125,7 @@ impl Relay {
             let left = at.saturating_sub(now);
             Timespec { tv_sec: (left / 1_000_000_000) as i64, tv_nsec: (left % 1_000_000_000) as i64 }
         });
-        // Interrupted: the next round looks again.
+        // If the poll is interrupted, the next iteration repeats it.
         if poll(&mut fds, timeout.as_ref()).is_err() {
             return;
         }
@@ -137,7 +137,7 @@ impl Relay {
         }
     }
 
-    /// Takes a connection, if the broker takes one too; otherwise it is reset.
+    /// Accepts a connection and connects to the broker. Resets the client if the broker is unreachable.
     fn accept(&mut self, door: usize) {
         let Ok((client, _)) = self.doors[door].listener.accept() else { return };
         let connect = || -> io::Result<TcpStream> {
@@ -162,7 +162,7 @@ impl Relay {
         self.step(self.pairs.len() - 1, now_ns());
     }
 
-    /// Does what was ordered. False: it is to end.
+    /// Executes the pending commands. Returns false if the thread must stop.
     fn obey(&mut self) -> bool {
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(count) if count == bytes.len()) {}

@@ -1,4 +1,5 @@
-//! Each kind of fault between a client and a server of this process. `calm` ends what lasts, so that no test waits for a clock.
+//! Tests each kind of fault between a client and a server in this process. Long faults are ended with `calm`, so that
+//! no test waits for their duration.
 
 use super::{Fault, Felt, Kind, Proxy, Way};
 use std::io::{ErrorKind, Read, Write};
@@ -6,11 +7,11 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-/// What must come at last.
+/// Timeout for anything that must eventually happen.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What must not come: so long is listened for it.
+/// How long a test listens to verify that nothing arrives.
 const SILENCE: Duration = Duration::from_millis(30);
-/// A fault that is ended by `calm`.
+/// The duration of a fault that `calm` will end.
 const LONG: Duration = Duration::from_secs(60);
 
 struct Net {
@@ -25,7 +26,7 @@ impl Net {
         Net { server, proxy }
     }
 
-    /// Both ends of a new connection through the first door.
+    /// Returns both ends of a new connection through the first door.
     fn join(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.proxy.door(0)).unwrap();
         let (server, _) = self.server.accept().unwrap();
@@ -33,7 +34,7 @@ impl Net {
         (client, server)
     }
 
-    /// The same, and enough has gone both ways for a fault.
+    /// Like `join`, after enough traffic in both directions for a fault to start.
     fn work(&self) -> (TcpStream, TcpStream) {
         let (mut client, mut server) = self.join();
         client.write_all(&[1; 700]).unwrap();
@@ -66,7 +67,7 @@ fn is_reset(end: &mut TcpStream) {
     assert_eq!(heard, Err(ErrorKind::ConnectionReset));
 }
 
-/// All bytes until the end.
+/// Reads to the end of the stream.
 fn rest(end: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     end.read_to_end(&mut bytes).unwrap();
@@ -205,7 +206,7 @@ fn the_next_connection_is_cut_at_the_byte_that_was_named() {
             let felt = net.proxy.cut_next(0, way, bytes, false);
             let (mut client, mut server) = net.join();
             let (from, to) = if way == Way::ToBroker { (&mut client, &mut server) } else { (&mut server, &mut client) };
-            // It may be reset already.
+            // The connection may already be reset.
             let _ = from.write_all(&text);
             assert_eq!(rest(to), text[..bytes as usize]);
             to.shutdown(std::net::Shutdown::Both).unwrap();
@@ -233,7 +234,7 @@ fn a_frame_is_cut_inside() {
         to.write_all(&begun).unwrap();
         take(from, begun.len());
         let felt = net.begin(Kind::Cut(way), LONG, LONG, false);
-        // The one that has begun is left alone.
+        // The frame that has already begun is not cut; the next one is.
         from.write_all(&frame(100)[50..]).unwrap();
         from.write_all(&frame(40)).unwrap();
         assert_eq!(rest(to), [&frame(100)[50..], &frame(40)[..3]].concat());

@@ -1,4 +1,5 @@
-//! What tests of branches share: a broker that is killed and started again, a ledger of what managers heard, and the usual branch.
+//! The shared fixture of the XA tests: a broker that can be killed and restarted, a ledger of the replies to
+//! transaction managers, and a standard branch.
 
 use super::ledger::Ledger;
 use super::manager::{Answer, Manager};
@@ -12,31 +13,31 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
 
-/// The queue of these tests.
+/// The queue that these tests use.
 pub const QUEUE: &str = "orders";
-/// The usual branch.
+/// The global id of the standard branch.
 pub const X: &str = "X";
 
-/// See the module.
+/// A restartable broker, and the ledger of a test's transaction managers.
 pub struct Bench {
     dir: PathBuf,
     flags: Vec<String>,
-    /// More of its environment: a fault on purpose.
+    /// Additional environment variables, which select a planted fault.
     environment: Vec<(String, String)>,
     broker: Option<Broker>,
-    /// The store, if that is not the journal.
+    /// The PostgreSQL server, if that is the store instead of the journal.
     database: Option<Rc<Postgres>>,
-    /// What its managers heard.
+    /// The replies that the test's transaction managers have received.
     pub ledger: Ledger,
 }
 
 impl Bench {
-    /// In a folder of its own, with more flags for the broker.
+    /// Starts a broker in `dir`, with additional flags.
     pub fn new(dir: &Path, flags: &[&str]) -> Bench {
         Bench::planted(dir, flags, None)
     }
 
-    /// The same with a fault planted in the broker, which must be one of feature `planted`.
+    /// Like [`Bench::new`], with a planted fault. The broker must be built with the feature `planted`.
     pub fn planted(dir: &Path, flags: &[&str], fault: Option<&str>) -> Bench {
         let dir = dir.to_owned();
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
@@ -53,7 +54,7 @@ impl Bench {
         bench
     }
 
-    /// Where it has its files.
+    /// Returns the directory with the broker's files.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -63,7 +64,7 @@ impl Bench {
         self.start_as(&[]);
     }
 
-    /// Starts the broker with failpoints armed as in `PACKHORSE_FAILPOINTS`; one that runs is killed before.
+    /// Starts the broker with `armed` as its `PACKHORSE_FAILPOINTS`. A running broker is killed first.
     pub fn arm(&mut self, armed: &str) {
         if self.broker.is_some() {
             self.stop();
@@ -96,12 +97,12 @@ impl Bench {
         self.broker = Some(broker.unwrap_or_else(|ended| panic!("not ready: exit {:?}\n{}", ended.code, ended.log)));
     }
 
-    /// The broker.
+    /// Returns the running broker.
     pub fn broker(&self) -> &Broker {
         self.broker.as_ref().expect("it runs")
     }
 
-    /// kill -9.
+    /// Kills the broker with `SIGKILL`.
     pub fn stop(&mut self) {
         self.broker.take().expect("it runs").kill();
     }
@@ -113,19 +114,19 @@ impl Bench {
         assert_eq!(code, Some(0), "{log}");
     }
 
-    /// kill -9, and a start.
+    /// Kills the broker with `SIGKILL`, and starts it again.
     pub fn kill(&mut self) {
         self.stop();
         self.start();
     }
 
-    /// Waits for the end that the broker comes to by itself: a failpoint killed it.
+    /// Waits until a failpoint has killed the broker.
     pub fn killed(&mut self) {
         let Ended { code, log } = self.broker.take().expect("it ran").end();
         assert_eq!(code, None, "a signal ends it: {log}");
     }
 
-    /// A manager that has just connected; what is in doubt must be what this test's managers heard.
+    /// Connects a new transaction manager, and asserts that the broker's in-doubt branches match the ledger.
     pub fn manager(&self) -> Manager {
         let mut manager = self.client("manager");
         let recovered = manager.recover().expect("the broker lives");
@@ -133,47 +134,48 @@ impl Bench {
         manager
     }
 
-    /// A client with a link to the coordinator.
+    /// Connects a client with a link to the coordinator.
     pub fn client(&self, name: &str) -> Manager {
         Manager::open(self.broker().amqp(), name).unwrap_or_else(|e| panic!("{e:?}\n{}", self.broker().log_tail()))
     }
 
-    /// Nothing is in doubt.
+    /// Asserts that no branch is in doubt.
     pub fn nothing_in_doubt(&self) {
         assert!(self.client("asks").recover().unwrap().is_empty());
     }
 
-    /// `ready`, `prepared_in`, `prepared_out`, `depth`.
+    /// Returns the queue's `ready`, `prepared_in`, `prepared_out` and `depth` counters.
     pub fn counts(&self) -> [u64; 4] {
         let queue = self.broker().queue(QUEUE);
         ["ready", "prepared_in", "prepared_out", "depth"].map(|what| queue[what].as_u64().unwrap_or(0))
     }
 
-    /// Asks to prepare a branch, and writes down what is said. The code.
+    /// Prepares a branch, records the reply in the ledger, and returns its XA code.
     pub fn prepare(&mut self, manager: &mut Manager, branch: &str) -> i32 {
         self.ledger.prepare(manager, branch).unwrap()
     }
 
-    /// The same of a decision.
+    /// Commits or rolls back a branch, records the reply in the ledger, and returns its XA code.
     pub fn decide(&mut self, manager: &mut Manager, branch: &str, commit: bool) -> i32 {
         self.ledger.decide(manager, branch, commit).unwrap()
     }
 
-    /// An operator's request about X.
+    /// Sends an operator's request for the action `act` on branch X.
     pub fn operator(&self, act: &str) -> (u16, Value) {
         let body = json!({ "who": "ann", "reason": "the manager is gone" }).to_string();
         self.broker().request("POST", &format!("/api/v1/transactions/1:58:62/{act}"), &body)
     }
 }
 
-/// Puts numbered messages into the queue.
+/// Sends numbered messages to the queue.
 pub fn fill(manager: &mut Manager, numbers: std::ops::Range<u64>) {
     for number in numbers {
         assert_eq!(manager.send(None, QUEUE, number).unwrap(), Answer::Accepted);
     }
 }
 
-/// The queue holds 0 to 3; branch X has acknowledged 0 and 1 and added 10 and 11, and its work has ended.
+/// Sets up the standard branch up to `xa_end`. The queue holds 0 to 3. X has acknowledged 0 and 1, and has sent 10 and
+/// 11.
 pub fn worked(manager: &mut Manager) {
     fill(manager, 0..4);
     let txn = manager.begin(X).unwrap();
@@ -185,8 +187,8 @@ pub fn worked(manager: &mut Manager) {
     assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
 }
 
-/// In a transaction, of the next four messages the first is rejected, the second given back as failed, the third released and the
-/// fourth accepted.
+/// Settles the next four messages in a transaction: rejects the first, returns the second as failed, releases the third
+/// and accepts the fourth.
 pub fn settled(manager: &mut Manager, txn: &[u8]) {
     let verdicts = [
         Verdict::Reject { condition: "amqp:decode-error", description: "no such customer" },
@@ -200,7 +202,7 @@ pub fn settled(manager: &mut Manager, txn: &[u8]) {
     }
 }
 
-/// And it is prepared.
+/// Sets up the standard branch as [`worked`] does, and prepares it.
 pub fn prepared(bench: &mut Bench) -> Manager {
     let mut manager = bench.client("application");
     worked(&mut manager);

@@ -1,6 +1,6 @@
-//! T12 of the fault plan: a branch is started, worked in, ended, prepared and decided, and at each of these steps the manager dies, or
-//! the broker, or both, or what links them. What is in doubt is decided from another connection as the manager's log says, and the
-//! branch has happened as a whole or not at all.
+//! The XA crash matrix (T12). A branch is started, used, ended, prepared and decided. At each step the transaction
+//! manager dies, or the broker, or both, or their connection. A new connection then resolves the branch from the
+//! manager's log, and the branch must have taken effect completely or not at all.
 
 use super::bench::Bench;
 use super::figures::Figures;
@@ -18,69 +18,69 @@ use std::time::{Duration, Instant};
 
 const IN: &str = "t12-in";
 const OUT: &str = "t12-out";
-/// Each start begins a segment.
+/// Uses small segments, because each start creates a new one.
 const SETTINGS: [&str; 4] = ["--set", "data.segment_bytes=1048576", "--openwire", "127.0.0.1:0"];
-/// Timeout of a branch whose connection stands and says nothing more: nobody else can end the work in it.
+/// Timeout for a branch whose connection stays open but silent. No other connection can end the work in such a branch.
 const TIMEOUT_MS: u64 = 400;
-/// How long the end of such a branch may be waited for.
+/// Maximum wait for such a branch to time out.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What is done with a branch.
+/// A step in the life of a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It begins.
+    /// The branch is started.
     Start,
-    /// A message is taken, and another one is sent.
+    /// One message is consumed and another is sent.
     Work,
-    /// Its work ends.
+    /// The work in the branch is ended.
     End,
-    /// It is prepared.
+    /// The branch is prepared.
     Prepare,
-    /// The manager commits it.
+    /// The manager commits the branch.
     Commit,
-    /// The manager rolls it back.
+    /// The manager rolls the branch back.
     Rollback,
-    /// An operator was quicker than the manager, which has heard of it and forgets it.
+    /// An operator decided the branch first. The manager has received the heuristic outcome, and forgets the branch.
     Forget,
 }
 
-/// When in a step.
+/// The moment of the failure, relative to a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Nothing of it was sent.
+    /// The request has not been sent.
     Before,
-    /// It was sent, and the answer is not waited for.
+    /// The request has been sent, and its reply is not awaited.
     During,
-    /// It was answered.
+    /// The reply has arrived.
     After,
 }
 
-/// Who dies.
+/// The component that fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// The manager: its log stays.
+    /// The transaction manager. Its log survives.
     Manager,
-    /// The broker, by kill -9.
+    /// The broker, by `SIGKILL`.
     Broker,
-    /// One right after the other.
+    /// The manager and the broker, in quick succession.
     Both,
-    /// The connection is reset, or stands and says nothing more.
+    /// The connection, which is either reset or left open but silent.
     Link,
 }
 
-/// A cell of the table.
+/// One case of the matrix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
-    /// At what.
+    /// The step at which the failure occurs.
     pub step: Step,
-    /// When.
+    /// The moment within that step.
     pub when: When,
-    /// Who.
+    /// The component that fails.
     pub who: Who,
 }
 
 impl Cell {
-    /// The whole table.
+    /// Returns all cases.
     pub fn all() -> Vec<Cell> {
         use Step::{Commit, End, Forget, Prepare, Rollback, Start, Work};
         let mut all = Vec::new();
@@ -94,7 +94,7 @@ impl Cell {
         all
     }
 
-    /// Work may be associated with the branch when it dies.
+    /// Returns whether a connection may still be associated with the branch at the failure.
     fn is_open(self) -> bool {
         matches!(self.step, Step::Start | Step::Work | Step::End)
     }
@@ -106,24 +106,24 @@ impl fmt::Display for Cell {
     }
 }
 
-/// What is known of a branch when somebody dies: the manager's log, and what an operator did.
+/// What is known about a branch at the failure: the manager's log, and any operator decision.
 #[derive(Debug)]
 struct Branch {
     name: String,
     number: u64,
     txn: Vec<u8>,
-    /// In the log.
+    /// The decision in the manager's log (true for commit).
     decision: Option<bool>,
-    /// An operator's.
+    /// The operator's heuristic decision.
     heuristic: Option<bool>,
 }
 
-/// Each cell so many times, on one broker in `dir`.
+/// Runs each case `times` times, on one broker in `dir`.
 pub fn run(dir: &Path, times: u64, seed: u64) -> Figures {
     run_planted(dir, times, seed, None)
 }
 
-/// The same with a fault planted in the broker, which must be one of feature `planted`.
+/// Like [`run`], with a planted fault. The broker must be built with the feature `planted`.
 pub fn run_planted(dir: &Path, times: u64, seed: u64, fault: Option<&str>) -> Figures {
     let bench = Bench::planted(dir, &SETTINGS, fault);
     let mut deaths =
@@ -199,7 +199,7 @@ impl Deaths {
         self.last(manager, branch, cell)
     }
 
-    /// The step at which somebody dies.
+    /// Runs the cell's step up to the moment of the failure.
     fn last(&mut self, manager: &mut Manager, branch: &mut Branch, cell: Cell) -> Result<(), String> {
         match cell.when {
             When::Before => return Ok(()),
@@ -211,7 +211,7 @@ impl Deaths {
             When::After => self.carry_out(cell.step, manager, branch, cell)?,
         }
         if cell.step == Step::Prepare {
-            // It dies before it has decided, or after it has written that down.
+            // The manager dies either before it decides, or after it has logged its decision.
             branch.decision = *self.random.pick(&[None, Some(true), Some(false)]);
         }
         Ok(())
@@ -247,7 +247,7 @@ impl Deaths {
         expect(&format!("{step:?}"), code, code == 0)
     }
 
-    /// Sends what the step says, and waits for nothing.
+    /// Sends the request of a step without waiting for the reply.
     fn begin(&mut self, step: Step, manager: &mut Manager, branch: &Branch, cell: Cell) -> Result<(), Broken> {
         let name = &branch.name;
         let verb = match step {
@@ -276,7 +276,7 @@ impl Deaths {
         manager.ask(&request(name, verb)).map(|_| ())
     }
 
-    /// An operator decides, and the manager hears of it.
+    /// Decides the branch as an operator, and checks that the manager gets the heuristic outcome.
     fn interfere(&mut self, manager: &mut Manager, branch: &mut Branch) -> Result<(), String> {
         let commits = self.random.below(2) == 0;
         let hex: String = branch.name.bytes().map(|byte| format!("{byte:02x}")).collect();
@@ -295,7 +295,7 @@ impl Deaths {
         expect("what the manager hears", code, code == heuristic(commits))
     }
 
-    /// The connection, if it stands.
+    /// Causes the failure. Returns the connection if it is left open but silent.
     fn die(&mut self, manager: Manager, who: Who) -> Option<Manager> {
         self.figures.fault(&format!("{who:?} died").to_lowercase());
         match who {
@@ -327,13 +327,13 @@ impl Deaths {
         let is_listed = listed.contains(&branch.name);
         let happened = match (branch.heuristic, self.bench.ledger.heard(&branch.name)) {
             (Some(commits), _) => {
-                // It is listed until it is forgotten.
+                // A heuristically completed branch is listed until it is forgotten.
                 expect("listed before the forget", is_listed, is_listed || cell.when != When::Before)?;
                 expect("listed after it", is_listed, !is_listed || cell.when != When::After)?;
                 let decision = branch.decision.unwrap_or(false);
                 if is_listed {
                     let code = self.bench.ledger.decide(&mut manager, &branch.name, decision).map_err(told)?;
-                    // The forget that was sent may have arrived only now.
+                    // The forget that was sent before the failure may have arrived only now.
                     let late = cell.when == When::During && code == -4;
                     expect("what the manager hears again", code, late || code == heuristic(commits))?;
                 }
@@ -374,7 +374,8 @@ impl Deaths {
         Ok(())
     }
 
-    /// Until the broker takes the decision: a connection that stands may still work in the branch, until its time is over.
+    /// Retries the decision while the broker replies `XAER_PROTO`. A silent connection stays associated with the branch
+    /// until the branch times out.
     fn decide(&mut self, manager: &mut Manager, branch: &Branch, commit: bool) -> Result<i32, String> {
         const PROTO: i32 = -6;
         let until = Instant::now() + PATIENCE;
@@ -394,7 +395,7 @@ fn take_one(manager: &mut Manager) -> Result<Got, Broken> {
     Ok(got[0])
 }
 
-/// `XA_HEURCOM`, `XA_HEURRB`.
+/// Returns the XA code that reports an operator's decision: `XA_HEURCOM` or `XA_HEURRB`.
 fn heuristic(commits: bool) -> i32 {
     if commits { 7 } else { 6 }
 }

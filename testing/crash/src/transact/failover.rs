@@ -36,7 +36,7 @@ const RESOLVED_ROLLED_BACK: &str = "interrupted commits that did not";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// What the clients share with the thread that kills.
+/// State shared between the clients and the thread that kills the broker.
 #[derive(Default)]
 struct Control {
     /// The broker's address, which changes with each start.
@@ -211,7 +211,8 @@ impl Pipeline<'_> {
         }
     }
 
-    /// A prepared branch must be decidable whatever happens, so only the steps before that may fail.
+    /// Forwards messages in XA branches. A prepared branch must always be decidable, so only the steps up to the
+    /// prepare may fail.
     async fn forward_with_xa(&self, from: &str, to: &str) -> Result<()> {
         let connection = self.connect(from).await?;
         let session = connection.xa_session().await?;

@@ -1,50 +1,50 @@
-//! What a run came to, in figures: shown at its end, and kept by whoever asks for a report.
+//! The statistics and violations of a run, which are printed at its end and can be written as a JSON report.
 
 use serde_json::{Value, json};
 use std::fmt;
 use std::path::Path;
 
-/// See the module. Names are kept in the order in which they first came.
+/// Named counters and violations. Counters are listed in the order of their first use.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
-    /// What it was drawn from.
+    /// The run's seed.
     pub seed: u64,
     counts: Vec<(String, u64)>,
     faults: Vec<(String, u64)>,
-    /// What must not be, a line each.
+    /// The violations, one line each.
     pub found: Vec<String>,
 }
 
 impl Figures {
-    /// Of a run of this seed.
+    /// Creates empty statistics for the run with this seed.
     pub fn new(seed: u64) -> Figures {
         Figures { seed, ..Figures::default() }
     }
 
-    /// Nothing was found.
+    /// Returns whether no violation was found.
     pub fn is_clean(&self) -> bool {
         self.found.is_empty()
     }
 
-    /// So many more of something.
+    /// Adds `more` to a counter.
     pub fn count(&mut self, name: &str, more: u64) {
         add(&mut self.counts, name, more);
     }
 
-    /// One more fault.
+    /// Counts one fault of this name.
     pub fn fault(&mut self, name: &str) {
         add(&mut self.faults, name, 1);
     }
 
-    /// How many of something there were, or of a fault.
+    /// Returns the value of a counter, or the number of faults of this name.
     pub fn of(&self, name: &str) -> u64 {
         self.counts.iter().chain(&self.faults).find(|(there, _)| there == name).map_or(0, |(_, count)| *count)
     }
 
-    /// Writes it as the tools that keep runs read it.
+    /// Writes the JSON report, in the format that the tools that record runs expect.
     ///
     /// # Errors
-    /// The file cannot be written: a sentence.
+    /// The file cannot be written.
     pub fn write_report(&self, path: &Path) -> Result<(), String> {
         let report: Value = json!({
             "seeds": self.seed.to_string(),

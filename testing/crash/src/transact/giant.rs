@@ -1,5 +1,6 @@
-//! Transactions of a GiB: many messages in one, and one message of that size. The broker is killed while they are worked in and while they
-//! are committed; what was in one is there as a whole or not at all, as the question what became of the commit is answered.
+//! Tests gigabyte-sized transactions, with many messages or with a single one. The broker is killed during the work and
+//! during the commit. Afterwards the transaction must be present completely or not at all, in agreement with the
+//! commit's reported status.
 
 use super::bench::Bench;
 use super::figures::Figures;
@@ -13,15 +14,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const QUEUE: &str = "giant";
-/// Bytes of a message where there are many.
+/// Size of each message in a transaction with many messages.
 const PIECE: u64 = 64 << 10;
-/// Sends that wait for their answer.
+/// Maximum number of unanswered sends.
 const WINDOW: usize = 200;
-/// Kills during the commit, for each kind.
+/// Number of kills during the commit, for each kind of transaction.
 const KILLS: u32 = 4;
 const SESSION: [u8; 16] = [0x61; 16];
 
-/// What a transaction holds.
+/// Whether a transaction holds many messages or a single large one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Many,
@@ -31,11 +32,11 @@ enum Kind {
 /// When the broker is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum At {
-    /// The work is half done.
+    /// When half of the messages have been sent.
     Work,
-    /// So long after the commit was asked for.
+    /// This long after the commit was requested.
     Commit(Duration),
-    /// The commit was answered.
+    /// After the commit was confirmed.
     End,
 }
 
@@ -46,7 +47,7 @@ struct Giant {
     figures: Figures,
 }
 
-/// With transactions of so many bytes, on a broker in `dir`.
+/// Runs the test with transactions of `bytes` bytes, on a broker in `dir`.
 pub fn run(dir: &Path, bytes: u64, seed: u64) -> Figures {
     let (message, staged) = (format!("limits.max_message_bytes={}", bytes * 2), bytes * 4);
     let staged = format!("transactions.max_staged_bytes={staged}");
@@ -70,7 +71,7 @@ impl Giant {
         let took = self.one(kind, At::End)?;
         self.one(kind, At::Work)?;
         for _ in 0..KILLS {
-            // From right after it was asked for until a little later than it takes.
+            // Choose a delay between 0 and 1.2 times the duration of a commit.
             let after = took.mul_f64((random.below(1_200) as f64) / 1_000.0);
             self.one(kind, At::Commit(after))?;
         }
@@ -90,7 +91,7 @@ impl Giant {
         Manager::open_as(self.bench.broker().amqp(), "giant", Some(commits)).map_err(told)
     }
 
-    /// The broker comes to know the session, before anything depends on it.
+    /// Registers the session with an empty commit, before any real commit depends on it.
     fn first_commit(&mut self, manager: &mut Manager) -> Result<(), String> {
         let txn = manager.declare().map_err(told)?;
         let answer = manager.commit_as(&txn, self.counter).map_err(told)?;
@@ -98,7 +99,7 @@ impl Giant {
         if answer == Answer::Accepted { Ok(()) } else { Err(format!("a commit of nothing: {answer:?}")) }
     }
 
-    /// A transaction, and a kill. How long the commit took, if it was answered.
+    /// Runs one transaction with one kill. Returns the duration of the commit, which is meaningful for `At::End`.
     fn one(&mut self, kind: Kind, at: At) -> Result<Duration, String> {
         let mut manager = self.manager()?;
         self.first_commit(&mut manager)?;
@@ -158,7 +159,7 @@ impl Giant {
         }
         self.figures.count(if committed { "committed" } else { "rolled back" }, 1);
         self.figures.count("bytes committed", whole * self.size(kind) as u64);
-        // Each body checks itself.
+        // `take` also verifies the checksum of each body.
         let numbers: Vec<u64> = manager.take(QUEUE).map_err(told)?.into_iter().map(|(number, _)| number).collect();
         if !numbers.iter().copied().eq(0..whole) {
             return Err(format!("{at:?}: {} messages came, and not in order", numbers.len()));
@@ -175,7 +176,7 @@ impl Giant {
     }
 }
 
-/// Waits for what is said of these sends.
+/// Waits for the replies to these sends, which must all be staged.
 fn staged(manager: &mut Manager, open: &mut Vec<u64>) -> Result<(), String> {
     for token in open.drain(..) {
         let answer = manager.answer(token).map_err(told)?;

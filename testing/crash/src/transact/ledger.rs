@@ -1,53 +1,53 @@
-//! A transaction manager's log: what it asked about its branches and was answered. What a broker says is in doubt is compared with
-//! this, and with nothing of the broker's.
+//! A transaction manager's log of its requests and their replies. The broker's list of in-doubt branches is compared
+//! with this log, which contains nothing else from the broker.
 
 use super::manager::Manager;
 use crate::wire::Broken;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a manager heard of a branch.
+/// What a manager knows about a branch from the replies that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// Prepare was asked for, and there is no answer.
+    /// Prepare was requested, with no reply yet.
     Asked,
     /// Prepare was answered with `XA_OK`.
     Prepared,
-    /// And a decision was asked for (true: commit), which has no answer.
+    /// A commit (true) or rollback was requested, with no reply yet.
     Deciding(bool),
-    /// That was answered (true: commit).
+    /// The commit (true) or rollback succeeded.
     Decided(bool),
-    /// The broker has it no more, and it was not decided: answers of the families `XA_RB*` and `XAER_NOTA`.
+    /// The broker no longer has the branch, which was not decided: it replied `XA_RB*` or `XAER_NOTA`.
     Gone,
 }
 
-/// See the module.
+/// The last known state of each branch, by global id.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     branches: BTreeMap<String, Heard>,
 }
 
 impl Ledger {
-    /// What is known of a branch.
+    /// Returns what is known about a branch.
     pub fn heard(&self, branch: &str) -> Option<Heard> {
         self.branches.get(branch).copied()
     }
 
-    /// All branches.
+    /// Returns all branches and their states.
     pub fn branches(&self) -> impl Iterator<Item = (&str, Heard)> {
         self.branches.iter().map(|(name, heard)| (name.as_str(), *heard))
     }
 
-    /// Prepare is about to be asked for.
+    /// Records that a prepare is about to be requested.
     pub fn asks_to_prepare(&mut self, branch: &str) {
         self.branches.insert(branch.to_owned(), Heard::Asked);
     }
 
-    /// A decision is about to be asked for.
+    /// Records that a commit or rollback is about to be requested.
     pub fn asks_to_decide(&mut self, branch: &str, commit: bool) {
         self.branches.insert(branch.to_owned(), Heard::Deciding(commit));
     }
 
-    /// Asks to prepare a branch. The code.
+    /// Prepares a branch, records the reply, and returns its XA code.
     pub fn prepare(&mut self, manager: &mut Manager, branch: &str) -> Result<i32, Broken> {
         self.asks_to_prepare(branch);
         let code = manager.prepare(branch)?;
@@ -55,19 +55,19 @@ impl Ledger {
         Ok(code)
     }
 
-    /// The answer to that.
+    /// Records the reply to a prepare.
     pub fn heard_of_prepare(&mut self, branch: &str, code: i32) {
         match code {
             0 => self.branches.insert(branch.to_owned(), Heard::Prepared),
             -4 | 100..=107 => self.branches.insert(branch.to_owned(), Heard::Gone),
-            // The broker is going down: as good as no answer.
+            // `XAER_RMFAIL`: the broker is going down, so the outcome is unknown, as if there were no reply.
             -7 => None,
-            // Read only, or an error that changes nothing.
+            // The branch was read-only, or the error changed nothing.
             _ => self.branches.remove(branch),
         };
     }
 
-    /// Asks to commit a branch, or to roll it back. The code.
+    /// Commits or rolls back a branch, records the reply, and returns its XA code.
     pub fn decide(&mut self, manager: &mut Manager, branch: &str, commit: bool) -> Result<i32, Broken> {
         self.asks_to_decide(branch, commit);
         let code = if commit { manager.commit(branch, false)? } else { manager.rollback(branch)? };
@@ -75,7 +75,7 @@ impl Ledger {
         Ok(code)
     }
 
-    /// The answer to that.
+    /// Records the reply to a commit or rollback.
     pub fn heard_of_decision(&mut self, branch: &str, commit: bool, code: i32) {
         match code {
             0 => self.branches.insert(branch.to_owned(), Heard::Decided(commit)),
@@ -84,7 +84,8 @@ impl Ledger {
         };
     }
 
-    /// Compares what a broker says is in doubt; a line for each difference. What had no answer may be there or not.
+    /// Compares the log with the broker's in-doubt branches, and returns one line per difference. A branch with an
+    /// unanswered request may be listed or not.
     pub fn judge(&self, recovered: &BTreeSet<String>) -> Vec<String> {
         let missing = self.branches().filter(|(name, heard)| *heard == Heard::Prepared && !recovered.contains(*name));
         let mut wrong: Vec<String> =

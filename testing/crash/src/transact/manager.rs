@@ -1,7 +1,8 @@
-//! A blocking client on a connection of `packhorse-workload`, for tests that choose the order of each step. It starts, works in,
-//! prepares and decides branches, and commits local transactions.
+//! A blocking client on a connection of `packhorse-workload`, for tests that choose the order of each step. It starts,
+//! uses, prepares and decides branches, and commits local transactions.
 //!
-//! Must not know: what should have been answered. Branches are known by their global id; format and qualifier are always the same.
+//! It does not check replies; the tests do. A branch is identified by its global id, because the format id and
+//! qualifier are constant.
 
 use crate::books;
 use crate::wire::Broken;
@@ -18,49 +19,49 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-/// How long an answer may take.
+/// Timeout for a reply.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a turn waits.
+/// Maximum wait for input in one turn.
 const TURN: Duration = Duration::from_millis(20);
 const BUFFER_BYTES: usize = 256 << 10;
 const FORMAT: i32 = 1;
 const QUALIFIER: &[u8] = b"b";
-/// The producer in the bodies of a [`Manager`].
+/// The producer id in the bodies that a [`Manager`] sends.
 const PRODUCER: u32 = 7;
-/// Bytes of these bodies.
+/// The default size of those bodies.
 const SIZE: usize = 100;
 
-/// What a coordinator or a queue said.
+/// A reply from the coordinator, or the outcome of a send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The id to work under.
+    /// The id of the transaction that was declared or started.
     Declared(Vec<u8>),
-    /// It is done.
+    /// The request or message was accepted.
     Accepted,
-    /// It is not, for this condition.
+    /// The request or message was rejected with this condition.
     Rejected(String),
-    /// In a transaction, it will be.
+    /// The message was accepted into a transaction.
     Staged,
-    /// A code of XA.
+    /// An XA return code.
     Code(i32),
-    /// What became of a commit.
+    /// The outcome of an earlier commit.
     Status(TxOutcome),
 }
 
-/// A message that came.
+/// A received message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Got {
-    /// The link that it came on.
+    /// The link on which it arrived.
     pub link: u64,
-    /// Its delivery.
+    /// The delivery id.
     pub delivery: u32,
-    /// Its number.
+    /// The message number from its body.
     pub number: u64,
-    /// Earlier deliveries, as its header says.
+    /// The number of earlier deliveries, from the message header.
     pub deliveries: u32,
 }
 
-/// What has come and nobody has asked for yet.
+/// The replies and messages that have arrived and have not been taken yet.
 #[derive(Debug, Default)]
 struct Heap {
     /// `Some` once the connection is open, with the broker's id if the protocol has one.
@@ -68,11 +69,11 @@ struct Heap {
     /// The tokens of the unanswered requests on each link to the coordinator, oldest first.
     asked: BTreeMap<u64, VecDeque<u64>>,
     answers: BTreeMap<u64, Answer>,
-    /// Of the last page of `recover`.
+    /// The global ids on the last page of `recover`.
     page: Vec<String>,
     more: bool,
     messages: Vec<Got>,
-    /// Links that have no more.
+    /// Links whose drain has completed.
     drained: BTreeSet<u64>,
     settled: BTreeSet<u32>,
 }
@@ -127,7 +128,7 @@ impl Heap {
     }
 }
 
-/// See the module.
+/// A connection that acts as both application and transaction manager.
 pub struct Manager {
     wire: Box<dyn Connection>,
     socket: TcpStream,
@@ -149,7 +150,7 @@ impl Manager {
         Manager::open_as(to, name, None)
     }
 
-    /// As [`Manager::open`], with a name for its commits.
+    /// Like [`Manager::open`], with a session id under which commits are numbered.
     pub fn open_as(to: SocketAddr, name: &str, commits: Option<Commits>) -> Result<Manager, Broken> {
         let options = Options { container_id: name.into(), commits, ..Options::default() };
         Manager::connect(to, Box::new(Amqp::new(options, 0)), commits)
@@ -163,7 +164,7 @@ impl Manager {
 
     fn connect(to: SocketAddr, wire: Box<dyn Connection>, commits: Option<Commits>) -> Result<Manager, Broken> {
         let socket = TcpStream::connect(to).map_err(lost)?;
-        // A broker that is full does not read; then writing must not hang either.
+        // A full broker stops reading, so writes need a timeout too.
         socket.set_nodelay(true).and(socket.set_write_timeout(Some(PATIENCE))).map_err(lost)?;
         let (start, heap, senders) = (Instant::now(), Heap::default(), BTreeMap::new());
         let mut manager = Manager { wire, socket, start, control: 0, commits, heap, next: 1, senders };
@@ -172,14 +173,15 @@ impl Manager {
         Ok(manager)
     }
 
-    /// Another link to the coordinator, on which requests go from now on: a thread of control of its own.
+    /// Attaches another link to the coordinator, which is a separate XA thread of control, and sends later requests on
+    /// it. Returns the previous link.
     pub fn another_control(&mut self) -> Result<u64, Broken> {
         let link = self.token();
         self.wire.open_coordinator(link, true).map_err(Broken::Refused)?;
         Ok(std::mem::replace(&mut self.control, link))
     }
 
-    /// Requests go on this link to the coordinator from now on. The one before.
+    /// Sends later requests on this link to the coordinator. Returns the previous link.
     pub fn control(&mut self, link: u64) -> u64 {
         std::mem::replace(&mut self.control, link)
     }
@@ -193,7 +195,7 @@ impl Manager {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// Writes what is to be written.
+    /// Writes all pending output.
     pub fn write(&mut self) -> Result<(), Broken> {
         self.wire.flush(self.now_ms()).map_err(Broken::Lost)?;
         let (mut bytes, mut has_more) = (Vec::new(), true);
@@ -201,7 +203,7 @@ impl Manager {
             bytes.clear();
             has_more = self.wire.take_output(&mut bytes, BUFFER_BYTES);
             match self.socket.write_all(&bytes) {
-                // What the broker said before it went is still to be read.
+                // The broker's last frames can still be read, so this is not an error yet.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
                 result => result.map_err(lost)?,
             }
@@ -209,7 +211,7 @@ impl Manager {
         Ok(())
     }
 
-    /// Ends the connection by a reset, without a word.
+    /// Resets the TCP connection without sending a close.
     pub fn reset(self) {
         // If this fails, the socket is closed in the usual way.
         let _ = set_socket_linger(&self.socket, Some(Duration::ZERO));
@@ -238,7 +240,7 @@ impl Manager {
     fn take_events(&mut self, mut input: &[u8]) -> Result<(), Broken> {
         let (now_ms, mut result) = (self.now_ms(), Ok(()));
         while let Some(event) = self.wire.next(&mut input, now_ms).map_err(Broken::Refused)? {
-            // A closed connection says more than the links that went with it.
+            // Prefer the error of a closed connection to those of the links that ended with it.
             result = match self.heap.take(event) {
                 closed @ Err(Broken::Closed { .. }) => closed,
                 other => result.and(other),
@@ -258,19 +260,19 @@ impl Manager {
         Ok(())
     }
 
-    /// Sends a request, and does not wait. Its token.
+    /// Sends a request without waiting for the reply, and returns its token.
     pub fn ask(&mut self, request: &Request<'_>) -> Result<u64, Broken> {
         let (control, token) = (self.control, self.token());
         self.until("credit of the coordinator", |manager| manager.wire.can_send(control))?;
         self.wire.request(control, request).map_err(Broken::Refused)?;
         self.heap.asked.entry(control).or_default().push_back(token);
         self.write()?;
-        // An OpenWire client answers a start by itself.
+        // The OpenWire client answers a start locally, so the reply may already be there.
         self.take_events(&[])?;
         Ok(token)
     }
 
-    /// The answer to a request.
+    /// Waits for the reply with this token.
     pub fn answer(&mut self, token: u64) -> Result<Answer, Broken> {
         self.until("an answer", |manager| manager.heap.answers.contains_key(&token))?;
         Ok(self.heap.answers.remove(&token).expect("it is there"))
@@ -288,7 +290,7 @@ impl Manager {
         }
     }
 
-    /// Starts, joins or resumes a branch: the id to work under, or the code.
+    /// Starts, joins or resumes a branch. Returns the transaction id, or the XA error code.
     pub fn start(&mut self, branch: &str, flags: u32, timeout: u64) -> Result<Result<Vec<u8>, i32>, Broken> {
         match self.request(&request(branch, Verb::Start { flags, timeout_ms: timeout }))? {
             Answer::Declared(id) => Ok(Ok(id)),
@@ -297,37 +299,37 @@ impl Manager {
         }
     }
 
-    /// Starts a branch that is new.
+    /// Starts a new branch, and returns its transaction id.
     pub fn begin(&mut self, branch: &str) -> Result<Vec<u8>, Broken> {
         self.start(branch, 0, 0)?.map_err(|code| Broken::Refused(format!("{branch} does not start: {code}")))
     }
 
-    /// `xa_end`.
+    /// Calls `xa_end`.
     pub fn end(&mut self, branch: &str, flags: u32) -> Result<i32, Broken> {
         self.code(&request(branch, Verb::End(flags)))
     }
 
-    /// `xa_prepare`.
+    /// Calls `xa_prepare`.
     pub fn prepare(&mut self, branch: &str) -> Result<i32, Broken> {
         self.code(&request(branch, Verb::Prepare))
     }
 
-    /// `xa_commit`.
+    /// Calls `xa_commit`.
     pub fn commit(&mut self, branch: &str, one_phase: bool) -> Result<i32, Broken> {
         self.code(&request(branch, Verb::Commit { one_phase }))
     }
 
-    /// `xa_rollback`.
+    /// Calls `xa_rollback`.
     pub fn rollback(&mut self, branch: &str) -> Result<i32, Broken> {
         self.code(&request(branch, Verb::Rollback))
     }
 
-    /// `xa_forget`.
+    /// Calls `xa_forget`.
     pub fn forget(&mut self, branch: &str) -> Result<i32, Broken> {
         self.code(&request(branch, Verb::Forget))
     }
 
-    /// `xa_recover`, all pages.
+    /// Calls `xa_recover` for all pages, and returns the global ids.
     pub fn recover(&mut self) -> Result<BTreeSet<String>, Broken> {
         let mut all: Vec<String> = Vec::new();
         loop {
@@ -352,24 +354,24 @@ impl Manager {
         }
     }
 
-    /// Ends a transaction that is known by its id.
+    /// Commits the transaction with this id, or rolls it back if `fail` is set.
     pub fn discharge(&mut self, txn: &[u8], fail: bool) -> Result<Answer, Broken> {
         self.request(&Request::Discharge(Discharge { txn_id: txn, fail }))
     }
 
-    /// Commits a local transaction under a number of this client's session.
+    /// Commits a local transaction under the number `counter` of this client's session.
     pub fn commit_as(&mut self, txn: &[u8], counter: u64) -> Result<Answer, Broken> {
         let token = self.ask_to_commit(txn, counter)?;
         self.answer(token)
     }
 
-    /// The same without waiting. The request's token.
+    /// Like [`Manager::commit_as`], but returns the request's token without waiting.
     pub fn ask_to_commit(&mut self, txn: &[u8], counter: u64) -> Result<u64, Broken> {
         let (broker, session) = (self.broker(), self.commits.expect("opened with a name for its commits").session);
         self.ask(&Request::TxCommit(TxCommit { txn_id: txn, broker, session, counter }))
     }
 
-    /// What became of such a commit.
+    /// Queries the outcome of the commit that was numbered `counter`.
     pub fn status(&mut self, counter: u64) -> Result<TxOutcome, Broken> {
         let (broker, session) = (self.broker(), self.commits.expect("opened with a name for its commits").session);
         match self.request(&Request::TxStatus(TxStatus { broker, session, counter }))? {
@@ -378,17 +380,17 @@ impl Manager {
         }
     }
 
-    /// Which broker it is, as its `open` says.
+    /// Returns the broker's id from its `open`.
     pub fn broker(&self) -> [u8; 16] {
         self.heap.broker.unwrap_or_default()
     }
 
-    /// Sends a numbered message, in a transaction or in none, and waits for what is said of it.
+    /// Sends a numbered message, optionally in a transaction, and waits for its outcome.
     pub fn send(&mut self, txn: Option<&[u8]>, queue: &str, number: u64) -> Result<Answer, Broken> {
         self.send_as(txn, queue, number, true, SIZE)
     }
 
-    /// As [`Manager::send`], persistent or not, with a body of so many bytes.
+    /// Like [`Manager::send`], with the given durability and body size.
     pub fn send_as(
         &mut self,
         txn: Option<&[u8]>,
@@ -405,7 +407,7 @@ impl Manager {
         }
     }
 
-    /// As [`Manager::send_as`], without waiting. Its token.
+    /// Like [`Manager::send_as`], but returns the send's token without waiting.
     pub fn send_on(
         &mut self,
         txn: Option<&[u8]>,
@@ -425,7 +427,7 @@ impl Manager {
         Ok(token)
     }
 
-    /// The sender of a queue, attached when it is first asked for.
+    /// Returns the sending link for a queue, and attaches it on first use.
     fn sender(&mut self, queue: &str) -> Result<u64, Broken> {
         if let Some(link) = self.senders.get(queue) {
             return Ok(*link);
@@ -436,7 +438,7 @@ impl Manager {
         Ok(link)
     }
 
-    /// A receiver of a queue, with credit. It asks for an answer to what it settles.
+    /// Attaches a receiving link with initial credit. It asks the broker to confirm each settlement.
     pub fn receiver(&mut self, queue: &str, credit: u32) -> Result<u64, Broken> {
         self.open_receiver(&Receiver { address: queue, credit, confirms: true, ..Receiver::default() })
     }
@@ -446,12 +448,12 @@ impl Manager {
         self.wire.open_receiver(link, receiver).map(|()| link).map_err(Broken::Refused)
     }
 
-    /// More credit.
+    /// Grants credit to a link.
     pub fn grant(&mut self, link: u64, credit: u32) -> Result<(), Broken> {
         self.wire.grant(link, credit).map_err(Broken::Refused)
     }
 
-    /// Waits until so many messages have come on a link that were not taken yet, and takes them.
+    /// Waits until `count` untaken messages have arrived on a link, and takes them.
     pub fn receive(&mut self, link: u64, count: usize) -> Result<Vec<Got>, Broken> {
         let there =
             |manager: &mut Manager| manager.heap.messages.iter().filter(|got| got.link == link).count() >= count;
@@ -465,7 +467,7 @@ impl Manager {
         Ok(self.heap.messages.extract_if(.., |got| taken(got)).collect())
     }
 
-    /// All that a link has to give now, beside what was taken.
+    /// Drains a link, and takes all its messages that were not taken yet.
     pub fn drain(&mut self, link: u64) -> Result<Vec<Got>, Broken> {
         self.heap.drained.remove(&link);
         self.wire.drain(link).map_err(Broken::Refused)?;
@@ -473,12 +475,12 @@ impl Manager {
         Ok(self.heap.messages.extract_if(.., |got| got.link == link).collect())
     }
 
-    /// Accepts a message, in a transaction or in none, and does not wait.
+    /// Accepts a message, optionally in a transaction, without waiting.
     pub fn accept(&mut self, txn: Option<&[u8]>, got: &Got) -> Result<(), Broken> {
         self.settle(txn, got, Verdict::Accept)
     }
 
-    /// The same with any outcome.
+    /// Like [`Manager::accept`], with any outcome.
     pub fn settle(&mut self, txn: Option<&[u8]>, got: &Got, verdict: Verdict<'_>) -> Result<(), Broken> {
         self.wire.settle(got.link, got.delivery, verdict, txn).map_err(Broken::Refused)
     }
@@ -489,7 +491,7 @@ impl Manager {
         self.write()
     }
 
-    /// Accepts messages, and waits until that is safe.
+    /// Accepts messages, and waits until the broker confirms that as durable.
     pub fn accept_all(&mut self, got: &[Got]) -> Result<(), Broken> {
         for one in got {
             self.heap.settled.remove(&one.delivery);
@@ -499,7 +501,7 @@ impl Manager {
         self.until("the answer to acknowledgements", all)
     }
 
-    /// Numbers of what a browser of the queue sees.
+    /// Browses a queue, and returns the message numbers.
     pub fn browse(&mut self, queue: &str) -> Result<Vec<u64>, Broken> {
         let link =
             self.open_receiver(&Receiver { address: queue, credit: 1000, browses: true, ..Receiver::default() })?;
@@ -507,7 +509,7 @@ impl Manager {
         Ok(got.iter().map(|got| got.number).collect())
     }
 
-    /// Takes everything from a queue; numbers and earlier deliveries.
+    /// Consumes a whole queue. Returns each message's number and its count of earlier deliveries.
     pub fn take(&mut self, queue: &str) -> Result<Vec<(u64, u32)>, Broken> {
         let link = self.receiver(queue, 1000)?;
         let mut all = Vec::new();
@@ -522,7 +524,7 @@ impl Manager {
         }
     }
 
-    /// Closes in order, and returns when the broker has answered.
+    /// Closes the connection gracefully, and waits for the broker's reply.
     pub fn close(mut self) -> Result<(), Broken> {
         self.wire.close(self.now_ms()).map_err(Broken::Refused)?;
         match self.until("the answer to a close", |_| false) {
@@ -532,7 +534,7 @@ impl Manager {
     }
 }
 
-/// The request of a verb, for [`Manager::ask`].
+/// Builds the request for an XA verb, to pass to [`Manager::ask`].
 pub fn request(branch: &str, verb: Verb) -> Request<'_> {
     verb.request(parts(branch))
 }
@@ -541,13 +543,13 @@ fn parts(branch: &str) -> (i32, &[u8], &[u8]) {
     (FORMAT, branch.as_bytes(), QUALIFIER)
 }
 
-/// A branch as `recover` names it.
+/// Returns a branch's XID in the form that `recover` uses.
 fn xid(branch: &str) -> XaXid<'_> {
     let (format_id, global_id, branch_qualifier) = parts(branch);
     XaXid { format_id, global_id, branch_qualifier }
 }
 
-/// A branch as histories name it: format id, global id and qualifier, in hexadecimal.
+/// Formats a branch's XID as histories do: format id, global id and qualifier, in hexadecimal.
 pub fn xid_in_history(branch: &str) -> String {
     let (format, global, qualifier) = parts(branch);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -1,4 +1,4 @@
-//! Transactions over the wire: a client that does one thing at a time and waits for its answer, and what it heard of its branches.
+//! Tests of transactions over the wire, built on a blocking client and on a ledger of the replies about its branches.
 
 mod bench;
 pub mod deaths;

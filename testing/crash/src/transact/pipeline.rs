@@ -1,5 +1,5 @@
-//! FS-46: a message is taken from one queue and sent to another, in a branch whose outcome an external log decides. The manager dies after
-//! each prepare, before or after it has written its decision down; the next one does what the log says.
+//! FS-46: a pipeline that moves each message between two queues in a branch, whose outcome an external log decides. The
+//! manager dies after each prepare, before or after it has logged its decision. The next manager follows the log.
 
 use super::bench::Bench;
 use super::figures::Figures;
@@ -14,14 +14,15 @@ use std::path::{Path, PathBuf};
 
 const IN: &str = "pipeline-in";
 const OUT: &str = "pipeline-out";
-/// A message may be rolled back any number of times; each start begins a segment.
+/// Raises the delivery limit, because a message may be rolled back many times. Uses small segments, because each start
+/// creates a new one.
 const SETTINGS: [&str; 4] = ["--set", "queues.delivery_limit=100000", "--set", "data.segment_bytes=1048576"];
-/// One death in so many takes the broker too.
+/// The broker is killed together with the manager once in this many times.
 const BROKER: usize = 6;
-/// And in so many the manager has decided nothing.
+/// The manager dies without a decision once in this many times.
 const UNDECIDED: usize = 5;
 
-/// The log of decisions: a file, which is all that one manager leaves to the next.
+/// The decision log. This file is the only state that one manager leaves to the next.
 struct Log(PathBuf);
 
 impl Log {
@@ -32,7 +33,7 @@ impl Log {
         file.sync_data().map_err(wrong)
     }
 
-    /// By branch: the message, and whether it is to be committed.
+    /// Returns, for each branch, its message number and whether to commit it.
     fn read(&self) -> Result<BTreeMap<String, (u64, bool)>, String> {
         let text = match fs::read_to_string(&self.0) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -47,7 +48,7 @@ impl Log {
     }
 }
 
-/// A manager dies so many times, on a broker in `dir`, which is empty.
+/// Runs the pipeline through `deaths` deaths of the manager, on a broker in the empty directory `dir`.
 pub fn run(dir: &Path, deaths: u64, seed: u64) -> Figures {
     let mut figures = Figures::new(seed);
     if let Err(why) = work(dir, deaths, &mut figures) {
@@ -95,7 +96,7 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
     judge(&bench, deaths, committed, figures)
 }
 
-/// Takes a message and sends it on, in a branch that is prepared then. Its number.
+/// Forwards one message in a branch, and prepares the branch. Returns the message's number.
 fn one(bench: &mut Bench, manager: &mut Manager, branch: &str) -> Result<u64, String> {
     let txn = manager.begin(branch).map_err(told)?;
     let link = manager.receiver(IN, 1).map_err(told)?;
@@ -110,7 +111,7 @@ fn one(bench: &mut Bench, manager: &mut Manager, branch: &str) -> Result<u64, St
     Ok(got.number)
 }
 
-/// What a manager does first.
+/// Recovers the in-doubt branches, and decides each as the log says. A branch that is not in the log is rolled back.
 fn decide_as_logged(bench: &mut Bench, manager: &mut Manager, log: &Log, figures: &mut Figures) -> Result<(), String> {
     let listed = manager.recover().map_err(told)?;
     let wrong = bench.ledger.judge(&listed);

@@ -22,7 +22,7 @@ fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
         let (sending, trickling) = (produce(&broker, sender), produce(&broker, trickle));
         let eating = consume(&broker, consumer);
         broker.until("compaction empties a segment", |b| b.status()["compaction"]["segments"].as_u64() > Some(0));
-        // The first passes let the answer to this request leave before the process ends.
+        // Crash only on the third pass, so that the response to this request is sent first.
         ask(&broker, "PUT", &format!("/{point}"), "crash@3");
         killed(broker);
         (sender, trickle, consumer) = (sending.end().0, trickling.end().0, eating.end().0);

@@ -40,7 +40,7 @@ impl Scene {
         self.a.start();
     }
 
-    /// The same for the target.
+    /// Like `crash_source`, for the target.
     fn crash_target(&mut self, point: &str) {
         arm(&self.b, point, "crash");
         self.b.heal();
@@ -157,7 +157,8 @@ fn removing_a_bridge_warns_of_messages_in_doubt() {
     scene.assert_exactly_once();
 }
 
-/// Returns a cluster node with messages, and another that died while the given number of them moved to it.
+/// Returns a cluster of a node with messages and a node that died while some were moving to it. Also returns their
+/// number.
 fn cluster_with_lost_node() -> (Scene, u64) {
     let dir = tempfile::tempdir().unwrap();
     let a = Node::new(dir.path(), "a").member(None).started();

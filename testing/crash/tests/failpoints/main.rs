@@ -1,6 +1,6 @@
-//! Scenarios that name a place in the process, on the real binary: it dies, fails, waits or stands still at
-//! a failpoint (`shell/runtime/src/failpoints`). Runs with the feature `failpoints` of this package, against a broker that was
-//! built with the feature of the same name; the step `planted` of the test command builds both.
+//! Scenarios in which the real binary crashes, fails, is delayed or pauses at a failpoint
+//! (`shell/runtime/src/failpoints`). They need this package's feature `failpoints`, and a broker built with the feature
+//! of the same name. The step `failpoints` of `cargo xtask test` runs them.
 
 mod compaction;
 mod lanes;
@@ -20,39 +20,39 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const QUEUE: &str = "orders";
-/// Of the scenarios in which a message is given back as failed.
+/// The delivery limit in the scenarios that return a message as failed.
 const DELIVERY_LIMIT: usize = 3;
-/// Small, so that checkpoints come soon and segments are given up.
+/// Small sizes, so that checkpoints are frequent and segments are recycled.
 const SMALL: [&str; 4] = ["--set", "data.segment_bytes=1048576", "--set", "data.checkpoint_bytes=1048576"];
 
-/// A broker with failpoints armed as in `PACKHORSE_FAILPOINTS`, which may end before it is ready.
+/// Starts a broker with `armed` as its `PACKHORSE_FAILPOINTS`. Returns an error if it exits before it is ready.
 fn try_start(dir: &Path, armed: &str, flags: &[&str]) -> Result<Broker, Ended> {
     let mut command = serve(dir, flags);
     command.env("PACKHORSE_FAILPOINTS", armed);
     Broker::from_command(dir, command)
 }
 
-/// One that becomes ready.
+/// Like `try_start`, for a broker that must become ready.
 fn start(dir: &Path, armed: &str, flags: &[&str]) -> Broker {
     try_start(dir, armed, flags)
         .unwrap_or_else(|ended| panic!("the broker did not become ready: exit {:?}\n{}", ended.code, ended.log))
 }
 
-/// A request to `/api/v1/failpoints…`.
+/// Sends a request to `/api/v1/failpoints{name}`, which must succeed.
 fn ask(broker: &Broker, method: &str, name: &str, action: &str) -> Value {
     let (status, answer) = broker.request(method, &format!("/api/v1/failpoints{name}"), action);
     assert_eq!(status, 200, "{method} {name} {action}: {answer}");
     answer
 }
 
-/// A figure of a failpoint.
+/// Returns the counter `what` of a failpoint.
 fn figure(broker: &Broker, name: &str, what: &str) -> u64 {
     let all = ask(broker, "GET", "", "");
     let one = all.as_array().and_then(|all| all.iter().find(|point| point["name"] == name));
     one.and_then(|point| point[what].as_u64()).expect("a point of the table")
 }
 
-/// A client in a thread of its own, over one life of a broker.
+/// A client on its own thread, for one connection to the broker.
 struct Worker<C> {
     thread: JoinHandle<(C, Result<(), Broken>)>,
     stop: Arc<AtomicBool>,
@@ -64,13 +64,13 @@ impl<C> Worker<C> {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Tells it to stop, and waits for it.
+    /// Tells the client to stop, and waits for it.
     fn stop(self) -> (C, Result<(), Broken>) {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("a client does not panic")
     }
 
-    /// Waits for the end that it comes to by itself.
+    /// Waits until the client finishes or loses its connection.
     fn end(self) -> (C, Result<(), Broken>) {
         self.thread.join().expect("a client does not panic")
     }
@@ -102,14 +102,14 @@ fn producer(most: usize) -> Producer {
     Producer { most, ..Producer::new(1, QUEUE, 100, 700) }
 }
 
-/// The process was killed by the failpoint.
+/// Waits for the broker to exit, and asserts that a signal killed it, as a failpoint does.
 fn killed(broker: Broker) -> Ended {
     let ended = broker.end();
     assert_eq!(ended.code, None, "a signal ends it: {}", ended.log);
     ended
 }
 
-/// Takes everything from the queue on an ordinary start, and judges all that was ever sent and received.
+/// Starts the broker without failpoints, drains the queue, and checks everything that was sent and received.
 fn finish(dir: &Path, producer: Producer, mut consumer: Consumer) -> Books {
     let broker = start(dir, "", &SMALL);
     consumer.life += 1;
@@ -125,7 +125,7 @@ fn finish(dir: &Path, producer: Producer, mut consumer: Consumer) -> Books {
     books
 }
 
-/// How many times each message was received.
+/// Returns how many times each message was received.
 fn times(books: &Books) -> Vec<usize> {
     let mut times = vec![0; books.sent[&1].len()];
     for receipt in &books.received {
@@ -136,14 +136,14 @@ fn times(books: &Books) -> Vec<usize> {
 
 #[test]
 fn fs_47_killed_around_an_enqueue() {
-    // What was not confirmed may be absent, and is never half there (the judge checks bodies).
+    // An unconfirmed message may be absent, but never partly present. The consumer verifies every body.
     for (point, kept) in [
         ("entry.enqueue.before_sync", false),
         ("entry.enqueue.after_sync_before_visible", true),
         ("entry.enqueue.after_visible_before_confirm", true),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        // One in flight: the third message meets the third pass.
+        // With one message in flight, the third pass belongs to the third message.
         let broker = start(dir.path(), &format!("{point}=crash@3"), &SMALL);
         let worker = produce(&broker, Producer { window: 1, ..producer(10) });
         killed(broker);
@@ -176,7 +176,7 @@ fn fs_47_sent_again_under_the_same_duplicate_id_it_is_there_once() {
         } else {
             broker.kill();
         }
-        // It has forgotten what was confirmed, twice, with a kill behind the confirms.
+        // A producer that has lost its state resends everything. It does so twice, with a kill after the confirms.
         for (round, stored) in [stored, 3].into_iter().enumerate() {
             let broker = start(dir.path(), "", &SMALL);
             let (again, end) = produce(&broker, forgetful()).end();
@@ -206,7 +206,7 @@ fn fs_47_sent_again_under_the_same_number_it_is_there_once() {
         end.expect_err("the broker is gone");
         killed(broker);
         assert_eq!(careful.sent, [true, true, false], "{point}");
-        // It knows what has no answer, sends that again, and goes on; with a kill behind the confirms.
+        // The producer resends the unconfirmed message and continues. The broker is killed after the confirms.
         let broker = start(dir.path(), "", &SMALL);
         let (careful, end) = produce(&broker, Producer { most: 5, ..careful }).end();
         end.expect("the broker lives");
@@ -225,7 +225,7 @@ fn fs_48_killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
     let broker = start(dir.path(), "entry.ack.before_sync=crash", &SMALL);
     let (sent, end) = produce(&broker, producer(300)).end();
     end.expect("the broker lives");
-    // Its first acknowledgements kill the broker; by then it has its hundred.
+    // The consumer's first acknowledgement kills the broker, which by then has dispatched a hundred messages.
     let worker = consume(&broker, Consumer::new(QUEUE, 100));
     killed(broker);
     let (consumer, end) = worker.end();
@@ -236,7 +236,7 @@ fn fs_48_killed_with_a_hundred_in_flight_all_come_back_in_order_and_flagged() {
     let again: Vec<_> = books.received[before..].iter().collect();
     assert!(again.iter().map(|receipt| receipt.number).eq(0..300), "all come back, in order");
     assert!(again[..before].iter().all(|receipt| receipt.deliveries > 0), "what was in flight is flagged");
-    // A mark covers a range of 256 numbers.
+    // A dispatch mark covers 256 sequence numbers.
     assert!(again[256..].iter().all(|receipt| receipt.deliveries == 0), "what was in no marked range is not");
 }
 
@@ -258,7 +258,7 @@ fn fs_49_killed_around_an_acknowledgement_that_wants_a_reply() {
     }
 }
 
-/// Gives the first message of the queue back as failed, again and again, until the broker is gone. Answers how often.
+/// Repeatedly returns the queue's first message as failed, until the broker dies. Returns the number of failures.
 fn fail_until_it_is_gone(to: SocketAddr) -> usize {
     let refused = |misuse: Misuse| Broken::Refused(misuse.to_string());
     let (mut wire, session) = Wire::open(to, "failing").expect("the broker lives");
@@ -271,7 +271,7 @@ fn fail_until_it_is_gone(to: SocketAddr) -> usize {
                 let verdict = Verdict::Modify { failed: true, undeliverable_here: false };
                 client.settle(link, transfer.delivery_id, verdict).map_err(refused)?;
                 failed += 1;
-                // The one behind it stays where it is.
+                // Grant no credit after the last failure, so that the next message stays in the queue.
                 if failed < DELIVERY_LIMIT {
                     client.grant(link, 1).map_err(refused)?;
                 }
@@ -312,7 +312,7 @@ fn fs_56_killed_around_the_move_to_the_dead_letter_queue_it_is_in_one_place() {
         }
         let mut books = Books { sent: [(1, sent.sent)].into(), received, orderly: Vec::new() };
         assert_eq!(times(&books), [1, 1], "{point}");
-        // The dead letter was read last.
+        // Restore the order of sending, because the dead letter was read last.
         books.received.sort_unstable_by_key(|receipt| receipt.number);
         assert_eq!(books.judge(), Vec::<String>::new(), "{point}");
     }
@@ -322,7 +322,7 @@ fn fs_56_killed_around_the_move_to_the_dead_letter_queue_it_is_in_one_place() {
 fn fs_63_a_torn_or_flipped_last_block_that_nobody_was_told_of_is_cut_off() {
     for torn in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        // One in flight: the third message is stored, and its sender never hears of it.
+        // With one message in flight, the third is stored but never confirmed.
         let broker = start(dir.path(), "entry.enqueue.after_sync_before_visible=crash@3", &SMALL);
         let worker = produce(&broker, Producer { window: 1, size: 9_000, ..producer(10) });
         killed(broker);
@@ -338,7 +338,7 @@ fn fs_63_a_torn_or_flipped_last_block_that_nobody_was_told_of_is_cut_off() {
         if torn {
             Segments::tear(&file, body + 5_000);
         } else {
-            // One wrong bit would say that the block was whole (decision 0007), and cost the message alone.
+            // Flip two bits. With only one, recovery would keep the block and lose just that message (decision 0007).
             Segments::flip(&file, body + 5_000);
             Segments::flip(&file, body + 5_700);
         }
@@ -352,11 +352,11 @@ fn fs_62_killed_at_each_step_of_a_checkpoint_under_load() {
     for point in ["begin", "mid", "before_switch", "after_switch", "before_delete_old"] {
         let dir = tempfile::tempdir().unwrap();
         let (mut sender, mut consumer) = (producer(usize::MAX), Consumer::new(QUEUE, 200));
-        // The second, so that there is an older one to fall back to; then once more on what that left.
+        // Crash in the second checkpoint, so that there is an older one to fall back to. Then crash again in the next.
         for pass in ["@2", "@1"] {
             let broker = match try_start(dir.path(), &format!("checkpoint.{point}=crash{pass}"), &SMALL) {
                 Ok(broker) => broker,
-                // A checkpoint may be due at once, before anybody can connect.
+                // A checkpoint may be due immediately, and crash the broker before it is ready.
                 Err(ended) => {
                     assert_eq!(ended.code, None, "a signal ends it: {}", ended.log);
                     continue;
@@ -404,7 +404,7 @@ fn a_broken_assertion_ends_the_process_with_134_and_loses_nothing() {
     let broker = start(dir.path(), "entry.enqueue.before_sync=panic@20", &SMALL);
     let worker = produce(&broker, Producer { window: 2, ..producer(usize::MAX) });
     let ended = broker.end();
-    // As a signal or as a code: what a shell shows is 134 both times.
+    // The abort appears as a signal or as an exit code. A shell shows 134 for both.
     assert!(matches!(ended.code, None | Some(134)), "{:?}: {}", ended.code, ended.log);
     assert!(ended.log.contains("the failpoint entry.enqueue.before_sync says so"), "{}", ended.log);
     let (sent, end) = worker.end();

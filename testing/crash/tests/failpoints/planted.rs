@@ -1,4 +1,4 @@
-//! Faults that are planted in the broker's transactions are found on the real binary, each by the run that is to find its kind.
+//! Checks that the transaction harnesses detect faults that are planted in the real binary.
 
 use packhorse_crash::harness::transform;
 use packhorse_crash::transact::{Figures, deaths};
@@ -9,7 +9,7 @@ fn deaths_at_each_step_find_branches_that_are_forgotten_and_messages_that_are_le
     for fault in ["forget-branch:1", "release-remove:1"] {
         let dir = tempfile::tempdir().expect("a folder");
         let found = deaths::run_planted(dir.path(), 1, 1, Some(fault)).found;
-        // What a cell says of its branch; a harness that breaks has found nothing.
+        // Require a violation in a cell of the matrix. A failure of the harness itself is not a detection.
         assert!(found.iter().any(|line| line.starts_with("round 0, ")), "{fault} is not found: {found:?}");
         println!("{fault}: {}", found[0]);
     }

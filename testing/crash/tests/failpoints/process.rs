@@ -1,4 +1,4 @@
-//! A real panic, and a disk that never answers.
+//! A real panic in the broker, and a disk that hangs.
 
 use crate::{QUEUE, SMALL, ask, figure, killed, produce, producer, start};
 use packhorse_crash::transact::Bench;

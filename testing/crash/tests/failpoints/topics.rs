@@ -5,10 +5,11 @@ use packhorse_crash::transact::{Answer, Bench, Heard, Ledger, Manager, flags};
 use packhorse_crash::{Broken, Broker};
 use serde_json::json;
 
-/// Subscriptions of one topic, and as many queues.
+/// Number of subscriptions on the topic, and also the number of queues.
 const HALF: usize = 25;
 
-/// Each target gets two messages. The large one goes through a file, which the subscriptions share.
+/// Sends two messages to each target in a branch, and commits it. The large one is stored in a file that the
+/// subscriptions share.
 fn publish(manager: &mut Manager, ledger: &mut Ledger, branch: &str) -> Result<(), Broken> {
     let txn = manager.begin(branch)?;
     let queues = (0..2 * HALF).map(|nth| (format!("q{}", nth / 2), 200));
@@ -18,7 +19,7 @@ fn publish(manager: &mut Manager, ledger: &mut Ledger, branch: &str) -> Result<(
     let codes =
         [manager.end(branch, flags::SUCCESS)?, ledger.prepare(manager, branch)?, ledger.decide(manager, branch, true)?];
     assert_eq!(codes, [0; 3], "{branch}");
-    // This is confirmed after the fan-out is written.
+    // The broker confirms this send only after it has written the fan-out.
     manager.send(None, "topic://other", 0).map(drop)
 }
 

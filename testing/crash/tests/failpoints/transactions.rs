@@ -1,4 +1,4 @@
-//! Transactions: scenarios of section B that name a place in the process.
+//! Transaction scenarios in which the broker crashes at a failpoint.
 
 use super::{SMALL, ask};
 use packhorse_crash::transact::{
@@ -9,7 +9,7 @@ use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// A broker that runs with failpoints armed.
+/// Starts a broker with these failpoints armed.
 fn armed(points: &str) -> (tempfile::TempDir, Bench) {
     let dir = tempfile::tempdir().expect("a folder");
     let mut bench = Bench::new(dir.path(), &SMALL);
@@ -17,12 +17,12 @@ fn armed(points: &str) -> (tempfile::TempDir, Bench) {
     (dir, bench)
 }
 
-/// The broker died, and the manager heard no answer.
+/// Asserts that the connection was lost before the manager got a reply.
 fn unanswered(answer: Result<i32, Broken>) {
     assert!(matches!(answer, Err(Broken::Lost(_))), "{answer:?}");
 }
 
-/// Everything that is in the queue.
+/// Consumes the whole queue. Returns each message's number and its count of earlier deliveries.
 fn take(bench: &Bench) -> Vec<(u64, u32)> {
     bench.client("k").take(QUEUE).unwrap()
 }
@@ -69,7 +69,8 @@ fn fs_28_killed_before_the_decision_is_durable() {
     for commit in [true, false] {
         let (_dir, mut bench) = armed("xa.decide.before_sync=crash");
         let mut manager = prepared(&mut bench);
-        // Before the record is handed over nothing of the commit is to be seen: whoever listens is there when the process dies.
+        // The commit must have no visible effect before its record is submitted. This consumer stays attached until the
+        // crash to check that.
         let mut k = bench.client("k");
         let r = k.receiver(QUEUE, 10).unwrap();
         assert_eq!(k.drain(r).unwrap().iter().map(|got| got.number).collect::<Vec<_>>(), [2, 3]);
@@ -77,7 +78,7 @@ fn fs_28_killed_before_the_decision_is_durable() {
         unanswered(bench.ledger.decide(&mut manager, X, commit));
         bench.killed();
         let late = loop {
-            // What the broker sent until its end.
+            // Read everything that the broker sent before it died.
             if let Err(broken) = k.turn(std::time::Duration::from_secs(1)) {
                 break broken;
             }
@@ -113,14 +114,14 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
     }
 }
 
-/// An operator's request whose answer does not come.
+/// Sends an operator's request, and asserts that the connection ends without a response.
 fn ask_in_vain(broker: &Broker, path: &str, body: &str) {
     let mut stream = TcpStream::connect(broker.http()).unwrap();
     let length = body.len();
     let head = "host: localhost\r\nconnection: close\r\ncontent-type: application/json";
     write!(stream, "POST {path} HTTP/1.1\r\n{head}\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
     let mut answer = Vec::new();
-    // It may be reset.
+    // The connection may be reset.
     let _ = stream.read_to_end(&mut answer);
     assert_eq!(answer, b"", "{}", String::from_utf8_lossy(&answer));
 }
@@ -146,7 +147,7 @@ fn fs_41_killed_when_an_operators_decision_is_durable() {
     }
 }
 
-/// Message 0 is taken and message 10 is sent, in a local transaction that is to be commit 1 of its session.
+/// Consumes message 0 and sends message 10 in a local transaction, which will be commit 1 of its session.
 fn local(manager: &mut Manager) -> Vec<u8> {
     fill(manager, 0..1);
     let txn = manager.declare().unwrap();
@@ -178,7 +179,7 @@ fn fs_44_killed_around_a_one_phase_commit_before_its_answer() {
             assert_eq!(told, TxOutcome::Committed, "{point}");
             assert_eq!(numbers(&take(&bench)), [10], "{point}");
         } else {
-            // The first commit of a session that died with the process: nobody knows the session.
+            // The session's first commit was lost in the crash, so the broker does not know the session.
             assert_ne!(told, TxOutcome::Committed, "{point}");
             assert_eq!(numbers(&take(&bench)), [0], "{point}");
         }
@@ -252,21 +253,21 @@ fn fs_44_a_branch_that_is_committed_in_one_phase_is_known_when_it_is_asked_for_a
         assert!(manager.recover().unwrap().is_empty(), "{point}");
         assert_eq!(manager.commit(X, true).unwrap(), code, "{point}");
         assert_eq!(numbers(&take(&bench)), after, "{point}");
-        // Its name is free.
+        // The XID can be used again.
         manager.begin(X).unwrap();
         assert_eq!(manager.end(X, flags::SUCCESS).unwrap(), 0);
         assert_eq!(manager.rollback(X).unwrap(), 0);
     }
 }
 
-/// Queues that a branch adds to, and as many that it takes from.
+/// Number of queues that the branch sends to. It consumes from as many others.
 const HALF: usize = 25;
 
 fn queue_of(half: &str, nth: usize) -> String {
     format!("{half}-{nth:02}")
 }
 
-/// Sums over the queues of one half: `ready`, `prepared_in`, `prepared_out`, `depth`.
+/// Sums `ready`, `prepared_in`, `prepared_out` and `depth` over the queues of one half.
 fn sums(broker: &Broker, half: &str) -> [u64; 4] {
     let mut sums = [0; 4];
     for nth in 0..HALF {
@@ -279,7 +280,7 @@ fn sums(broker: &Broker, half: &str) -> [u64; 4] {
     sums
 }
 
-/// What the branch takes is there, and nothing more is written for that.
+/// Sends and receives the messages that the branch will acknowledge, so that they cause no further writes.
 fn taken(manager: &mut Manager) -> Vec<Got> {
     let queues = (0..HALF).map(|nth| queue_of("out", nth));
     let one = |queue: String| {
@@ -290,7 +291,8 @@ fn taken(manager: &mut Manager) -> Vec<Got> {
     queues.map(one).collect()
 }
 
-/// A branch over all fifty queues, up to its commit. Some of what it adds is so large that it goes ahead of the branch's record.
+/// Runs a branch over all fifty queues through its commit. Some bodies are so large that they are written ahead of the
+/// branch's record.
 fn over_fifty(manager: &mut Manager, ledger: &mut Ledger, branch: &str, taken: &[Got]) -> Result<(), Broken> {
     let txn = manager.begin(branch)?;
     for (nth, got) in taken.iter().enumerate() {
@@ -312,7 +314,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
     // Small segments, but no frequent checkpoints: their writes would shift the count.
     let mut bench = Bench::new(dir.path(), &SMALL[..2]);
     let (mut in_doubt, mut committed, mut nothing) = (0, 0, 0);
-    // Killed before its n-th write (each is synced), until there are no more.
+    // Crash before each write in turn (each is synced), until the branch commits without reaching the crash point.
     for n in 1.. {
         let branch = format!("fifty-{n}");
         let mut manager = bench.client("application");
@@ -354,7 +356,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
             break;
         }
     }
-    // Before each record that goes ahead, and before the prepare; before the decision; after it.
+    // Crashes must have occurred before each early body and the prepare, before the decision, and after it.
     assert!(nothing >= 4 && in_doubt >= 1 && committed >= 1, "{nothing} {in_doubt} {committed}");
 }
 

@@ -1,5 +1,5 @@
-//! Wrong input, case by case: one clear sentence with thing, limit and value; the standard's condition on the wire; a line in the
-//! log; the documented exit code where the process ends.
+//! Invalid input, case by case. Each must produce one clear sentence that names the item, the limit and the value; the
+//! standard's error condition on the wire; a log line; and the documented exit code if the process exits.
 //!
 //! | case | where |
 //! |---|---|
@@ -13,8 +13,8 @@
 //! | data directory in use | `apps/packhorse/tests/it/start.rs` |
 //! | data directory damaged, without its STORE | here |
 //! | port in use | `apps/packhorse/tests/it/start.rs` |
-//! | disk full at start | `storage.rs`; a refusing system in `apps/packhorse/tests/it/start.rs` |
-//! | what is not there yet | here |
+//! | disk full at start | `storage.rs`; an operating system error in `apps/packhorse/tests/it/start.rs` |
+//! | features that are not implemented | here |
 
 use packhorse_client_core::codec::{
     Attach, AttachTarget, FrameHeader, FrameKind, PROTOCOL_HEADER, Role, SASL_PROTOCOL_HEADER, SaslInit, Source,
@@ -26,7 +26,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The sentence that came, which must hold all of these.
+/// Asserts that a frame has this error condition, and a one-line description with all of `parts`. Returns the
+/// description.
 fn says(heard: &Heard, condition: &str, parts: &[&str]) -> String {
     assert_eq!(heard.condition(), condition, "{heard:?}");
     let (_, sentence) = heard.error.clone().unwrap();
@@ -60,10 +61,10 @@ fn names_that_are_too_long_or_hold_control_characters() {
     says(&told, "amqp:invalid-field", &["255", "256"]);
     let told = peer.sender(2, "a\u{7}b").until("detach");
     says(&told, "amqp:invalid-field", &["control"]);
-    // The longest that is allowed, by bytes.
+    // The longest valid name. The limit counts bytes, not characters.
     let longest = "ü".repeat(127) + "x";
     peer.sender(3, &longest).until_credit();
-    // The same over HTTP.
+    // The HTTP API enforces the same rules.
     let (status, answer) = put(&broker, &format!("/api/v1/queues/{long}"), "{}");
     assert!(status == 400 && answer.contains("255") && answer.contains("256"), "{answer}");
     let (status, answer) = put(&broker, "/api/v1/queues/a%07b", "{}");
@@ -75,7 +76,7 @@ fn messages_over_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "limits.max_message_bytes=10000"]);
     let mut peer = Peer::begun(broker.amqp());
-    // One frame, and one that only grows past the limit.
+    // First a message that is too large in a single frame, then one that exceeds the limit over several.
     peer.sender(0, "q").until_credit();
     let message = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x30, 0][..], &[1; 0x3000]].concat();
     let told = peer.transfer(0, 0, &message).until("detach");
@@ -97,7 +98,7 @@ fn messages_over_the_limit() {
         });
     }
     says(&peer.until("detach"), "amqp:link:message-size-exceeded", &["10000"]);
-    // At the limit it is taken; the session is the same.
+    // A message exactly at the limit is accepted, on the same session.
     let fits = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x27, 0x08][..], &[1; 0x2708]].concat();
     assert_eq!(fits.len(), 10_000);
     peer.sender(2, "q").until_credit();
@@ -108,16 +109,16 @@ fn messages_over_the_limit() {
 fn frames_over_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "limits.max_frame_bytes=4096"]);
-    // One byte over, told from its first four bytes.
+    // A frame that is one byte too large is refused as soon as its size has arrived.
     let mut peer = Peer::opened(broker.amqp());
     let told = peer.say(&4097u32.to_be_bytes()).until("close");
     says(&told, "amqp:connection:framing-error", &["4096", "4097"]);
     logged(&broker, &["4096", "4097"]);
-    // Before `open` the limit is another one.
+    // A different limit applies before `open`.
     let mut peer = Peer::connect(broker.amqp());
     let told = peer.log_in().say(&8193u32.to_be_bytes()).until("close");
     says(&told, "amqp:connection:framing-error", &["8192", "8193"]);
-    // And for logins a third: there is no way to tell but the log.
+    // SASL frames have a third limit. SASL cannot carry the error, so it appears only in the log.
     let mut peer = Peer::connect(broker.amqp());
     let all = peer.say(&SASL_PROTOCOL_HEADER).say(&16_385u32.to_be_bytes()).rest();
     assert_eq!(all.last().unwrap().what, "sasl-mechanisms", "{all:?}");
@@ -136,7 +137,7 @@ fn wrong_protocol_headers_and_tls() {
     let all = peer.say(b"\x16\x03\x01\x00\xc4\x01\x00\x00\xc0\x03\x03").rest();
     assert_eq!(all.len(), 1);
     logged(&broker, &["speaks TLS to a port without TLS", &broker.amqp().to_string()]);
-    // The wrong header at the second place.
+    // The SASL header is sent again where the AMQP header belongs.
     let mut peer = Peer::connect(broker.amqp());
     let login = |out: &mut Vec<u8>| {
         FrameHeader::encode(out, FrameKind::Sasl, 0, |out| {
@@ -203,7 +204,7 @@ fn segments(data: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// Messages in a journal, stopped in order so that its end proves what is before.
+/// Stores messages and shuts the broker down gracefully, so that the journal's end proves all earlier blocks durable.
 fn with_messages(dir: &Path) -> PathBuf {
     let broker = Broker::start(dir, &[]);
     let mut peer = Peer::begun(broker.amqp());
@@ -228,7 +229,7 @@ fn fs_63_a_damaged_journal_is_65_with_file_and_place_and_stays_as_it_is() {
     let data = with_messages(dir.path());
     let segment = segments(&data).pop().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
-    // The block of a message amid the others: 4 KiB of header, then 4 KiB for each small block.
+    // Corrupt the block of a message in the middle. The segment header and each small block take 4 KiB.
     let at = 15 * 4096 + 80;
     bytes[at] ^= 0xff;
     fs::write(&segment, &bytes).unwrap();
@@ -239,7 +240,7 @@ fn fs_63_a_damaged_journal_is_65_with_file_and_place_and_stays_as_it_is() {
         assert!(said.contains(part), "{part:?} is not in {said}");
     }
     assert_eq!(fs::read(&segment).unwrap(), bytes, "nothing was changed");
-    // With the byte as it was, it starts again.
+    // Once the byte is restored, the broker starts again.
     bytes[at] ^= 0xff;
     fs::write(&segment, &bytes).unwrap();
     let broker = Broker::start(dir.path(), &[]);
@@ -257,7 +258,7 @@ fn a_journal_without_its_store_file_is_65() {
     assert_eq!(code, Some(65), "{said}");
     assert!(said.contains("STORE") && said.contains(&data.display().to_string()), "{said}");
     assert_eq!(segments(&data), before);
-    // Damaged.
+    // A truncated STORE file is refused too.
     fs::write(data.join("STORE"), &store[..20]).unwrap();
     let (code, said) = refused(serve(dir.path(), &[]), dir.path());
     assert_eq!(code, Some(65), "{said}");

@@ -76,7 +76,8 @@ fn fs_39_each_verb_in_each_state_has_its_code() {
     let (join, one_phase) = (Verb::Start { flags: flags::JOIN, timeout_ms: 0 }, Verb::Commit { one_phase: true });
     let verbs =
         [START, join, RESUME, END, SUSPEND, FAIL, Verb::Prepare, COMMIT, one_phase, Verb::Rollback, Verb::Forget];
-    // The verbs after the work, an operator's acts, and the codes. Prepared branches are asked after a restart.
+    // Each row has the verbs sent after the work, the operator's actions, and the expected code for each of `verbs`.
+    // Prepared branches are queried after a restart.
     let states: [(&[Verb], &[&str], [i32; 11]); 9] = [
         (&[], &[], [-8, 0, -6, -6, -6, -6, -6, -6, -6, -6, -6]),
         (&[SUSPEND], &[], [-8, -6, 0, 0, -6, 0, -6, -6, -6, -6, -6]),

@@ -1,5 +1,5 @@
-//! Scenarios on the real binary with kill -9: branches of XA that are prepared, and what becomes of them. Those
-//! that name a place in the process are in `failpoints`.
+//! The recovery of XA branches after `kill -9` of the real binary. The scenarios that need a failpoint are in
+//! `tests/failpoints`.
 
 use packhorse_crash::Random;
 use packhorse_crash::harness::pause;
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use std::process::Stdio;
 use std::time::Duration;
 
-/// Small, so that checkpoints come soon and segments are used again.
+/// Small sizes, so that checkpoints are frequent and segments are recycled.
 const SMALL: [&str; 4] = ["--set", "data.segment_bytes=1048576", "--set", "data.checkpoint_bytes=1048576"];
 
-/// In a folder that vanishes with the test.
+/// Starts a bench in a temporary directory.
 pub(crate) fn bench(flags: &[&str]) -> (tempfile::TempDir, Bench) {
     let dir = tempfile::tempdir().expect("a folder");
     let bench = Bench::new(dir.path(), flags);
@@ -24,7 +24,7 @@ fn numbers(got: &[Got]) -> Vec<u64> {
     got.iter().map(|got| got.number).collect()
 }
 
-/// Everything that is left in the queue.
+/// Consumes the rest of the queue, and returns the message numbers.
 fn left(bench: &Bench) -> Vec<u64> {
     bench.client("k").take(QUEUE).unwrap().into_iter().map(|(number, _)| number).collect()
 }
@@ -68,7 +68,7 @@ fn fs_24_killed_when_prepared_then_rolled_back() {
     k.grant(r, 10).unwrap();
     let rest = k.drain(r).unwrap();
     assert_eq!(numbers(&rest), [0, 1, 3]);
-    // 3 is in the range of the mark under which 0 and 1 were given out before the kill.
+    // Message 3 may be flagged too, because it is covered by the same dispatch mark as 0 and 1.
     assert!(rest[..2].iter().all(|got| got.deliveries == 1), "they were seen: {rest:?}");
     k.accept_all(&rest).unwrap();
     assert_eq!(bench.counts(), [0, 0, 0, 0]);
@@ -81,7 +81,7 @@ fn fs_25_prepared_for_longer_than_any_timeout() {
     let timeout = format!("transactions.branch_timeout_ms={TIMEOUT_MS}");
     let (_dir, mut bench) = bench(&["--set", &timeout]);
     let manager = prepared(&mut bench);
-    // Time is what this is about: it must do nothing, before the kill and after it.
+    // Wait well past the timeout, which must not affect a prepared branch, before the kill or after it.
     pause(Duration::from_millis(3 * TIMEOUT_MS));
     drop(manager);
     bench.kill();
@@ -92,7 +92,8 @@ fn fs_25_prepared_for_longer_than_any_timeout() {
     assert_eq!(left(&bench), [2, 3, 10, 11]);
 }
 
-/// What is in the queue, with earlier deliveries, and what is a dead letter, when all that is on its way has arrived.
+/// Waits for `letters` dead letters and for pending redeliveries. Returns the queue's messages with their delivery
+/// counts, and the dead letters.
 fn settled_as(bench: &Bench, letters: u64) -> (Vec<(u64, u32)>, Vec<u64>) {
     bench.broker().until("its dead letters have arrived", |broker| {
         broker.queue("DLQ")["ready"].as_u64().unwrap_or(0) == letters && broker.queue(QUEUE)["scheduled"] == 0
@@ -114,7 +115,7 @@ fn killed_right_behind_a_commit_other_outcomes_have_happened() {
     bench.kill();
     let (left, dead) = settled_as(&bench, 1);
     assert_eq!(left.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 2, 4], "{left:?}");
-    // After the commit it may have been given out once more.
+    // A returned message may have been delivered once more between the commit and the kill.
     assert!((1..=2).contains(&left[0].1) && left[1].1 <= 1, "{left:?}");
     assert_eq!(dead, [0]);
     bench.kill();
@@ -155,7 +156,7 @@ fn other_outcomes_of_a_prepared_branch_survive_starts_and_happen_with_its_commit
         assert_eq!(bench.decide(&mut manager, X, commit), 0);
         bench.kill();
         let (left, dead) = settled_as(&bench, u64::from(commit));
-        // 4 lies in the range of the mark under which the others were given out.
+        // Ignore message 4, which may be flagged because the others' dispatch mark covers it.
         let left: Vec<_> = left.into_iter().filter(|(number, _)| *number != 4).collect();
         if commit {
             assert_eq!((left, dead), (vec![(1, 1), (2, 0)], vec![0]));
@@ -182,7 +183,7 @@ fn fs_30_the_managers_connection_is_cut_after_and_before_the_prepare() {
     bench.nothing_in_doubt();
 }
 
-/// Starts the broker of a bench and kills it after a while, ready or not.
+/// Starts the bench's broker and kills it after `after`, whether or not it is ready.
 fn kill_starting(bench: &Bench, after: Duration) {
     let mut command = bench.command();
     command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -192,8 +193,8 @@ fn kill_starting(bench: &Bench, after: Duration) {
     child.wait().expect("it was killed");
 }
 
-/// Leaves small messages waiting among traffic that is consumed, until compaction has emptied their segments and checkpoints
-/// have freed the first one, which holds the bodies of a branch prepared before.
+/// Leaves small messages waiting among traffic that is consumed, until compaction has emptied their segments and
+/// checkpoints have freed the first one, which holds the bodies of a branch prepared before.
 fn force_compaction(bench: &Bench) {
     let mut load = bench.client("load");
     let mut round = || {
@@ -233,7 +234,7 @@ fn fs_31_killed_again_and_again_while_recovering() {
     assert_eq!(bench.decide(&mut manager, X, true), 0);
     drop(manager);
     bench.kill();
-    // Bodies check themselves.
+    // Receiving also verifies the checksum of each body.
     assert_eq!(left(&bench), [2, 3, 10, 11]);
     let mut manager = bench.manager();
     assert_eq!(manager.commit(X, false).unwrap(), 0, "remembered over kills");
@@ -289,7 +290,7 @@ fn fs_37_a_branch_that_runs_into_its_timeout() {
     manager.accept(Some(&txn), &got[0]).unwrap();
     let mut k = bench.client("k");
     let theirs = k.receiver(QUEUE, 1).unwrap();
-    // The manager's connection goes on meanwhile.
+    // Flush the manager's acknowledgement. Its connection stays open while the branch times out.
     manager.turn(Duration::from_millis(1)).unwrap();
     let again = k.receive(theirs, 1).unwrap();
     assert_eq!((again[0].number, again[0].deliveries), (0, 1));
@@ -414,7 +415,7 @@ fn fs_43_a_queue_with_prepared_entries_is_deleted() {
 
 #[test]
 fn fs_46_a_pipeline_with_an_external_decision_log() {
-    // A long run has 1000 deaths: `cargo xtask crash --pipeline 1000`.
+    // The full run has 1,000 crashes: `cargo xtask crash --pipeline 1000`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(46);
     let figures = pipeline::run(dir.path(), 40, seed);
@@ -425,7 +426,7 @@ fn fs_46_a_pipeline_with_an_external_decision_log() {
 
 #[test]
 fn t12_whoever_dies_at_each_step_a_branch_happens_as_a_whole_or_not_at_all() {
-    // A long run has each cell more often: `cargo xtask crash --xa 20`.
+    // The full run repeats each cell: `cargo xtask crash --xa 20`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(12);
     let figures = deaths::run(dir.path(), 1, seed);

@@ -1,4 +1,5 @@
-//! FS-57 and FS-97 on the real process: what an application has seen, and what a client only had ahead.
+//! FS-57 and FS-97 on the real process: only deliveries that the application saw count as attempts, not prefetched
+//! ones.
 
 use packhorse_client_core::Verdict;
 use packhorse_crash::{Broker, Producer, Read, Reader};
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const QUEUE: &str = "orders";
 
-/// A broker with a queue of this limit, and so many messages in it.
+/// Starts a broker with a queue that has this delivery limit and this many messages.
 fn filled(dir: &std::path::Path, limit: u32, messages: usize) -> Broker {
     let broker = Broker::start(dir, &[]);
     let path = format!("/api/v1/queues/{QUEUE}");

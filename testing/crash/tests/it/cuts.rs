@@ -1,20 +1,21 @@
-//! A session cut after each of its bytes, those of the client and those of the broker: the broker lives, nothing that was confirmed
-//! is lost or comes twice, nobody else notices.
+//! Cuts a session after each of its bytes, in both directions. The broker must survive, no confirmed message may be
+//! lost or duplicated, and other clients must be unaffected.
 
 use packhorse_crash::proxy::{Proxy, Way};
 use packhorse_crash::{Broker, Consumer, Pair, Short};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// More than a session has, so that a test which never ends is noticed.
+/// An upper bound on the bytes of a session, so that the test cannot loop forever.
 const MOST: u64 = 5_000;
-/// A session has more bytes than this each way: login, session, two links, a message each way, ends.
+/// A lower bound on the bytes in each direction: a login, a session, two links, a message each way and the close.
 const LEAST: u64 = 400;
 
-/// Cuts after 0, 1, 2 … bytes of this way, until a session is over before that. Answers how many cuts there were.
+/// Cuts sessions after 0, 1, 2, … bytes in direction `way`, until one finishes before its cut. Returns the number of
+/// cuts.
 fn cut_everywhere(proxy: &Proxy, door: usize, way: Way, client: &mut Short) -> u64 {
     for cut in 0..MOST * 2 {
-        // Each byte twice: the end to which they went hears an end, or a reset.
+        // Cut at each byte twice: the receiver sees a normal close first, and then a reset.
         let (bytes, rude) = (cut / 2, cut % 2 == 1);
         let felt = proxy.cut_next(door, way, bytes, rude);
         let end = client.session(proxy.door(door));
@@ -49,7 +50,7 @@ fn a_session_is_cut_after_each_of_its_bytes() {
         }
     });
     broker.until("connections go back to the pair's two", |broker| broker.status()["connections"] == 2);
-    // The journal opens a few files more as it grows.
+    // Allow for the files that the journal opens as it grows.
     assert!(broker.descriptors() <= before + 8, "{} descriptors, {before} before", broker.descriptors());
     assert!(broker.alive());
     assert_eq!(pair.finish().unwrap().judge(), Vec::<String>::new());
@@ -69,7 +70,8 @@ fn a_session_is_cut_after_each_of_its_bytes() {
             "{way:?}: cuts met sends"
         );
         let mut wrong = client.books.judge();
-        // A connection that was reset may still hold a message while the next one takes the one behind.
+        // Order is not guaranteed here: a reset connection may still hold a message while the next one receives its
+        // successor.
         wrong.retain(|line| !line.starts_with("order"));
         assert_eq!(wrong, Vec::<String>::new(), "{way:?}");
     }

@@ -1,5 +1,5 @@
-//! FS-63 on the real process: bytes of its files that are not what it wrote. The last block that nobody was told of needs a failpoint
-//! and is in `failpoints.rs`.
+//! FS-63 on the real process: recovery from corrupted files. The case of an unconfirmed last block needs a failpoint,
+//! and is in `tests/failpoints`.
 
 use packhorse_client_core::Verdict;
 use packhorse_crash::{Broker, Producer, Read, Reader, Segments, serve};
@@ -47,7 +47,7 @@ fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
 
 #[test]
 fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
-    // Its mark, number, lengths, and the operations behind it.
+    // These offsets hit the block's magic, its number, its two lengths and its operations.
     for place in [0, 9, 41, 45, 70, 90] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let segments = filled(dir.path());
@@ -62,7 +62,7 @@ fn fs_63_a_flip_in_a_header_or_in_metadata_refuses_the_start_with_a_report() {
         let last = ended.last();
         let name = file.file_name().and_then(|name| name.to_str()).expect("a name");
         assert!(last.contains("is damaged at byte") && last.contains(name), "byte {place}: {last}");
-        // The operator brings back the file.
+        // Restore the file, as an operator would.
         std::fs::write(&file, whole).expect("it can be written");
         let broker = Broker::start(dir.path(), &[]);
         let came = Reader::open(&broker, QUEUE, 100).and_then(|mut reader| reader.take(MESSAGES)).expect("all come");

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const SMALL: [&str; 2] = ["--set", "data.segment_bytes=1048576"];
-/// A body that gets a file of its own.
+/// A body size that is stored in a file of its own.
 const LARGE: usize = 1_100_000;
 
 fn producer() -> Producer {
@@ -23,7 +23,7 @@ fn send(broker: &Broker, producer: &mut Producer, count: usize, size: usize) {
     end.unwrap_or_else(|broken| panic!("{broken:?}\n{}", broker.log_tail()));
 }
 
-/// A path and everything below it.
+/// Returns a path and everything below it.
 fn tree(path: &Path) -> Vec<PathBuf> {
     let below = fs::read_dir(path).into_iter().flatten().flat_map(|entry| tree(&entry.unwrap().path()));
     below.chain([path.to_owned()]).collect()
@@ -36,7 +36,8 @@ fn snapshot(data: &Path) -> Snapshot {
     files.map(|path| (path.strip_prefix(data).unwrap().display().to_string(), fs::read(path).unwrap())).collect()
 }
 
-/// Starts a broker on these files. It must deliver all messages, or exit with 65, name `damaged` and change nothing.
+/// Starts a broker on these files, and returns whether it refused to start. It must either deliver all messages, or
+/// exit with 65, name the file `damaged` and change nothing.
 fn is_refused(mut files: Snapshot, damaged: &str, messages: usize) -> bool {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -75,7 +76,7 @@ fn damage_to_any_file_of_a_killed_broker_is_recovered_or_refused_by_name() {
         }
     }
     let mut whole = snapshot(&dir.path().join("data"));
-    // One spare stands for all.
+    // Keep only one spare segment, because they are all alike.
     let mut spares = 0..;
     whole.retain(|name, _| !name.starts_with("pool/") || spares.next() == Some(0));
     assert!(whole.contains_key("ckpt.A"));
@@ -148,7 +149,7 @@ fn a_broker_follows_its_moved_directory_and_ends_when_it_is_deleted() {
     assert_eq!(broker.end().code, Some(70));
 }
 
-/// Starts a broker after a shell command.
+/// Starts a broker from a shell that runs `setup` first.
 fn start_after(dir: &Path, setup: &str) -> Broker {
     let (serve, mut shell) = (serve(dir, &SMALL), Command::new("sh"));
     shell.args(["-c", &format!("{setup}; exec \"$@\""), "sh"]).arg(serve.get_program()).args(serve.get_args());
@@ -184,7 +185,7 @@ fn kills_leave_the_directory_within_one_segment_of_a_new_one() {
     let mut producer = producer();
     for life in 0..9 {
         let broker = Broker::start(dir.path(), &[]);
-        // Every other life leaves a message in its segment.
+        // Every other run leaves a message in its segment.
         send(&broker, &mut producer, life % 2, 100);
         broker.kill();
         let bytes: u64 = tree(&dir.path().join("data")).iter().map(|path| path.metadata().unwrap().len()).sum();

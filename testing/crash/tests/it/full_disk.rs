@@ -23,14 +23,16 @@ fn fill_to_the_last_byte(path: &Path) {
     }
 }
 
-/// A broker that runs short deletes its unused segments, which can end the alarm. The filler then takes that space too.
+/// Returns whether the disk alarm is raised, and refills the disk if not. A broker that is low on space deletes its
+/// unused segments, which can clear the alarm.
 fn has_alarm_or_refill(broker: &Broker, filler: Option<&Path>) -> bool {
     let raised = has_alarm(broker);
     filler.into_iter().filter(|_| !raised).for_each(fill_to_the_last_byte);
     raised
 }
 
-/// Sends until the broker reports a full disk. With `filler`, another writer fills the disk in the middle of the stream.
+/// Sends until the broker reports a full disk. With `filler`, another writer fills the disk in the middle of the
+/// stream.
 fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Producer {
     let (stop, confirmed, to) = (AtomicBool::new(false), AtomicU64::new(0), broker.amqp());
     let mut producer = Producer::new(1, QUEUE, 200, size);
@@ -56,7 +58,7 @@ fn send_until_full(broker: &Broker, size: usize, filler: Option<&Path>) -> Produ
             broker.signal(rustix::process::Signal::KILL);
         }
         stop.store(true, Ordering::Relaxed);
-        // A large message whose file was being written when the last byte went waits for space, and must then go on.
+        // A large message that was being written when the disk filled up waits for space, and must then complete.
         if let Some(filler) = filler.filter(|_| size > 1 << 20) {
             std::fs::remove_file(filler).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The kill harness itself, small: its processes work together, and it sees what a broker has forgotten.
+//! Small runs that test the kill harness itself: its processes cooperate, and it detects a broker that loses data.
 
 use packhorse_crash::harness::{Campaign, Death, KillNine, Setup};
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ fn a_run_with_faults_of_the_network_is_judged_and_clean() {
     assert!(verdict.counted >= 1 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000, "{verdict}");
 }
 
-/// Kills, and takes the data directory away.
+/// Kills the broker and deletes its data directory.
 struct Amnesia(PathBuf);
 
 impl Death for Amnesia {

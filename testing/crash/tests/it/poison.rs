@@ -1,4 +1,5 @@
-//! FS-58 on the real process: a client that kills the broker whenever it gets one certain message (`docs/decisions/0010-poison-guard.md`).
+//! FS-58 on the real process: the broker crashes whenever one particular message is delivered
+//! (`docs/decisions/0010-poison-guard.md`).
 
 use packhorse_client_core::Verdict;
 use packhorse_crash::{Broken, Broker, Producer, Read, Reader};
@@ -11,8 +12,8 @@ const SMALL_SEGMENTS: &str = "data.segment_bytes=1MiB";
 const MESSAGES: u64 = 24;
 const POISON: u64 = 9;
 
-/// Takes messages from a queue one by one and accepts each, until `count` of them are accepted for sure or the message `last`
-/// comes, which it leaves open. What came, in order; and the connection, which still stands.
+/// Receives and accepts messages one by one, until `count` acknowledgements are confirmed or message `last` arrives,
+/// which is left unsettled. Returns the messages in order, and the open connection.
 fn take(
     broker: &Broker,
     queue: &str,
@@ -46,7 +47,7 @@ fn numbers(seen: &[Read]) -> Vec<u64> {
     seen.iter().map(|message| message.number).collect()
 }
 
-/// The two ways to end a broker that count against the messages in flight.
+/// The two ways of terminating a broker that count against the messages in flight.
 #[derive(Clone, Copy)]
 enum Crash {
     Abort,
@@ -67,7 +68,7 @@ impl Crash {
     }
 }
 
-/// Starts the broker, takes messages until the poison comes, and crashes the broker.
+/// Starts the broker, consumes up to the poison message, and crashes the broker.
 fn life(dir: &Path, credit: u32, crash: Crash) -> Vec<Read> {
     let broker = crash.start(dir);
     let (seen, reader) = take(&broker, QUEUE, credit, usize::MAX, Some(POISON)).expect("the broker lives so far");
@@ -78,7 +79,7 @@ fn life(dir: &Path, credit: u32, crash: Crash) -> Vec<Read> {
 
 #[test]
 fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start() {
-    // One by one, and all of them at once.
+    // With a credit of 1, messages are delivered one by one, and with 100 all at once.
     for (credit, crash) in [(1, Crash::Abort), (100, Crash::Abort), (1, Crash::CountedKill), (100, Crash::CountedKill)]
     {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -119,7 +120,7 @@ fn what_is_accepted_at_the_fourth_time_was_no_poison() {
         life(dir.path(), 100, Crash::Abort);
     }
     let broker = Broker::start(dir.path(), &[]);
-    // Acknowledgements of those before it may have died with the broker: nobody had an answer.
+    // The acknowledgements of earlier messages were never confirmed, so the crashes may have lost them.
     let left = broker.queue(QUEUE)["depth"].as_u64().expect("a number");
     let first = MESSAGES - left;
     assert!(first <= POISON, "{left} messages are left");
@@ -151,7 +152,7 @@ fn kills_neither_dead_letter_nor_slow_down_unsettled_messages() {
             assert!(flushes <= 10, "{flushes} flushes at start {start}");
             if start == 0 { Crash::Abort.end(broker) } else { broker.kill() }
         }
-        // The messages still have their attempts.
+        // The kills must not have used up the messages' delivery attempts.
         let broker = Broker::start(dir.path(), &["--set", SMALL_SEGMENTS]);
         let mut reader = Reader::open(&broker, QUEUE, 1).unwrap();
         for _ in 0..9 {

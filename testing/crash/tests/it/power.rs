@@ -1,7 +1,8 @@
-//! A broker whose power is cut, and one whose disk fails: what was confirmed is there, whatever the page cache said.
+//! Power cuts and disk failures under a running broker. Every confirmed message must survive, regardless of what the
+//! page cache showed.
 //!
-//! The data directory lies on [`Layer`], which forgets what was not synced. `PACKHORSE_CRASH_SEED` changes when the power goes and
-//! what survives.
+//! The data directory is on a [`Layer`], which loses unsynced data. `PACKHORSE_CRASH_SEED` varies when the power is cut
+//! and what survives.
 
 use packhorse_crash::power::{Cuts, Fault, Faulty, Layer, Moment, Options, Pages, Side};
 use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, Random, serve};
@@ -13,24 +14,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long anything may take that must come at last.
+/// Timeout for anything that must eventually happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A broker's data directory on a layer, and clients over many lives of the broker.
+/// A data directory on a layer, and clients whose records span all restarts of the broker.
 struct Stage {
-    /// Before its folder: that can be removed when nothing is mounted in it.
+    /// Declared before `dir`, so that it is unmounted before that directory is removed.
     layer: Layer,
     dir: tempfile::TempDir,
     producers: Vec<Producer>,
     consumer: Consumer,
     confirmed: Arc<AtomicU64>,
-    /// Lives that ended in order.
+    /// The broker runs that ended in a graceful shutdown.
     orderly: Vec<u32>,
 }
 
 type Work<T> = JoinHandle<(T, Result<(), Broken>)>;
 
-/// The clients at work.
+/// The threads of the running clients.
 struct Running {
     producers: Vec<Work<Producer>>,
     consumer: Work<Consumer>,
@@ -39,7 +40,7 @@ struct Running {
 }
 
 impl Stage {
-    /// Nothing where layers cannot be mounted.
+    /// Returns `None` if a layer cannot be mounted.
     fn new() -> Option<Stage> {
         let dir = tempfile::tempdir().unwrap();
         let layer = Layer::or_skip(&dir.path().join("disk"), Options::default())?;
@@ -52,7 +53,8 @@ impl Stage {
         Some(Stage { dir, layer, producers, consumer, confirmed: Arc::default(), orderly: Vec::new() })
     }
 
-    /// Small segments and frequent checkpoints, so that many are begun, given back and written.
+    /// Returns the broker's command. Small segments and frequent checkpoints make it create, recycle and write many
+    /// files.
     fn command(&self) -> Command {
         let data = self.layer.path().join("data");
         let data = data.to_str().expect("a path of letters");
@@ -91,13 +93,13 @@ impl Stage {
         Running { producers, consumer, stop, done }
     }
 
-    /// Waits until there is something to lose.
+    /// Waits for `more` confirms, so that there is data to lose.
     fn until_confirmed(&self, broker: &Broker, more: u64) {
         let before = self.confirmed();
         broker.until("confirms come", |_| self.confirmed() >= before + more);
     }
 
-    /// The broker is gone, and the clients have seen it.
+    /// Joins the clients after the broker has died, and asserts that each has noticed.
     fn broken(&mut self, running: Running) {
         for producer in running.producers {
             let (producer, end) = producer.join().expect("a producer does not panic");
@@ -110,7 +112,7 @@ impl Stage {
         self.consumer = consumer;
     }
 
-    /// The layer is frozen: kills the broker and lets the layer forget.
+    /// Freezes the layer, kills the broker and cuts the power. Without `random`, all unsynced data is lost.
     fn cut(&mut self, broker: Broker, random: Option<&mut Random>) -> Cuts {
         self.layer.freeze();
         broker.signal(Signal::KILL);
@@ -122,7 +124,7 @@ impl Stage {
         did
     }
 
-    /// A life in which more is confirmed, and a cut that loses all that was not synced.
+    /// Runs the broker until more messages are confirmed, and then cuts the power, losing all unsynced data.
     fn live_and_lose(&mut self) {
         let broker = self.start();
         let running = self.run(&broker);
@@ -131,7 +133,7 @@ impl Stage {
         self.broken(running);
     }
 
-    /// One more start; everything is taken out and judged.
+    /// Starts the broker a last time, drains the queue and checks the records.
     fn finish(mut self) {
         let broker = self.start();
         let running = self.run(&broker);
@@ -180,12 +182,13 @@ fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
     stage.finish();
 }
 
-/// Cuts the power at the n-th request of a start, for all n that a start has; whether one came.
+/// Starts the broker and cuts the power at a random kind of request, after `n` of them. Returns whether that request
+/// occurred.
 fn cut_start(stage: &mut Stage, random: &mut Random, n: u32) -> bool {
     let moment = *random.pick(&[Moment::Write, Moment::Sync, Moment::Name]);
     let side = *random.pick(&[Side::Before, Side::After]);
     let mut child = stage.command().stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    // The process has not begun to run when this is set. A start is soon over.
+    // The trigger is set before the new process reaches the disk. A start is quick, so a short timeout suffices.
     let came = stage.layer.freeze_at(moment, side, n, Duration::from_millis(500));
     child.kill().unwrap();
     stage.layer.cut(random);
@@ -198,13 +201,13 @@ fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
     let (mut random, seed) = Random::from_environment(0x7374_6172);
     println!("PACKHORSE_CRASH_SEED={seed}");
     let mut came = 0;
-    // A new store that is being made: nothing was confirmed, and the next start makes it.
+    // Cut the power while a new store is being created. Nothing was confirmed, and the next start must create it.
     for n in 0..16 {
         let Some(mut stage) = Stage::new() else { return };
         came += u32::from(cut_start(&mut stage, &mut random, n / 2));
         stage.start();
     }
-    // And one that holds messages.
+    // Then cut the power during starts on a store that holds messages.
     let Some(mut stage) = Stage::new() else { return };
     stage.live_and_lose();
     for n in 0..24 {
@@ -232,7 +235,8 @@ fn after_a_stop_in_order_the_power_may_go_at_once() {
     stage.finish();
 }
 
-/// A broker under load meets the fault, and ends as it must. Its clients have seen that it is gone.
+/// Injects a fault under load, and asserts that the broker exits with 70 and one error line, and that its clients
+/// notice.
 fn meet(stage: &mut Stage, fault: Fault) {
     let errors = |log: &str| log.lines().filter(|line| line.contains(" ERROR ")).count();
     let broker = stage.start();
@@ -257,8 +261,8 @@ fn meet(stage: &mut Stage, fault: Fault) {
     stage.layer.heal();
 }
 
-/// Spare files are written only while no segment can be reused and no large message is being written. So the consumer
-/// and the producer of large messages stay away.
+/// Like `fail_under_load`, without the consumer and the producer of large messages. Spare files are written only while
+/// no segment can be reused and no large message is being written.
 fn meet_while_writing_spares(stage: &mut Stage, fault: Fault) {
     let queue = std::mem::replace(&mut stage.consumer.queue, "empty");
     let large = stage.producers.pop();
@@ -274,7 +278,7 @@ fn fault(op: Faulty, path: &str, times: u64, pages: Pages) -> Fault {
 #[test]
 fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
     let Some(mut stage) = Stage::new() else { return };
-    // Those that fail once would succeed at the next attempt, as systems do.
+    // A sync that fails only once would succeed if retried, as on real systems.
     for times in [1, u64::MAX, 1, u64::MAX] {
         for pages in [Pages::Dirty, Pages::Dropped] {
             meet(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
@@ -289,7 +293,7 @@ fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
     let Some(mut stage) = Stage::new() else { return };
     for (times, pages) in [(u64::MAX, Pages::Dropped), (1, Pages::Dropped), (1, Pages::Dirty)] {
         meet(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
-        // The page cache still shows what the medium does not have.
+        // Restart without a cut, so that the page cache still shows data that the medium does not have.
         stage.live_and_lose();
     }
     stage.finish();

@@ -136,7 +136,7 @@ fn connections_are_refused_before_the_store_runs_out_of_descriptors() {
     assert!(amqp.len() >= 20 && http.len() >= 5, "{} AMQP, {} HTTP", amqp.len(), http.len());
     assert!(broker.descriptors() <= 96 - 4, "{} descriptors", broker.descriptors());
     broker.logged(&["new connections", "ulimit -n"]);
-    // Several new segments.
+    // Send enough that the store has to open several new segments.
     let message = [&[0x00, 0x53, 0x75, 0xb0, 0, 8, 0, 0][..], &vec![1; 512 << 10]].concat();
     for delivery in 0..8 {
         assert_eq!(producer.transfer(0, delivery, &message).until("disposition").state, "accepted");

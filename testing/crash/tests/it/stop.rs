@@ -1,7 +1,7 @@
-//! A broker under load that is stopped in order, again and again: everybody is told, what was confirmed is there, in order, and
-//! nothing else. (Kills are the harness's, `cargo xtask crash`.)
+//! Repeated graceful shutdowns under load. Every client must be notified, and the queue must deliver all confirmed
+//! messages in order, with no phantoms. Kills are tested by `cargo xtask crash`.
 //!
-//! `PACKHORSE_CRASH_SEED` changes when it happens.
+//! `PACKHORSE_CRASH_SEED` varies the timing of the shutdowns.
 
 use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, Random};
 use rustix::process::Signal;
@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Producers with 500 unconfirmed each, one of large messages, and a consumer, over many lives of a broker.
+/// The clients, across restarts: two producers with 500 unconfirmed messages each, one of large messages, and a
+/// consumer.
 struct Load {
     producers: Vec<Producer>,
     consumer: Consumer,
@@ -19,7 +20,7 @@ struct Load {
     orderly: Vec<u32>,
 }
 
-/// The same while a broker lives.
+/// The threads of the clients while a broker is running.
 struct Running {
     producers: Vec<JoinHandle<(Producer, Result<(), Broken>)>>,
     consumer: JoinHandle<(Consumer, Result<(), Broken>)>,
@@ -34,7 +35,7 @@ fn leak<T>(value: T) -> &'static T {
 
 impl Load {
     fn new() -> Load {
-        // Small ones, larger ones, and some that go through files of their own.
+        // Small messages, medium ones, and ones that are stored in files of their own.
         let producers = vec![
             Producer::new(1, "orders", 500, 200),
             Producer::new(2, "orders", 500, 2_000),
@@ -68,12 +69,13 @@ impl Load {
 }
 
 impl Running {
-    /// Messages confirmed over all lives.
+    /// Returns the number of confirmed messages, across restarts.
     fn confirmed(&self) -> u64 {
         self.load.0.load(Ordering::Relaxed)
     }
 
-    /// All have ended because the broker did. What they saw of it, and the load for the next life.
+    /// Joins the clients after the broker has exited. Returns them for the next start, with the error that each one
+    /// saw.
     fn broken(self) -> (Load, Vec<Broken>) {
         let mut seen = Vec::new();
         let mut producers = Vec::new();
@@ -89,7 +91,7 @@ impl Running {
         (Load { producers, consumer, confirmed, received, orderly }, seen)
     }
 
-    /// Lets the producers come to their end, and the consumer take everything.
+    /// Stops the producers, and lets the consumer drain the queue.
     fn finish(self, broker: &Broker) -> Load {
         self.stop.store(true, Ordering::Relaxed);
         let mut producers = Vec::new();
@@ -108,7 +110,7 @@ impl Running {
     }
 }
 
-/// The end of it all: the books are judged.
+/// Checks the records of the whole test.
 fn judge(load: Load, seed: u64) {
     let books = load.books();
     let wrong = books.judge();

@@ -1,7 +1,7 @@
-//! Storage that fails or has no room, under load: nothing is confirmed that is not safe, the process says what is wrong, and a
-//! start afterwards finds everything that was confirmed.
+//! Storage that fails or fills up under load. The broker must confirm only durable messages and report the problem, and
+//! the next start must find every confirmed message.
 //!
-//! A write that fails without load and a start without room are in `apps/packhorse/tests/it/start.rs`.
+//! A write that fails without load and a start without free space are tested in `apps/packhorse/tests/it/start.rs`.
 
 use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, serve};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A file system of its own, in memory, of a few MiB.
+/// A tmpfs of a few MiB, which is unmounted on drop.
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Nothing where this user may not mount: a person is told so, in CI it is a failure, as with any missing part.
+    /// Mounts the tmpfs. If that is not permitted, prints `SKIPPED` and returns `None`, or panics in CI, as for any
+    /// missing prerequisite.
     pub(crate) fn new(at: &Path, mib: u32) -> Option<SmallDisk> {
         std::fs::create_dir_all(at).unwrap();
         let size = std::ffi::CString::new(format!("size={mib}m")).unwrap();
@@ -38,7 +39,7 @@ impl Drop for SmallDisk {
 
 type Worker = std::thread::JoinHandle<(Producer, Result<(), Broken>)>;
 
-/// A producer in a thread of its own.
+/// Starts a producer on its own thread. Also returns its count of confirms.
 fn produce(broker: &Broker, most: usize) -> (Worker, Arc<AtomicU64>) {
     let confirmed = Arc::new(AtomicU64::new(0));
     let (to, counter) = (broker.amqp(), Arc::clone(&confirmed));
@@ -50,7 +51,7 @@ fn produce(broker: &Broker, most: usize) -> (Worker, Arc<AtomicU64>) {
     (worker, confirmed)
 }
 
-/// Takes everything that is in the queue, and judges.
+/// Drains the queue, and checks the deliveries against the producer's records.
 pub(crate) fn take_all_and_judge(broker: &Broker, producer: Producer) {
     let done = Arc::new(AtomicBool::new(false));
     let (to, stop) = (broker.amqp(), Arc::clone(&done));
@@ -75,7 +76,8 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
     let (worker, confirmed) = produce(&broker, usize::MAX);
     broker.until("confirms come", |_| confirmed.load(Ordering::Relaxed) > 1000);
     let pid = broker.facts()["pid"].as_i64().and_then(|pid| Pid::from_raw(pid as i32));
-    // Writes past this limit get an error, as from a broken disk (and a signal, which does not end the broker).
+    // Writes beyond this limit fail, as on a broken disk. They also raise `SIGXFSZ`, which does not terminate the
+    // broker.
     let none = Rlimit { current: Some(4096), maximum: Some(4096) };
     prlimit(pid, Resource::Fsize, none).unwrap();
     let ended = broker.end();
@@ -99,7 +101,7 @@ fn a_full_disk_confirms_nothing_and_goes_on_when_there_is_room() {
     std::fs::write(&filler, vec![1; 16 << 20]).unwrap();
     let flags = ["--set", "data.segment_bytes=1048576"];
     let broker = Broker::start(dir.path(), &flags);
-    // More than the 16 MiB that are left, less than there are without the filler.
+    // These messages need more than the 16 MiB that are free, but fit once the filler is removed.
     let (worker, confirmed) = produce(&broker, 9_000);
     let mut seen = 0;
     let mut same = 0;

@@ -1,4 +1,5 @@
-//! Stored times across starts of differing length. A slow machine makes these tests see less, and never fail.
+//! Stored times across starts of different durations. A slow machine makes these tests less sensitive, but cannot fail
+//! them.
 
 use packhorse_client::{AckMode, ConnectOptions, Connection, Message};
 use packhorse_crash::harness::pause;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 #[test]
 fn what_is_sent_on_in_transactions_arrives_exactly_once_whoever_is_killed() {
-    // A long run has 100,000 messages: `cargo xtask crash --transform 100000`.
+    // The full run has 100,000 messages: `cargo xtask crash --transform 100000`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(100);
     let program = PathBuf::from(env!("CARGO_BIN_EXE_packhorse-crash"));

@@ -1,39 +1,40 @@
-//! A worker's own book of its commits: what it asked for, and what it knows became of it. It outlives the process, as an application's
-//! database would: a commit is in it before it is asked for.
+//! A worker's log of the commits that it requested, and of their outcomes. Like an application's database, the log
+//! survives the process. A commit is logged before it is requested.
 
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-/// A commit that was asked for.
+/// A commit that was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Asked {
-    /// Its number in the client's session.
+    /// The commit's number in the client's session.
     pub(super) counter: u64,
-    /// The transaction in the history; `None`: one without work, by which the broker comes to know the session.
+    /// The transaction's number in the history. `None` for the empty transaction that registers the session with the
+    /// broker.
     pub(super) tx: Option<u64>,
-    /// Origins below this are sent once it is committed.
+    /// Once this commit succeeds, all origins below this number have been sent.
     pub(super) origins: u64,
 }
 
-/// See the module.
+/// The log file, and the state that its lines describe.
 #[derive(Debug)]
 pub(super) struct Book {
     file: File,
-    /// The next number.
+    /// The number of the next commit.
     pub(super) next: u64,
-    /// The last one that is committed.
+    /// The last commit that succeeded.
     pub(super) committed: Option<Asked>,
-    /// What became of this nobody knows yet.
+    /// The commit whose outcome is still unknown.
     pub(super) open: Option<Asked>,
 }
 
 impl Book {
-    /// Reads what earlier lives wrote, and goes on.
+    /// Replays what earlier processes wrote, and opens the file for appending.
     pub(super) fn open(path: &Path) -> Result<Book, String> {
         let wrong = |e: std::io::Error| format!("{}: {e}", path.display());
         let text = if path.exists() { std::fs::read_to_string(path).map_err(wrong)? } else { String::new() };
-        // A last line in part says nothing: what it was to say was not acted on.
+        // Discard an incomplete last line. The worker had not yet acted on it.
         let whole = text.rfind('\n').map_or(0, |end| end + 1);
         let file = File::options().create(true).append(true).open(path).map_err(wrong)?;
         file.set_len(whole as u64).map_err(wrong)?;
@@ -63,7 +64,7 @@ impl Book {
         self.file.write_all(line.as_bytes()).map_err(|e| format!("cannot write a book: {e}"))
     }
 
-    /// A commit is about to be asked for.
+    /// Logs a commit that is about to be requested, and returns its number.
     pub(super) fn ask(&mut self, tx: Option<u64>, origins: u64) -> Result<u64, String> {
         let asked = Asked { counter: self.next, tx, origins };
         let tx = tx.map_or("-".to_owned(), |tx| tx.to_string());
@@ -72,7 +73,7 @@ impl Book {
         Ok(asked.counter)
     }
 
-    /// It is committed, or it is not and never will be.
+    /// Logs the final outcome of the pending commit.
     pub(super) fn learn(&mut self, committed: bool) -> Result<(), String> {
         self.put(if committed { "yes\n" } else { "no\n" })?;
         match self.open.take() {
@@ -82,7 +83,7 @@ impl Book {
         Ok(())
     }
 
-    /// Origins below this are sent.
+    /// Returns the number below which all origins have been sent and committed.
     pub(super) fn origins(&self) -> u64 {
         self.committed.map_or(0, |asked| asked.origins)
     }

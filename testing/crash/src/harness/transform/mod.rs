@@ -1,8 +1,8 @@
-//! Consume, transform, produce: messages go into one queue, are taken from it and sent on to another in local transactions, and taken out
-//! at the end, while broker and clients are killed at random. The effect must be exactly once.
+//! Tests consume-transform-produce for exactly-once effect. Messages are sent to one queue, forwarded to another in
+//! local transactions and finally drained, while the broker and the clients are killed at random.
 //!
-//! Each message carries the number of what it is about, its *origin*, which stays when it is sent on; the count over origins needs
-//! nobody's word. The checker judges the histories besides.
+//! Each message carries an *origin*, a number that stays the same when the message is forwarded. Counting the origins
+//! verifies the result without trusting any report of the broker or the clients. The checker also checks the histories.
 
 mod book;
 mod run;
@@ -12,7 +12,7 @@ mod worker;
 pub use run::{Plan, run};
 pub use worker::{Role, WorkerOptions, work};
 
-/// Where messages are sent first.
+/// The queue to which messages are first sent.
 const IN: &str = "transform-in";
-/// Where they are sent on to.
+/// The queue to which they are forwarded.
 const OUT: &str = "transform-out";

@@ -1,4 +1,5 @@
-//! One run: a broker, a feeder and transformers, and kills of them until all is sent on; then everything is taken out, counted and judged.
+//! One run: kills the broker, the feeder and the transformers at random until all messages are forwarded. Then drains
+//! the output queue, counts the origins and checks the histories.
 
 use super::super::clock::{now_ns, pause};
 use super::super::dead_letters;
@@ -18,40 +19,40 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const TRANSFORMERS: u32 = 3;
-/// How long anything may take that must come at last.
+/// Timeout for anything that must eventually happen.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How long what is committed may take to be seen.
+/// Maximum time until committed messages become visible.
 const APPLIED: Duration = Duration::from_secs(5);
-/// A message may be given back any number of times.
+/// Raises the delivery limit, because a message may be rolled back many times.
 const SETTINGS: [&str; 1] = ["queues.delivery_limit=1000000"];
-/// A long run has so many messages, and so many kills of each kind, or it was blind.
+/// A run with at least `LONG` messages fails as blind unless it kills both the broker and the clients `KILLS` times.
 const LONG: u64 = 50_000;
 const KILLS: u64 = 20;
-/// So many messages must have been sent on since the last kill.
+/// Minimum number of messages forwarded between two kills.
 const PROGRESS: u64 = 100;
-/// The number of the consuming link at the end: no worker has it.
+/// The history id of the final consuming link. No worker uses it.
 const SINK: u32 = u32::MAX - 1;
 
-/// What is to be done.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The broker.
+    /// Path of the broker binary.
     pub bin: PathBuf,
-    /// This program, whose verb `worker` is a worker.
+    /// Path of this program, whose subcommand `worker` runs a worker.
     pub program: PathBuf,
-    /// An empty folder.
+    /// An empty directory for the run's files.
     pub dir: PathBuf,
-    /// What is drawn is drawn from this.
+    /// The seed from which every random choice is derived.
     pub seed: u64,
-    /// Messages that are sent, sent on, and counted.
+    /// Number of messages to send, forward and count.
     pub messages: u64,
-    /// More of the broker's environment.
+    /// Additional environment variables for the broker.
     pub environment: Vec<(String, String)>,
-    /// A life of the broker, or of a worker, until the next kill, ms at most.
+    /// Upper bound on the random part of the delay between two kills, in milliseconds.
     pub life_ms: u64,
 }
 
-/// A worker over all its lives.
+/// A worker, across its restarts.
 struct Worker {
     role: Role,
     number: u32,
@@ -69,7 +70,8 @@ struct Run<'a> {
     figures: Figures,
 }
 
-/// Carries it out. What is found stands in the figures; Err: the harness itself fails, or a process that must not end did.
+/// Executes a plan. Violations are listed in the result. Returns an error if the harness itself fails or a process
+/// exits unexpectedly.
 pub fn run(plan: &Plan) -> Result<Figures, String> {
     let history = plan.dir.join("history");
     fs::create_dir_all(&history).map_err(|e| format!("{}: {e}", history.display()))?;
@@ -135,7 +137,7 @@ impl Run<'_> {
         Ok(Worker { role, number, life, child })
     }
 
-    /// Until all messages are sent on. The broker that runs then.
+    /// Runs and kills processes until all messages are forwarded. Returns the broker that is then running.
     fn work(&mut self) -> Result<Broker, String> {
         let mut broker = self.start()?;
         for number in 0..=TRANSFORMERS {
@@ -149,7 +151,7 @@ impl Run<'_> {
             pause(Duration::from_millis(life));
             loop {
                 let out = self.depth(&broker, OUT)?;
-                // What is missing then is found by the count.
+                // Any message that is missing at this point is detected by the final count.
                 if self.is_fed()? && self.depth(&broker, IN)? == 0 {
                     return Ok(broker);
                 }
@@ -162,7 +164,7 @@ impl Run<'_> {
                     let log = tail(&self.setup.log());
                     return Err(format!("{out} messages are sent on, and no more for {PATIENCE:?}: {log}"));
                 }
-                // The last messages are fewer, and nobody is killed over them.
+                // Keep waiting. The last messages may be fewer than `PROGRESS`, and then no further kill happens.
                 pause(Duration::from_millis(2));
             }
             if self.random.below(2) == 0 {
@@ -182,7 +184,7 @@ impl Run<'_> {
         found["depth"].as_u64().ok_or_else(|| format!("no depth in {found}"))
     }
 
-    /// The feeder has sent everything and ended.
+    /// Returns whether the feeder has sent everything and exited.
     fn is_fed(&mut self) -> Result<bool, String> {
         let status = self.workers[0].child.try_wait().map_err(|e| e.to_string())?;
         Ok(status.is_some_and(|status| status.success()))
@@ -202,7 +204,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// kill -9, and another life.
+    /// Kills a worker with `SIGKILL`, and starts it again.
     fn kill(&mut self, which: usize) -> Result<(), String> {
         let Worker { role, number, life, child } = &mut self.workers[which];
         let (role, number, life) = (*role, *number, *life + 1);
@@ -215,7 +217,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Workers end, and everything is taken out. By origin, how often it came.
+    /// Stops the workers and drains the output queue. Returns how often each origin was received.
     fn finish(&mut self, mut broker: Broker) -> Result<std::collections::HashMap<u64, u32>, String> {
         for worker in &mut self.workers[1..] {
             let stdin = worker.child.stdin.as_mut().ok_or("a worker's input is not piped")?;
@@ -232,7 +234,7 @@ impl Run<'_> {
                 }
             }
         }
-        // What is committed is there for everybody, and survives once more.
+        // All committed messages must become visible, and must survive one more kill.
         let until = Instant::now() + APPLIED;
         loop {
             // Dead letters are reported below; do not wait for them here.
@@ -273,7 +275,7 @@ impl Run<'_> {
         Ok(origins)
     }
 
-    /// Each origin has come out once.
+    /// Checks that each origin was received exactly once.
     fn count(&mut self, origins: &std::collections::HashMap<u64, u32>) {
         let all = 0..self.plan.messages;
         let missing = all.clone().filter(|origin| !origins.contains_key(origin)).count();
@@ -316,7 +318,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// What became of transactions.
+    /// Counts the outcomes of the transactions in one history.
     fn tally(&mut self, path: &std::path::Path) -> Result<(), String> {
         let name = path.display().to_string();
         let file = File::open(path).map_err(|e| format!("{name}: {e}"))?;

@@ -1,4 +1,5 @@
-//! Takes everything out of the last queue when nobody else works: what is there is counted by origin, and told to the history.
+//! Drains the output queue after all workers have stopped. Counts the messages by origin, and records them in the
+//! history.
 
 use super::super::diary::Diary;
 use super::super::message::Seen;
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 const CREDIT: u32 = 1_000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Takes what the queue has, `depth` messages; by origin, how often it came.
+/// Consumes the `depth` messages of the queue. Returns how often each origin was received.
 pub(super) fn take(
     to: SocketAddr,
     run: u64,

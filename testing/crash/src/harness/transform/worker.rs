@@ -1,5 +1,6 @@
-//! A worker: the feeder, which sends all origins in transactions, or a transformer, which takes messages and sends them on. Its commits
-//! have names, and one whose answer is missing is asked for before anything else is done, by whichever life of the worker comes next.
+//! A worker process: either the feeder, which sends all origins in transactions, or a transformer, which forwards
+//! messages. Its commits are numbered. If a commit's reply is lost, the worker or its next incarnation queries the
+//! outcome before it does anything else.
 //!
 //! It writes its own coordinator requests, because the commit tokens of `packhorse-client` do not outlive the process.
 
@@ -23,68 +24,68 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Between two attempts to connect.
+/// Pause between two attempts to connect.
 const RETRY: Duration = Duration::from_millis(3);
-/// How long a turn waits, and an answer may take.
+/// Maximum wait for input in one turn, and the timeout for a reply.
 const TURN: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Most messages of a transaction.
+/// Maximum number of messages that a transformer forwards in one transaction.
 const MOST: usize = 24;
 const CREDIT: u32 = 100;
-/// One transaction in so many is rolled back on purpose.
+/// One transaction in this many is rolled back on purpose.
 const ROLLED_BACK: usize = 12;
-/// Between two ticks of the history, at least.
+/// Minimum interval between two ticks in the history.
 const TICK_NS: u64 = 50_000_000;
-/// Lives that a worker may have, and its links and transactions in each.
+/// Maximum number of incarnations of a worker, and of transactions in each.
 const LIVES: u32 = 400;
 const EACH: u64 = 1_000_000;
 
-/// What a worker does.
+/// The job of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
     /// Sends all origins.
     Feeder,
-    /// Takes messages, and sends them on.
+    /// Consumes messages and forwards them.
     Transformer,
 }
 
 /// The command line of a worker.
 #[derive(Clone, Debug, clap::Args)]
 pub struct WorkerOptions {
-    /// What it does
+    /// The worker's job
     #[arg(long)]
     pub role: Role,
-    /// Its number among the workers
+    /// The worker's index
     #[arg(long)]
     pub number: u32,
-    /// Its life, from 0
+    /// The number of earlier incarnations of this worker
     #[arg(long)]
     pub life: u32,
-    /// The broker
+    /// The broker's address
     #[arg(long)]
     pub to: SocketAddr,
-    /// The run, as in bodies and histories
+    /// The run's id, as used in bodies and histories
     #[arg(long)]
     pub run: u64,
-    /// What it does is drawn from this
+    /// The seed for the worker's random choices
     #[arg(long)]
     pub seed: u64,
-    /// Its history
+    /// The history file to write
     #[arg(long)]
     pub history: PathBuf,
-    /// Its book, over all its lives
+    /// The commit log, shared by all incarnations of this worker
     #[arg(long)]
     pub book: PathBuf,
-    /// How many origins there are
+    /// The total number of origins
     #[arg(long)]
     pub origins: u64,
 }
 
-/// Why a connection's work is over.
+/// Why the work on a connection ended early.
 enum End {
-    /// It is gone; there will be another one.
+    /// The connection was lost, and the worker will reconnect.
     Lost,
-    /// The worker cannot go on: a sentence.
+    /// The worker cannot continue, for this reason.
     Failed(String),
 }
 
@@ -103,7 +104,7 @@ impl From<String> for End {
     }
 }
 
-/// A message that came and is not in a transaction yet.
+/// A received message that is not yet part of a transaction.
 #[derive(Clone, Copy, Debug)]
 struct Got {
     delivery: u32,
@@ -111,19 +112,19 @@ struct Got {
     origin: u64,
 }
 
-/// What came by the last turns.
+/// The messages and replies received in earlier turns.
 #[derive(Default)]
 struct Heap {
     got: VecDeque<Got>,
     joiner: Joiner,
-    /// The answer that is waited for: token, and what was said.
+    /// The token of the request whose reply is awaited. The next field holds that reply.
     waits: u64,
     answer: Option<Said>,
     consumer: u32,
     run: u64,
 }
 
-/// What a coordinator said.
+/// A reply from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Said {
     Declared(Vec<u8>),
@@ -173,19 +174,19 @@ struct Worker<'a> {
     book: Book,
     orders: Orders,
     encoder: Encoder,
-    /// The worker's number with its life, from which numbers of links and transactions are made.
+    /// Combines the worker's index and incarnation. The ids of its links and transactions are derived from it.
     base: u32,
     links: u32,
     txs: u64,
     told_to_end: bool,
     ticked_at: u64,
-    /// The last commit of which the history was told that its answer is missing.
+    /// The last transaction for which `CommitUnknown` was recorded.
     unknown: Option<u64>,
-    /// The consuming link that stands, in the history.
+    /// The history id of the attached consuming link.
     consumer: Option<u32>,
 }
 
-/// A connection that stands.
+/// An open connection and its links.
 struct Open {
     wire: Wire,
     session: SessionId,
@@ -198,7 +199,7 @@ struct Open {
     tokens: u64,
 }
 
-/// Runs until its work is done, or it is told to end. Err: it cannot go on; a sentence.
+/// Runs a worker until its work is done or it is told to exit. Returns an error if it cannot continue.
 pub fn work(options: &WorkerOptions) -> Result<(), String> {
     if options.life >= LIVES {
         return Err(format!("worker {} has no life {}", options.number, options.life));
@@ -226,7 +227,7 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
                     let gone = Event::Detach { consumer, orderly: false, confirmed: false };
                     worker.diary.tell(&gone)?;
                 }
-                // Told once, however often the broker is not there.
+                // Record the unknown outcome only once, however many attempts to connect fail.
                 let open = worker.book.open.and_then(|asked| asked.tx);
                 if let Some(tx) = open.filter(|_| worker.unknown != open) {
                     worker.unknown = open;
@@ -251,7 +252,7 @@ impl Worker<'_> {
 
     fn link_number(&mut self) -> u32 {
         self.links += 1;
-        // Few links per life: the whole must stay below 2^32.
+        // Allow only 1,000 links per incarnation, so that the id fits in a u32.
         self.base * 1_000 + self.links
     }
 
@@ -260,7 +261,7 @@ impl Worker<'_> {
         u64::from(self.base) * EACH + self.txs
     }
 
-    /// The client's session is the same in all lives.
+    /// Returns the client's session id, which is the same for all incarnations.
     fn session(&self) -> [u8; 16] {
         let mut session = [0; 16];
         session[..8].copy_from_slice(&self.options.run.to_be_bytes());
@@ -285,19 +286,19 @@ impl Worker<'_> {
         let mut open = Open { wire, session, control, out, producer, sequence: 0, broker, heap, tokens: 0 };
         self.resolve(&mut open)?;
         if self.book.committed.is_none() {
-            // The broker is to know the session before anything depends on it.
+            // Register the session with an empty commit, before any real commit depends on it.
             self.transaction(&mut open, &[], None)?;
         }
         match self.options.role {
             Role::Feeder => self.feed(&mut open)?,
             Role::Transformer => self.transform(&mut open)?,
         }
-        // What this says is not waited for: all answers are there.
+        // An error in the close is irrelevant, because all replies have arrived.
         let _ = open.wire.close();
         Ok(())
     }
 
-    /// Writes and reads for a moment; acts are in the history before their bytes go out.
+    /// Writes, and reads briefly. Flushes the history first, so that actions are recorded before their bytes are sent.
     fn turn(&mut self, open: &mut Open) -> Result<(), End> {
         self.diary.flush()?;
         let (heap, diary) = (&mut open.heap, &mut self.diary);
@@ -314,7 +315,7 @@ impl Worker<'_> {
             }
         }
         open.tokens += 1;
-        // Those of messages are odd.
+        // Requests use even tokens, and messages use odd ones.
         open.heap.waits = open.tokens * 2;
         open.heap.answer = None;
         open.wire.client.request(open.control, open.heap.waits, request).map_err(misuse)?;
@@ -329,7 +330,7 @@ impl Worker<'_> {
         }
     }
 
-    /// What became of the commit whose answer is missing.
+    /// Queries and logs the outcome of the commit whose reply was lost, if there is one.
     fn resolve(&mut self, open: &mut Open) -> Result<(), End> {
         let Some(asked) = self.book.open else { return Ok(()) };
         let (broker, session) = (open.broker, self.session());
@@ -337,7 +338,7 @@ impl Worker<'_> {
         let committed = match (said, asked.tx) {
             (Said::Status(TxOutcome::Committed), _) => true,
             (Said::Status(TxOutcome::RolledBack), _) => false,
-            // The session's first, which carries nothing.
+            // The broker does not know the session if its first, empty commit was lost.
             (Said::Status(TxOutcome::Expired), None) => false,
             (said, _) => return Err(End::Failed(format!("what became of {asked:?}: {said:?}"))),
         };
@@ -353,7 +354,8 @@ impl Worker<'_> {
         self.book.learn(committed)
     }
 
-    /// Sends these origins in a transaction in which these messages are taken, and commits it. `took`: the messages, and their link.
+    /// Runs one transaction that sends `origins` and acknowledges the messages in `took`, which arrived on the given
+    /// link.
     fn transaction(&mut self, open: &mut Open, origins: &[u64], took: Option<(LinkId, &[Got])>) -> Result<(), End> {
         let tx = (!origins.is_empty()).then(|| self.tx_number());
         if let Some(tx) = tx {

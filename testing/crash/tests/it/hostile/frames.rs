@@ -1,4 +1,5 @@
-//! Frames, openings, messages, first bytes and logins that are wrong: each gets what the standard owes it.
+//! Malformed frames, `open`s, messages, protocol headers and logins. Each must get the response that the standard
+//! requires.
 
 use super::{Run, text};
 use packhorse_client_core::codec::{
@@ -27,19 +28,19 @@ pub(crate) fn frames_after_login(run: &Run) {
         if case.owed != Owed::Fine {
             check(&case, &all, "after open");
         }
-        // In one write with everything before it.
+        // Send the frame pipelined behind the login and the `open`.
         let mut peer = Peer::connect(run.to);
-        // Hanging up before the answer to `open` would cancel it.
+        // Closing the socket before the reply to `open` would cancel that reply.
         let mut all = vec![peer.log_in().open(&OPEN).say(&case.bytes).until("open")];
         all.extend(peer.hang_up().rest());
         check(&case, &all, "pipelined");
-        // Amid the work of a session.
+        // Send the frame in the middle of an active session.
         let mut peer = Peer::begun(run.to);
         peer.sender(0, "hostile").until_credit();
         peer.transfer(0, 0, &text()).say(&case.bytes).hang_up();
         let all = peer.rest();
         if let Owed::Close(condition) = case.owed {
-            // A second `begin` on channel 0 is a fault of its own, found when the frame itself can be read.
+            // A second `begin` on channel 0 is an error too, but the broker sees that only if the frame can be decoded.
             assert_eq!(
                 (all.last().unwrap().what, all.last().unwrap().condition()),
                 ("close", condition),
@@ -52,11 +53,11 @@ pub(crate) fn frames_after_login(run: &Run) {
 
 pub(crate) fn frames_before_login(run: &Run) {
     for case in frames::connection_cases().iter().chain(&frames::open_cases()).chain(&frames::message_cases()) {
-        // As the first bytes: our header, and the end.
+        // As the first bytes of a connection: the broker sends at most its protocol header, and closes.
         let mut peer = Peer::connect(run.to);
         let all = peer.say(&case.bytes).hang_up().rest();
         assert!(all.len() <= 1 && all.iter().all(|heard| heard.what == "header"), "{}: {all:?}", case.name);
-        // In place of sasl-init: the mechanisms have been said, then the end without a login.
+        // In place of `sasl-init`: the broker sends its mechanisms, and closes without a login.
         let mut peer = Peer::connect(run.to);
         let all = peer.say(&SASL_PROTOCOL_HEADER).say(&case.bytes).hang_up().rest();
         assert!(
@@ -64,7 +65,7 @@ pub(crate) fn frames_before_login(run: &Run) {
             "{} in the login: {all:?}",
             case.name
         );
-        // As a SASL frame whose body this is.
+        // As the body of a SASL frame.
         let mut peer = Peer::connect(run.to);
         peer.say(&SASL_PROTOCOL_HEADER);
         let body = case.bytes.get(8..).unwrap_or_default().to_vec();
@@ -91,7 +92,7 @@ pub(crate) fn tiny_frame_sizes(run: &Run) {
         assert_eq!(condition, "amqp:connection:framing-error", "{size}");
         assert!(sentence.contains("512") && sentence.contains(&size.to_string()), "limit and value: {sentence}");
     }
-    // 512 itself is served, by frames of at most that size.
+    // The minimum of 512 bytes is accepted, and the broker's frames fit in it.
     let mut peer = Peer::connect(run.to);
     peer.log_in().open(&Open { max_frame_size: 512, ..OPEN }).begin(0).sender(0, "hostile").until_credit();
 }
@@ -100,7 +101,7 @@ pub(crate) fn messages(run: &Run) {
     let mut peer = Peer::begun(run.to);
     peer.sender(0, "hostile-messages").until_credit();
     for (delivery, case) in frames::message_cases().into_iter().enumerate() {
-        // All on one link, which outlives them.
+        // All cases use the same link, which must survive them.
         peer.transfer(0, delivery as u32, &case.bytes);
         let told = peer.until("disposition");
         assert_eq!(told.delivery, Some(delivery as u32), "{}", case.name);
@@ -121,7 +122,7 @@ pub(crate) fn foreign_protocols(run: &Run) {
         assert_eq!(all[0].channel, 3, "{name}: the header of SASL is what we want");
     }
     run.broker.logged(&["speaks TLS to a port without TLS"]);
-    // Nothing at all, and gone.
+    // Connections that close without sending anything.
     for _ in 0..100 {
         drop(Peer::connect(run.to));
         assert!(Peer::connect(run.to).hang_up().ends());
@@ -138,7 +139,7 @@ pub(crate) fn bad_logins(run: &Run) {
     let plain: &[(&str, &[u8])] = &[
         ("GSSAPI", b""),
         ("", b""),
-        // The log is made of lines: nobody else may begin one.
+        // A peer must not be able to start a new line in the log.
         ("X\nERROR forged", b""),
         ("plain", b"\0a\0b"),
         (&"M".repeat(10_000), b""),
@@ -165,7 +166,7 @@ pub(crate) fn bad_logins(run: &Run) {
             "{name}: {all:?}"
         );
     }
-    // Above the limit of a SASL frame, responses without a challenge, inits without end, AMQP before the login is over.
+    // An oversized SASL frame, responses without a challenge, repeated inits and headers, and AMQP before the login.
     let mut over = SASL_PROTOCOL_HEADER.to_vec();
     FrameHeader::encode(&mut over, FrameKind::Sasl, 0, |out| {
         SaslInit { mechanism: "PLAIN", initial_response: Some(&[b'x'; 17 << 10]), hostname: None }.encode(out);

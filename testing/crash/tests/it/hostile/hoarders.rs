@@ -1,4 +1,5 @@
-//! Peers that want to make the broker hold much: before the login, by not reading, not settling, not ending.
+//! Peers that try to make the broker hold memory: before the login, or by never reading, settling or finishing a
+//! message.
 
 use super::{MAX_MESSAGE, Run, fill, text};
 use packhorse_client_core::codec::{FrameHeader, FrameKind, Open, SASL_PROTOCOL_HEADER, Transfer};
@@ -6,7 +7,7 @@ use packhorse_crash::{OPEN, Peer};
 
 pub(crate) fn memory_before_login(run: &Run) {
     const PEERS: usize = 1000;
-    // The most that a peer can have us hold: an unfinished frame as large as a login may send.
+    // The most that a peer can make the broker buffer is an unfinished frame of the maximum SASL size.
     let mut most = SASL_PROTOCOL_HEADER.to_vec();
     most.extend_from_slice(&[0, 0, 0x40, 0, 2, 1, 0, 0]);
     most.resize(8 + (16 << 10) - 1, 0);
@@ -18,7 +19,7 @@ pub(crate) fn memory_before_login(run: &Run) {
             peer
         })
         .collect();
-    // Another 16 KiB each would make the frame whole; it is no login, so it ends them.
+    // Measure first. The further 16 KiB below complete each frame, which is not a valid login and ends the connection.
     let grown = run.broker.resident_kib().saturating_sub(before);
     let there = run.broker.status()["connections"].as_u64().unwrap();
     println!("{there} peers before login: {grown} KiB more");
@@ -43,7 +44,7 @@ pub(crate) fn never_reads(run: &Run) {
             peer
         })
         .into();
-    // What its buffers hold is taken from the queue, and no more.
+    // The broker takes only as many messages from the queue as its output buffers hold.
     let mut acquired = 0;
     let mut same = 0;
     run.broker.until("the queue stops giving", |broker| {
@@ -100,12 +101,12 @@ pub(crate) fn endless_message(run: &Run) {
     assert_eq!((told.what, told.condition()), ("detach", "amqp:link:message-size-exceeded"));
     let (_, sentence) = told.error.unwrap();
     assert!(sentence.contains(&MAX_MESSAGE.to_string()), "the limit is named: {sentence}");
-    // The session lives; what was half there is gone.
+    // The session survives, and the partial message is discarded.
     peer.sender(1, "endless").until_credit();
     peer.transfer(1, 1, &text());
     assert_eq!(peer.until("disposition").state, "accepted");
     assert_eq!(run.broker.queue("endless")["depth"], 1);
-    // A message that never ends and stays below the limit costs what it holds, and goes with its connection.
+    // An unfinished message below the limit costs only the bytes received, and is discarded with its connection.
     let mut peers: Vec<Peer> = (0..4).map(|_| Peer::begun(run.to)).collect();
     for peer in &mut peers {
         peer.sender(0, "endless").until_credit();
@@ -127,7 +128,7 @@ pub(crate) fn aborted_floods(run: &Run) {
     let mut id = 0u32;
     for _ in 0..100 {
         let mut bytes = Vec::new();
-        // Less than half of the credit, which is what is left at least.
+        // Use less than half of the credit, because at least half is always available.
         for _ in 0..200 {
             let tag = id.to_be_bytes();
             let first = Transfer {
@@ -147,14 +148,14 @@ pub(crate) fn aborted_floods(run: &Run) {
             id += 1;
         }
         peer.say(&bytes);
-        // They take credit, which comes back.
+        // Aborted transfers use up credit, which the broker must renew.
         peer.transfer(0, id, &text());
         let told = peer.until_any(&["disposition", "detach", "end", "close"]);
         assert_eq!((told.what, told.delivery), ("disposition", Some(id)), "{told:?}");
         id += 1;
     }
     assert_eq!(run.broker.queue("aborted")["ready"], 100);
-    // Large ones, which are on their way to a file.
+    // Abort large messages, which are already being written to files.
     for _ in 0..20 {
         let tag = id.to_be_bytes();
         for part in 0..2 {

@@ -1,4 +1,4 @@
-//! Sessions, links, flows, dispositions and transfers beyond what was agreed, and storms of them.
+//! Sessions, links, flows, dispositions and transfers that exceed the negotiated limits, and floods of them.
 
 use super::{CREDIT, MOST_KIB, Run, fill, text};
 use packhorse_client_core::codec::{
@@ -31,11 +31,11 @@ pub(crate) fn too_many_sessions(run: &Run) {
     assert!(run.broker.status()["sessions"].as_u64().unwrap() >= 1024);
     let all = peer.begin(1024).hang_up().rest();
     assert_eq!(all.last().unwrap().condition(), "amqp:connection:framing-error", "{all:?}");
-    // The same channel again and again.
+    // Begin the same channel twice.
     let mut peer = Peer::opened(run.to);
     let all = peer.begin(7).begin(7).hang_up().rest();
     assert_eq!(all.last().unwrap().condition(), "amqp:illegal-state", "{all:?}");
-    // Begun and ended without rest: places are free again.
+    // Begin and end sessions continuously. Their channels must become free again.
     let mut peer = Peer::opened(run.to);
     let mut bytes = Vec::new();
     for channel in 0..64 {
@@ -54,11 +54,11 @@ pub(crate) fn too_many_sessions(run: &Run) {
 
 pub(crate) fn too_many_links(run: &Run) {
     let mut peer = Peer::begun(run.to);
-    // The highest handle is served, the next one is not there.
+    // The highest handle is accepted, and the next one is a framing error.
     peer.sender(65_535, "hostile").until_credit();
     let all = peer.sender(65_536, "hostile").hang_up().rest();
     assert_eq!(all.last().unwrap().condition(), "amqp:connection:framing-error", "{all:?}");
-    // Links of one connection, over several sessions.
+    // The limit on links applies per connection, across its sessions.
     let begin = Instant::now();
     let mut peer = Peer::opened(run.to);
     const SESSIONS: u16 = 4;
@@ -68,7 +68,7 @@ pub(crate) fn too_many_links(run: &Run) {
         for handle in 0..LINKS {
             let name = format!("link-{channel}-{handle}");
             attach(&mut peer, channel, &name, handle);
-            // So that neither side stops for want of reading.
+            // Read the replies regularly, so that neither side blocks on a full buffer.
             if handle % 512 == 511 {
                 for _ in 0..512 {
                     peer.until("attach");
@@ -86,14 +86,15 @@ pub(crate) fn too_many_links(run: &Run) {
     assert_eq!(told.condition(), "amqp:resource-limit-exceeded", "{told:?}");
     run.pair.goes_on().unwrap();
     println!("{:.2} s to attach them", begin.elapsed().as_secs_f64());
-    // All at once: the connection goes.
+    // Dropping the connection removes all links at once.
     drop(peer);
     run.broker.until("links go", |broker| broker.status()["links"].as_u64().unwrap() < 100);
 }
 
-/// Peers that ask for answers without end and read none: the broker stops reading before its output grows without bound.
+/// Peers that send requests endlessly and read no reply. The broker must stop reading before its output grows without
+/// bound.
 pub(crate) fn storms_unread(run: &Run) {
-    // Long enough, so that no turn of the broker sees a channel or handle for the second time before it is free.
+    // Use enough channels and handles that none is reused within one turn of the broker, before it is free again.
     let (mut sessions, mut links) = (Vec::new(), Vec::new());
     let padding = ["x"; 100];
     for channel in 1..1000 {
@@ -130,12 +131,12 @@ pub(crate) fn storms_unread(run: &Run) {
     for (name, storm) in [("sessions", sessions), ("links", links), ("echoes", echoes.repeat(1000))] {
         let before = run.broker.resident_kib();
         let mut peer = Peer::begun(run.to);
-        // 64 MiB of questions, or less if the broker has had enough.
+        // Send 64 MiB of requests, or less if the broker stops reading.
         let taken = peer.flood(&storm, (64 << 20) / storm.len());
         let grown = run.broker.resident_kib().saturating_sub(before);
         println!("{name}: {} KiB taken, {grown} KiB more", taken >> 10);
         assert!(grown < 24 << 10, "{name} without reading: {grown} KiB more for {} KiB", taken >> 10);
-        // It was served until then, not thrown out.
+        // The broker must have served the peer until then, and not have closed the connection.
         let heard: Vec<_> = (0..100).map_while(|_| peer.hear()).filter(|heard| heard.what == "close").collect();
         assert!(heard.is_empty(), "{name}: {heard:?}");
         run.pair.goes_on().unwrap();
@@ -149,7 +150,7 @@ pub(crate) fn dispositions_over_everything(run: &Run) {
     for _ in 0..50 {
         peer.until("transfer");
     }
-    // All ids from 0 on that are not "before" it, over and over: 50 of them mean something, once.
+    // Repeatedly settle the widest range that serial numbers allow from id 0. Only 50 ids exist, and each counts once.
     let mut bytes = Vec::new();
     for round in 0..20_000u32 {
         FrameHeader::encode(&mut bytes, FrameKind::Amqp, 0, |out| {
@@ -166,7 +167,7 @@ pub(crate) fn dispositions_over_everything(run: &Run) {
     }
     peer.say(&bytes).flow(0, 50, 1).until("transfer");
     run.broker.until("50 are acknowledged", |broker| broker.queue("ranges")["acknowledged_total"] == 50);
-    // Backwards.
+    // A range whose last id precedes its first is an error.
     let all = peer.settle(10, 9, DeliveryState::Accepted).hang_up().rest();
     assert!(all.iter().any(|heard| heard.what == "end" && heard.condition() == "amqp:invalid-field"), "{all:?}");
     run.broker.until("the rest is there", |broker| broker.queue("ranges")["ready"] == 50);
@@ -177,7 +178,7 @@ pub(crate) fn flow_storms(run: &Run) {
     peer.receiver(0, "hostile-flows").until("attach");
     let mut bytes = Vec::new();
     for round in 0..50_000u32 {
-        // Credit up and down, with drain, with echo, stale, from the far side of the wrap.
+        // Raise and lower the credit, with drain and echo, and with stale or wrapped-around counts.
         let flow = Flow {
             next_incoming_id: Some(round.wrapping_mul(0x9e37_79b9)),
             incoming_window: round % 3,
@@ -198,7 +199,7 @@ pub(crate) fn flow_storms(run: &Run) {
     }
     let end = End { error: None };
     peer.say(&bytes).frame(0, |out| end.encode(out)).until("end");
-    // A flow for a link that is not there ends the session, not the connection.
+    // A flow for an unknown link ends the session, but not the connection.
     let mut peer = Peer::begun(run.to);
     let told = peer.flow(9, 0, 1).until("end");
     assert_eq!(told.condition(), "amqp:session:unattached-handle");
@@ -208,7 +209,7 @@ pub(crate) fn flow_storms(run: &Run) {
 pub(crate) fn transfers_without_credit(run: &Run) {
     let mut peer = Peer::begun(run.to);
     assert_eq!(peer.sender(0, "no-credit").until_credit(), CREDIT);
-    // More than is ever given, in one write, so that much of it is read at once.
+    // Send far more than the credit allows, in one write, so that the broker reads much of it at once.
     let mut bytes = Vec::new();
     for id in 0..20 * CREDIT {
         let tag = id.to_be_bytes();
@@ -222,7 +223,7 @@ pub(crate) fn transfers_without_credit(run: &Run) {
         ["amqp:link:transfer-limit-exceeded", "amqp:session:window-violation"].contains(&told.condition()),
         "{told:?}"
     );
-    // On a link that was refused, and on none at all.
+    // Attach a link that is refused, and send on a handle that was never attached.
     let mut peer = Peer::begun(run.to);
     let told = peer.sender(0, &"n".repeat(256)).until("detach");
     assert_eq!(told.condition(), "amqp:invalid-field", "{told:?}");
@@ -230,7 +231,8 @@ pub(crate) fn transfers_without_credit(run: &Run) {
     assert_eq!(told.condition(), "amqp:session:unattached-handle");
 }
 
-/// Many connections of one container, all with the same link: at any time one of them may have it, and in the end one has.
+/// Many connections of one container attach the same link. At most one may own it at a time, and finally exactly one
+/// does.
 pub(crate) fn one_name_for_many(run: &Run) {
     const PEERS: usize = 12;
     for round in 0..20 {
@@ -244,7 +246,7 @@ pub(crate) fn one_name_for_many(run: &Run) {
         for peer in &mut peers {
             peer.receiver(0, "contested").flow(0, 0, 1);
         }
-        // Each is told: it has the link, or it lost it.
+        // Each peer gets an `attach`, whether it keeps the link or loses it.
         for peer in &mut peers {
             peer.until("attach");
         }

@@ -1,7 +1,9 @@
-//! Hostile and broken peers, one after the other, against one broker process, while a well-behaved pair keeps sending and
-//! receiving. At the end the process lives, nothing panicked, the pair's books are perfect, nothing is left of the others.
+//! Runs hostile and broken peers, one after another, against one broker process, while a well-behaved pair keeps
+//! sending and receiving. Afterwards the broker must be running without a panic, the pair's records must be exact, and
+//! no resources of the other peers may remain.
 //!
-//! `PACKHORSE_CRASH_ONLY=name` runs one attack; `PACKHORSE_CRASH_SEED` and `PACKHORSE_CRASH_CASE` replay one damaged session.
+//! `PACKHORSE_CRASH_ONLY=name` runs one attack. `PACKHORSE_CRASH_SEED` and `PACKHORSE_CRASH_CASE` replay one mutated
+//! session.
 
 mod frames;
 mod hoarders;
@@ -15,26 +17,27 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Instant;
 
-/// Deadlines of the run, ms: short enough to be waited for, long enough for a machine that does other things as well.
+/// The broker's handshake timeouts, in milliseconds. They are short enough to wait for, and long enough for a busy
+/// machine.
 const FIRST_BYTE_MS: u32 = 2_000;
 const SASL_MS: u32 = 4_000;
 const OPEN_MS: u32 = 4_000;
-/// Memory for message bodies in this run.
+/// The broker's memory limit for message bodies.
 const BODIES: u64 = 32 << 20;
-/// Largest message in this run, bytes.
+/// The broker's maximum message size, in bytes.
 const MAX_MESSAGE: usize = 4 << 20;
-/// Most credit of a producer in this run.
+/// The maximum credit that the broker grants a producer.
 const CREDIT: u32 = 500;
-/// What the process may take at any time beyond what it took when the pair alone was there: the bodies' memory, the most that a
-/// hostile connection may hold (output, unfinished frames, links), and what an allocator keeps for itself.
+/// The most that resident memory may grow over its level with only the pair connected. It covers the memory for bodies,
+/// what a hostile connection may hold (output, unfinished frames and links), and the allocator's overhead.
 const MOST_KIB: u64 = (BODIES >> 10) + (160 << 10);
 
-/// One broker, the pair, and who attacks.
+/// The broker under attack, and the well-behaved pair.
 struct Run {
     broker: Broker,
     pair: Pair,
     to: SocketAddr,
-    /// Resident memory with only the pair there, KiB.
+    /// Resident memory with only the pair connected, in KiB.
     calm_kib: u64,
 }
 
@@ -78,7 +81,8 @@ fn one_broker_survives_all_of_them_and_nobody_else_notices() {
     ];
     let flags: Vec<&str> = settings.iter().flat_map(|setting| ["--set", setting]).collect();
     let mut command = serve(dir.path(), &flags);
-    // By default the allocator returns freed pages after a delay and uses huge pages, so resident memory depends on timing.
+    // By default the allocator returns freed pages after a delay and uses huge pages, so resident memory depends on
+    // timing.
     command.envs([("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")]);
     let broker = Broker::from_command(dir.path(), command).unwrap();
     let to = broker.amqp();
@@ -100,7 +104,7 @@ fn one_broker_survives_all_of_them_and_nobody_else_notices() {
     slow.check();
 
     assert_eq!(run.broker.get("/healthz").0, 200);
-    // Only the pair is left.
+    // Only the pair's connections and descriptors may remain.
     run.broker.until("connections go back to the pair's two", |broker| broker.status()["connections"] == 2);
     run.broker.until("descriptors go back", |broker| broker.descriptors() <= calm_descriptors + 8);
     let books = run.pair.finish().unwrap_or_else(|why| panic!("{why}\n{}", run.broker.log_tail()));
@@ -109,7 +113,7 @@ fn one_broker_survives_all_of_them_and_nobody_else_notices() {
     assert!(books.received.iter().all(|receipt| receipt.deliveries == 0 && receipt.acknowledged));
     println!("the pair sent and received {} messages meanwhile", books.confirmed());
     let log = run.broker.log();
-    // Lines begin with time and level; what peers say stands behind.
+    // Every line must begin with a time and a level, so that text from a peer can appear only after them.
     let bad = |line: &&str| {
         line.contains("panicked") || line.split_whitespace().nth(1) == Some("ERROR") || !line.starts_with("20")
     };
@@ -127,7 +131,7 @@ fn a_peer_that_falls_silent_amid_a_frame_is_closed_and_one_that_only_lives_is_no
     let mut silent = Peer::begun(broker.amqp());
     silent.say(&[0, 0, 1, 0, 2, 0, 0, 0, 1, 2, 3]);
     let alive = std::thread::spawn(move || {
-        // The signs of life are twice as many as are needed.
+        // Send heartbeats at twice the required rate.
         for _ in 0..16 {
             drip_pause();
             quiet.say(&[0, 0, 0, 8, 2, 0, 0, 0]);
@@ -140,7 +144,7 @@ fn a_peer_that_falls_silent_amid_a_frame_is_closed_and_one_that_only_lives_is_no
     assert!(alive.join().unwrap() > 0, "who says that it lives is left alone");
 }
 
-/// A small message.
+/// Returns a small encoded message.
 fn text() -> Vec<u8> {
     vec![0x00, 0x53, 0x77, 0xa1, 2, b'h', b'i']
 }

@@ -1,4 +1,4 @@
-//! Damaged sessions from a seed, and connections that come and go.
+//! Randomly mutated sessions, and a high rate of short-lived connections.
 
 use super::Run;
 use packhorse_crash::{OPEN, Peer, Random, mutate};
@@ -18,7 +18,7 @@ pub(crate) fn damaged_sessions(run: &Run) {
         let Ok(mut peer) = std::panic::catch_unwind(move || Peer::connect(to)) else {
             panic!("the broker is gone; {replay}\n{}", run.broker.log_tail());
         };
-        // In one write or in three, and half of them go without a word.
+        // Send the bytes in one write or in two. One peer in eight then disconnects without waiting for the broker.
         if random.below(4) == 0 {
             let (a, b) = bytes.split_at(random.below(bytes.len().max(1)));
             peer.say(a).say(b);
@@ -53,8 +53,8 @@ pub(crate) fn churn(run: &Run) {
         resident.push(run.broker.resident_kib());
     }
     println!("resident after each {EACH} connections: {resident:?} KiB");
-    // The lowest of three each: what the pair and the allocator add and give back meanwhile is not meant. What is meant is
-    // 2 KiB a connection and more.
+    // Compare the minimum of three rounds at each end, to ignore fluctuations from the pair and the allocator. The test
+    // detects leaks of 2 KiB per connection or more.
     let lowest = |rounds: &[u64]| rounds.iter().copied().min().unwrap_or(0);
     let (first, last) = (lowest(&resident[..3]), lowest(&resident[ROUNDS - 3..]));
     let most = 2 * (EACH * (ROUNDS - 3)) as u64;

@@ -1,11 +1,11 @@
-//! Peers that say too little, or say it too slowly: each meets a deadline.
+//! Peers that send too little, or send too slowly. A timeout must close each of them.
 
 use packhorse_client_core::codec::{FrameHeader, FrameKind, PROTOCOL_HEADER, SASL_PROTOCOL_HEADER, SaslInit};
 use packhorse_crash::{OPEN, Peer};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Peers that say too little, each in a thread of its own while the rest goes on.
+/// The slow peers, each on its own thread so that the other attacks can run meanwhile.
 pub(crate) struct Slow(Vec<(&'static str, std::thread::JoinHandle<Result<Duration, String>>)>);
 
 impl Slow {
@@ -41,7 +41,7 @@ impl Slow {
                 (name, std::thread::spawn(wait))
             })
             .collect();
-        // A byte at a time: each comes well before a deadline, the whole never.
+        // Send one byte at a time. Each arrives well within the timeout, but the handshake never completes.
         for (name, bytes, from) in [("slow loris in the login", login, 9), ("slow loris in open", half_open, 50)] {
             let drip = move || {
                 let begin = Instant::now();

@@ -58,7 +58,7 @@ fn a_reload_applies_the_bridges_of_the_file() {
     b.fill("two", 5);
     a.await_depth("two", 5);
 
-    // Neither a stop nor a replaced definition outlives the bridge of the file.
+    // Removing a bridge from the file also clears its stopped state and any definition that replaced it.
     let remove = || {
         std::fs::write(&file, "").unwrap();
         assert_eq!(reload(), 200);

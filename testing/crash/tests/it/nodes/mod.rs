@@ -17,7 +17,7 @@ fn pair() -> (TempDir, Node, Node) {
     (dir, a, b)
 }
 
-/// Runs a small share of `cargo xtask crash --nodes`.
+/// Runs a small version of `cargo xtask crash --nodes`.
 fn campaign(topology: Topology, nodes: usize) {
     let (dir, (_, seed)) = (tempfile::tempdir().unwrap(), Random::from_environment(1));
     let figures = run(dir.path(), Plan { topology, nodes, kills: 5, messages: 15_000, seed });

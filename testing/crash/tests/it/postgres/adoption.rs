@@ -27,7 +27,7 @@ fn receive(client: &mut Manager, count: u32) -> Vec<u64> {
     got.iter().map(|got| got.number).collect()
 }
 
-/// Repeats a request as a transaction manager does.
+/// Retries a request while it returns `XAER_RMFAIL`, as a transaction manager does.
 fn retry(at: &Process, mut request: impl FnMut() -> i32) -> i32 {
     let mut code = XAER_RMFAIL;
     at.until("an answer from the owner", |_| {

@@ -1,4 +1,4 @@
-//! Runs the high-availability guide in a shell. Each port of the page stands for a free one.
+//! Runs the commands of the high-availability guide in a shell, with each port replaced by a free one.
 
 use super::Site;
 use packhorse_postgres::ReservedPort;
