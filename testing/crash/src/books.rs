@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn every_violation_is_found_and_nothing_else() {
+    fn each_kind_of_violation_is_reported_and_valid_histories_pass() {
         let fine = vec![receipt(0, 0, 0), receipt(2, 0, 0), receipt(2, 1, 1), receipt(3, 0, 1)];
         assert_eq!(books(&[true, false, true, true], fine.clone()), Vec::<String>::new());
         for (confirmed, received, word) in [

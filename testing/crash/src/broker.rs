@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Timeout for anything that must eventually happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("PACKHORSE_BIN") {
@@ -195,7 +195,7 @@ impl Broker {
 
     /// Waits for the process to exit.
     pub fn end(mut self) -> Ended {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         // Poll, because a blocking `wait` cannot time out.
         while self.alive() {
             assert!(Instant::now() < until, "the broker does not end; its log: {}", self.log_tail());
@@ -236,9 +236,9 @@ impl Broker {
 
     /// Polls until `what` returns true. `why` describes the condition if that times out.
     pub fn until(&self, why: &str, mut what: impl FnMut(&Broker) -> bool) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !what(self) {
-            assert!(Instant::now() < until, "{why}: not after {} s\n{}", PATIENCE.as_secs(), self.log_tail());
+            assert!(Instant::now() < until, "{why}: not after {} s\n{}", TIMEOUT.as_secs(), self.log_tail());
             pause(Duration::from_millis(10));
         }
     }

@@ -6,7 +6,7 @@ use packhorse_client_core::codec::{DeliveryState, Disposition, Role, Transfer};
 use packhorse_client_core::{Body, Draft};
 
 /// Byte values that are meaningful as constructors, sizes or descriptors.
-const TELLING: &[u8] = &[
+const SIGNIFICANT_BYTES: &[u8] = &[
     0x00, 0x01, 0x02, 0x07, 0x10, 0x11, 0x12, 0x13, 0x14, 0x15, 0x16, 0x17, 0x18, 0x40, 0x41, 0x43, 0x45, 0x52, 0x53,
     0x70, 0x7f, 0x80, 0xa0, 0xa1, 0xa3, 0xb0, 0xc0, 0xc1, 0xd0, 0xd1, 0xe0, 0xf0, 0xfe, 0xff,
 ];
@@ -76,7 +76,7 @@ fn damage(units: &mut Vec<Vec<u8>>, random: &mut Random) {
     let place = random.below(length.max(1));
     match random.below(10) {
         0 | 1 if length > 0 => units[at][place] ^= 1 << random.below(8),
-        2 | 3 if length > 0 => units[at][place] = *random.pick(TELLING),
+        2 | 3 if length > 0 => units[at][place] = *random.pick(SIGNIFICANT_BYTES),
         4 => units[at].truncate(place),
         5 => {
             let again = units[at].clone();
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_damage_and_another_one_another() {
+    fn mutations_depend_only_on_the_seed() {
         let of = |seed| damaged(&mut Random::new(seed));
         assert_eq!(of(1), of(1));
         assert!((1..100).any(|seed| of(seed) != of(0)));

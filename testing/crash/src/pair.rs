@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Time without progress after which the pair fails. It is generous, to allow for busy machines.
-const STILL: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A producer thread and a consumer thread on the queue `well-behaved`.
 pub struct Pair {
@@ -52,7 +52,7 @@ impl Pair {
     /// Waits until both have made progress. Fails if one has exited or is stuck.
     pub fn goes_on(&self) -> Result<(), String> {
         let begin = (self.confirmed.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed));
-        let until = Instant::now() + STILL;
+        let until = Instant::now() + STALL_TIMEOUT;
         loop {
             let now = (self.confirmed.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed));
             if now.0 > begin.0 && now.1 > begin.1 {
@@ -78,7 +78,7 @@ impl Pair {
         self.stop.store(true, Ordering::Relaxed);
         let (producer, end) = self.producer.join().map_err(|_| "the producer panicked")?;
         end.map_err(|broken| format!("producer: {broken:?}"))?;
-        let until = Instant::now() + STILL;
+        let until = Instant::now() + STALL_TIMEOUT;
         while self.received.load(Ordering::Relaxed) < producer.sent.len() as u64
             && !self.consumer.is_finished()
             && Instant::now() < until

@@ -12,7 +12,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// Timeout for a reply that the broker must send.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which a write must block before a flood counts as stopped.
 const BLOCKED: Duration = Duration::from_millis(300);
 
@@ -68,8 +68,8 @@ impl Peer {
     /// Connects without sending anything.
     pub fn connect(to: SocketAddr) -> Peer {
         let stream = TcpStream::connect(to).unwrap_or_else(|e| panic!("{to}: {e}: the broker does not listen"));
-        stream.set_read_timeout(Some(PATIENCE)).expect("not zero");
-        stream.set_write_timeout(Some(PATIENCE)).expect("not zero");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("not zero");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("not zero");
         stream.set_nodelay(true).expect("a TCP socket");
         Peer { stream, held: Vec::new(), ended: false }
     }
@@ -95,7 +95,7 @@ impl Peer {
     pub fn say(&mut self, bytes: &[u8]) -> &mut Peer {
         match self.stream.write_all(bytes) {
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                panic!("the broker takes no bytes for {} s", PATIENCE.as_secs())
+                panic!("the broker takes no bytes for {} s", TIMEOUT.as_secs())
             }
             _ => self,
         }
@@ -119,7 +119,7 @@ impl Peer {
             }
             taken += at;
         }
-        self.stream.set_write_timeout(Some(PATIENCE)).expect("not zero");
+        self.stream.set_write_timeout(Some(TIMEOUT)).expect("not zero");
         taken
     }
 
@@ -226,16 +226,16 @@ impl Peer {
     /// Returns the broker's next frame, or `None` once it has closed the socket.
     pub fn hear(&mut self) -> Option<Heard> {
         loop {
-            if let Some(size) = unit(&self.held) {
+            if let Some(size) = next_frame_size(&self.held) {
                 let frame: Vec<u8> = self.held.drain(..size).collect();
-                return Some(understand(&frame));
+                return Some(summarize(&frame));
             }
             if self.ended {
                 assert!(self.held.is_empty(), "the broker ended amid a frame: {}", self.held.escape_ascii());
                 return None;
             }
             if self.read().is_none() {
-                panic!("the broker says nothing for {} s and does not end the connection", PATIENCE.as_secs());
+                panic!("the broker says nothing for {} s and does not end the connection", TIMEOUT.as_secs());
             }
         }
     }
@@ -264,10 +264,10 @@ impl Peer {
 
     /// Reads up to the broker's `close`, replies to it, and asserts that no frame follows. Returns the `close`.
     pub fn closed(&mut self) -> Heard {
-        let told = self.until("close");
+        let reply = self.until("close");
         let rest = self.say(&close()).rest();
         assert!(rest.is_empty(), "nothing comes after close: {rest:?}");
-        told
+        reply
     }
 
     /// Reads until the broker has answered an `attach` and granted credit, and returns the credit. Handles are not
@@ -384,7 +384,7 @@ pub(crate) fn close() -> Vec<u8> {
 }
 
 /// Returns the size of the first protocol header or frame in `bytes`, if it is complete.
-fn unit(bytes: &[u8]) -> Option<usize> {
+fn next_frame_size(bytes: &[u8]) -> Option<usize> {
     if bytes.len() < 8 {
         return None;
     }
@@ -393,7 +393,7 @@ fn unit(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= size).then_some(size)
 }
 
-fn understand(frame: &[u8]) -> Heard {
+fn summarize(frame: &[u8]) -> Heard {
     if frame.starts_with(b"AMQP") {
         return Heard { what: "header", channel: frame[4].into(), ..Heard::default() };
     }

@@ -21,7 +21,7 @@ const SKIP_FLUSH: &str = "skip-flush";
 
 /// The faults that this harness must detect. The simulator must detect all (`cargo xtask sim --planted`). The others
 /// are too rare within twenty kills, or need measurements that no client makes.
-const OURS: [&str; 8] = [
+const REQUIRED_FAULTS: [&str; 8] = [
     SKIP_FLUSH,
     "confirm-early",
     "drop-last-record",
@@ -72,18 +72,18 @@ impl fmt::Display for Row {
 /// The harness itself fails, or the broker was not built with the feature `planted`.
 pub fn run(pattern: &Campaign) -> Result<bool, String> {
     let known = faults(&pattern.bin)?;
-    if let Some(missing) = OURS.iter().find(|name| !known.iter().any(|known| known == *name)) {
+    if let Some(missing) = REQUIRED_FAULTS.iter().find(|name| !known.iter().any(|known| known == *name)) {
         return Err(format!("{}: it does not know the fault {missing}", pattern.bin.display()));
     }
-    let mut rows = vec![one(pattern, None, &mut KillNine)?];
+    let mut rows = vec![run_fault(pattern, None, &mut KillNine)?];
     let mut skipped = Vec::new();
-    for fault in &OURS.map(str::to_owned) {
+    for fault in &REQUIRED_FAULTS.map(str::to_owned) {
         if fault != SKIP_FLUSH {
-            rows.push(one(pattern, Some(fault), &mut KillNine)?);
+            rows.push(run_fault(pattern, Some(fault), &mut KillNine)?);
         } else if let Err(why) = Layer::probe() {
             skipped.push(format!("{fault:<24}SKIPPED: the power cannot be cut: {why}; run as root, with /dev/fuse"));
         } else {
-            rows.push(one(pattern, Some(fault), &mut PowerCut::default())?);
+            rows.push(run_fault(pattern, Some(fault), &mut PowerCut::default())?);
         }
     }
     println!("\n{:<24}{:<16}{:<14}{:>7}  evidence", "planted fault", "invariants", "it took", "");
@@ -112,7 +112,7 @@ fn faults(broker: &Path) -> Result<Vec<String>, String> {
 
 /// Runs until the fault violates an invariant, or the kills or cuts are used up. If the result is as expected, removes
 /// the runs' directories.
-fn one(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> Result<Row, String> {
+fn run_fault(pattern: &Campaign, fault: Option<&str>, death: &mut dyn Death) -> Result<Row, String> {
     let name = fault.unwrap_or("none");
     println!("── {name}");
     let most = match fault {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// Maximum wait for input in one turn.
 const TURN: Duration = Duration::from_millis(20);
 /// Timeout for a reply that the broker must send.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A received message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Reader {
     }
 
     fn turns(&mut self, done: impl Fn(&Reader) -> bool) -> Result<(), Broken> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !done(self) {
             if Instant::now() > until {
                 return Err(Broken::Lost(format!(

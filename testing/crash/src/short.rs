@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Timeout for a session whose connection is not disturbed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of a body in bytes.
 const BODY_BYTES: usize = 40;
 
@@ -38,8 +38,8 @@ impl Short {
         self.sessions += 1;
         self.books.sent.entry(self.id).or_default();
         client::run(to, &format!("short-{}", self.id), async |connection| {
-            let finished = tokio::time::timeout(PATIENCE, self.exchange(connection)).await;
-            finished.map_err(|_| Broken::Refused(format!("stuck for {PATIENCE:?}")))?
+            let finished = tokio::time::timeout(TIMEOUT, self.exchange(connection)).await;
+            finished.map_err(|_| Broken::Refused(format!("stuck for {TIMEOUT:?}")))?
         })
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
 /// Timeout for opening, writing to and closing a connection.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reason why a connection can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,12 +52,12 @@ impl Wire {
         let socket = TcpStream::connect(to).map_err(lost)?;
         socket.set_nodelay(true).map_err(lost)?;
         // A full broker stops reading, so writes need a timeout too.
-        socket.set_write_timeout(Some(PATIENCE)).map_err(lost)?;
+        socket.set_write_timeout(Some(TIMEOUT)).map_err(lost)?;
         let client = Client::new(options, 0);
         let mut wire = Wire { client, socket, held: Vec::new(), buffer: vec![0; READ_BYTES], start: Instant::now() };
         let mut open = false;
         while !open {
-            if wire.start.elapsed() > PATIENCE {
+            if wire.start.elapsed() > TIMEOUT {
                 return Err(Broken::Lost("no open after a minute".into()));
             }
             wire.turn(Duration::from_secs(1), |_, event| {
@@ -80,11 +80,11 @@ impl Wire {
     /// unrequested end of a link, a session or the connection is an error.
     pub fn turn(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         mut on: impl FnMut(&mut Client, Event<'_>) -> Result<(), Broken>,
     ) -> Result<(), Broken> {
         self.write()?;
-        self.socket.set_read_timeout(Some(patience.max(Duration::from_millis(1)))).map_err(lost)?;
+        self.socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1)))).map_err(lost)?;
         let read = match self.socket.read(&mut self.buffer) {
             Ok(0) => return Err(Broken::Lost("the broker closed the socket".into())),
             Ok(read) => read,
@@ -139,7 +139,7 @@ impl Wire {
     pub fn close(mut self) -> Result<(), Broken> {
         let now_ms = self.now_ms();
         self.client.close(now_ms).map_err(|e| Broken::Refused(e.to_string()))?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while Instant::now() < until {
             match self.turn(Duration::from_secs(1), |_, _| Ok(())) {
                 Err(Broken::Closed { condition: None, .. }) => return Ok(()),

@@ -14,11 +14,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Minimum percentage of the confirmed persistent messages that the checker must have checked for loss.
-const JUDGED_LEAST: u64 = 95;
+const MIN_CHECKED_PERCENT: u64 = 95;
 /// Each kind of network fault must hit at least once per this many kills, for example 20 times in 400.
-const KILLS_EACH: u64 = 20;
+const KILLS_PER_HIT: u64 = 20;
 /// Maximum number of kills attempted for each kill that must count.
-const MADE_MOST: u64 = 3;
+const MAX_ATTEMPTS_PER_KILL: u64 = 3;
 
 /// The parameters of a campaign.
 #[derive(Clone, Debug)]
@@ -150,7 +150,7 @@ impl Verdict {
             self.acknowledged += report.totals.acknowledged_confirmed;
             self.judged.iter_mut().for_each(|(invariant, sum)| *sum += report.judged(*invariant));
             let judged = report.judged(Invariant::Lost);
-            if outcome.broken.is_empty() && judged * 100 < tally.confirmed_persistent * JUDGED_LEAST {
+            if outcome.broken.is_empty() && judged * 100 < tally.confirmed_persistent * MIN_CHECKED_PERCENT {
                 let all = tally.confirmed_persistent;
                 self.broken.push(format!("blind: I1 judged {judged} of {all} confirmed persistent messages"));
             }
@@ -214,12 +214,12 @@ impl Campaign {
         let begin = Instant::now();
         let mut seed = self.seed;
         while verdict.counted < self.kills {
-            if verdict.made >= self.kills * MADE_MOST + u64::from(self.kills_per_run) {
+            if verdict.made >= self.kills * MAX_ATTEMPTS_PER_KILL + u64::from(self.kills_per_run) {
                 verdict.broken.push(format!("blind: of {} kills only {} counted", verdict.made, verdict.counted));
                 break;
             }
             let kills = (self.kills - verdict.counted).min(self.kills_per_run.into()) as u32;
-            let outcome = self.one(seed, kills, death)?;
+            let outcome = self.run_seed(seed, kills, death)?;
             verdict.add(&outcome);
             println!("{}", describe(&outcome, &verdict, begin.elapsed()));
             let folder = self.folder(seed);
@@ -235,7 +235,7 @@ impl Campaign {
             seed += 1;
         }
         if verdict.is_clean() {
-            verdict.broken = blind(&verdict, self.kills);
+            verdict.broken = coverage_gaps(&verdict, self.kills);
             verdict.evidence = verdict.broken.first().cloned();
             verdict.broken.iter().for_each(|broken| println!("  {broken}"));
         }
@@ -246,7 +246,7 @@ impl Campaign {
         self.dir.join(format!("run-{seed}"))
     }
 
-    fn one(&self, seed: u64, kills: u32, death: &mut dyn Death) -> Result<Outcome, String> {
+    fn run_seed(&self, seed: u64, kills: u32, death: &mut dyn Death) -> Result<Outcome, String> {
         let dir = self.folder(seed);
         if dir.exists() {
             fs::remove_dir_all(&dir).map_err(|e| format!("cannot remove {}: {e}", dir.display()))?;
@@ -298,16 +298,16 @@ impl Campaign {
 }
 
 /// Returns one sentence for each network fault or transaction state that was hit too rarely for this number of kills.
-fn blind(verdict: &Verdict, kills: u64) -> Vec<String> {
+fn coverage_gaps(verdict: &Verdict, kills: u64) -> Vec<String> {
     let least = match kills {
         // So few kills are the replay of a single run, which has no minimum.
         0..10 => 0,
-        kills => (kills / KILLS_EACH).max(1),
+        kills => (kills / KILLS_PER_HIT).max(1),
     };
     let met = [("amid the end of a transaction", verdict.amid_decisions), ("amid doubt", verdict.amid_doubt)];
     let faults = verdict.hits.iter().flat_map(|hits| hits.each().chain([("pause", verdict.pauses)]));
-    let seldom = faults.chain(met).filter(|(_, hits)| *hits < least);
-    seldom.map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}")).collect()
+    let too_rare = faults.chain(met).filter(|(_, hits)| *hits < least);
+    too_rare.map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}")).collect()
 }
 
 /// Returns the current git commit, if there is one.
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_that_does_it_again_has_seed_and_commit() {
+    fn the_replay_command_has_the_seed_and_the_commit() {
         let line = campaign().replay(9);
         assert!(line.starts_with("cargo xtask crash --kills 5 --seed 9   (commit "), "{line}");
         let line = Campaign { faults: true, ..campaign() }.replay(9);
@@ -376,14 +376,14 @@ mod tests {
     #[test]
     fn a_campaign_whose_network_did_little_is_blind() {
         let mut verdict = Verdict { pauses: 20, amid_decisions: 20, amid_doubt: 20, ..Verdict::default() };
-        assert!(blind(&verdict, 400).is_empty(), "nothing was asked of the network");
+        assert!(coverage_gaps(&verdict, 400).is_empty(), "nothing was asked of the network");
         verdict.hits = Some(Hits::default());
-        assert!(blind(&verdict, 5).is_empty(), "one run is done again");
-        let seldom = blind(&verdict, 400);
-        assert_eq!((seldom.len(), seldom[0].as_str()), (10, "blind: `blackhole to broker` hit 0 times, not 20"));
+        assert!(coverage_gaps(&verdict, 5).is_empty(), "one run is done again");
+        let too_rare = coverage_gaps(&verdict, 400);
+        assert_eq!((too_rare.len(), too_rare[0].as_str()), (10, "blind: `blackhole to broker` hit 0 times, not 20"));
         verdict.pauses = 19;
-        assert_eq!(blind(&verdict, 400).len(), 11);
-        assert_eq!(blind(&verdict, 20).len(), 10);
+        assert_eq!(coverage_gaps(&verdict, 400).len(), 11);
+        assert_eq!(coverage_gaps(&verdict, 20).len(), 10);
     }
 
     #[test]
@@ -395,9 +395,9 @@ mod tests {
             verdict.add(&met);
         }
         assert_eq!((verdict.amid_decisions, verdict.amid_doubt), (2, 2));
-        assert!(blind(&verdict, 40).is_empty() && blind(&Verdict::default(), 9).is_empty());
-        let seldom = blind(&verdict, 60);
-        assert_eq!((seldom.len(), seldom[1].as_str()), (2, "blind: `amid doubt` hit 2 times, not 3"));
+        assert!(coverage_gaps(&verdict, 40).is_empty() && coverage_gaps(&Verdict::default(), 9).is_empty());
+        let too_rare = coverage_gaps(&verdict, 60);
+        assert_eq!((too_rare.len(), too_rare[1].as_str()), (2, "blind: `amid doubt` hit 2 times, not 3"));
     }
 
     fn outcome(kills: &[u64], confirmed_persistent: u64) -> Outcome {

@@ -4,7 +4,7 @@
 //! not notice.
 
 use super::clock::{now_ns, pause};
-use super::diary::Diary;
+use super::history::HistoryWriter;
 use packhorse_history::Event;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,10 +17,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Sleep between two flushes.
-const NAP: Duration = Duration::from_millis(50);
+const SLEEP: Duration = Duration::from_millis(50);
 /// A flush and a sleep that together take longer than this are a stall. The broker may need two flushes before it
 /// delivers.
-const LONG_NS: u64 = 250_000_000;
+const STALL_NS: u64 = 250_000_000;
 /// The broker is starved if one of its threads waits for a CPU for more than this share of the time.
 const STARVED_PERCENT: u64 = 80;
 
@@ -35,33 +35,33 @@ pub(super) struct Canary {
 impl Canary {
     /// Starts watching. Writes the history `machine.jsonl`, and flushes a scratch file in `dir`.
     pub(super) fn start(dir: &Path, run: u64) -> Result<Canary, String> {
-        let mut diary = Diary::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
+        let mut writer = HistoryWriter::begin(&dir.join("history").join("machine.jsonl"), "machine", run)?;
         let path = dir.join("canary");
         let file = File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let stop = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&stop);
+        let is_stopped = Arc::clone(&stop);
         let broker = Arc::<AtomicU32>::default();
         let pid = Arc::clone(&broker);
         let watch = move || {
             let (mut stalls, mut since, mut waits) = (0, now_ns(), CpuWaits::default());
-            while !told.load(Ordering::Relaxed) {
+            while !is_stopped.load(Ordering::Relaxed) {
                 let begin = now_ns();
                 flush(&file).map_err(|e| format!("{}: {e}", path.display()))?;
-                pause(NAP);
+                pause(SLEEP);
                 let end = now_ns();
-                if end - since <= LONG_NS {
+                if end - since <= STALL_NS {
                     continue;
                 }
                 let window = std::mem::replace(&mut since, end);
                 let is_starved = waits.longest_ns(pid.load(Ordering::Relaxed)) > (end - window) * STARVED_PERCENT / 100;
-                if is_starved || end - begin > LONG_NS {
+                if is_starved || end - begin > STALL_NS {
                     stalls += 1;
                     let fault = |start| Event::Fault { kind: "stall", target: "machine", start };
-                    diary.put(if is_starved { window } else { begin }, &fault(true))?;
-                    diary.put(end, &fault(false))?;
+                    writer.put(if is_starved { window } else { begin }, &fault(true))?;
+                    writer.put(end, &fault(false))?;
                 }
             }
-            diary.tell(&Event::End)?;
+            writer.record(&Event::End)?;
             Ok(stalls)
         };
         Ok(Canary { stop, broker, thread: std::thread::spawn(watch) })
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watch_leaves_a_history_that_can_be_read() {
+    fn the_canary_writes_a_valid_history() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("history")).unwrap();
         Canary::start(dir.path(), 5).unwrap().end().unwrap();

@@ -24,7 +24,7 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     /// Reads the checkpoint files in the data directory `data`.
-    pub(super) fn look(data: &Path) -> Checkpoints {
+    pub(super) fn read(data: &Path) -> Checkpoints {
         let mut both: Vec<(u64, SystemTime)> =
             ["ckpt.A", "ckpt.B"].iter().filter_map(|name| number(&data.join(name))).collect();
         both.sort_unstable();
@@ -52,9 +52,9 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn the_newest_counts_and_a_younger_older_one_is_under_way() {
+    fn a_checkpoint_is_in_progress_if_the_older_file_was_modified_last() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Checkpoints::look(dir.path()), Checkpoints::default());
+        assert_eq!(Checkpoints::read(dir.path()), Checkpoints::default());
         let write = |name: &str, number: u64, second: u64| {
             let mut head = MAGIC.to_vec();
             head.resize(NUMBER_AT, 0);
@@ -64,10 +64,10 @@ mod tests {
             File::options().append(true).open(dir.path().join(name)).unwrap().set_modified(at).unwrap();
         };
         write("ckpt.A", 7, 100);
-        assert_eq!(Checkpoints::look(dir.path()), Checkpoints { newest: 7, under_way: false });
+        assert_eq!(Checkpoints::read(dir.path()), Checkpoints { newest: 7, under_way: false });
         write("ckpt.B", 8, 200);
-        assert_eq!(Checkpoints::look(dir.path()), Checkpoints { newest: 8, under_way: false });
+        assert_eq!(Checkpoints::read(dir.path()), Checkpoints { newest: 8, under_way: false });
         write("ckpt.A", 7, 300);
-        assert_eq!(Checkpoints::look(dir.path()), Checkpoints { newest: 8, under_way: true });
+        assert_eq!(Checkpoints::read(dir.path()), Checkpoints { newest: 8, under_way: true });
     }
 }

@@ -1,8 +1,8 @@
 //! A client process of a run: one client of `packhorse-workload` on a real socket and the real clock.
 
 use super::clock::now_ns;
-use super::diary;
-use super::flow::{Figures, Place, Stage};
+use super::flow::{Progress, Slot, Stage};
+use super::history;
 use super::options::ClientOptions;
 use super::orders::{self, Order, Orders};
 use super::roles::{self, Kind};
@@ -64,7 +64,7 @@ struct Host<'a> {
     press: Press,
     wrong: Vec<String>,
     history: File,
-    place: Place,
+    slot: Slot,
     stage: Stage,
     socket: Option<TcpStream>,
     connections: usize,
@@ -78,7 +78,7 @@ struct Host<'a> {
 impl<'a> Host<'a> {
     fn new(kind: Kind, options: &'a ClientOptions) -> io::Result<Host<'a>> {
         let mut books = Books::numbered_from(options.first_number());
-        let header = diary::header(&format!("{}-{}", kind.name(), options.number), options.run);
+        let header = history::header(&format!("{}-{}", kind.name(), options.number), options.run);
         let (book, mut draw) = (books.open_with(&header), Draw::new(options.seed, 0));
         let wall_offset_ms = (header.wall_ns as i64 - header.mono_ns as i64).div_euclid(1_000_000);
         Ok(Host {
@@ -88,7 +88,7 @@ impl<'a> Host<'a> {
             press: roles::press(options.run, wall_offset_ms),
             wrong: Vec::new(),
             history: File::create(&options.history)?,
-            place: Place::open(&options.flow, options.number)?,
+            slot: Slot::open(&options.flow, options.number)?,
             stage: Stage::Working,
             socket: None,
             connections: 0,
@@ -135,7 +135,7 @@ impl<'a> Host<'a> {
             Role::Consume(_) => (self.books.acknowledged, self.person.in_flight()),
             _ => (self.books.confirmed, self.person.in_flight()),
         };
-        self.place.show(Figures { done, open, stage: self.stage })
+        self.slot.publish(Progress { done, open, stage: self.stage })
     }
 
     fn wait(&self) {

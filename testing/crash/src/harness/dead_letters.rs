@@ -1,7 +1,7 @@
 //! Drains the dead-letter or expiry queue, as the last consumer of a run.
 
 use super::clock::now_ns;
-use super::diary::Diary;
+use super::history::HistoryWriter;
 use super::message::Seen;
 use super::process::Broker;
 use crate::{Broken, client};
@@ -28,24 +28,24 @@ pub(super) fn read(
     to: SocketAddr,
     broker: &Broker,
     run: u64,
-    diary: &mut Diary,
-    patience: Duration,
+    writer: &mut HistoryWriter,
+    timeout: Duration,
 ) -> Result<Vec<DeadLetter>, String> {
-    let until = Instant::now() + patience;
+    let until = Instant::now() + timeout;
     let mut found = Vec::new();
     loop {
         // Take the time before the request, so that the `Drained` event is never later than the reading.
         let at = now_ns();
         let depth = broker.queue(name)?.map_or(Some(0), |queue| queue["depth"].as_u64());
         if depth == Some(0) {
-            diary.put(at, &Event::Drained { queue: name })?;
-            diary.flush()?;
+            writer.put(at, &Event::Drained { queue: name })?;
+            writer.flush()?;
             return Ok(found);
         }
         if Instant::now() > until {
-            return Err(format!("{name} still holds {depth:?} messages after {} s", patience.as_secs()));
+            return Err(format!("{name} still holds {depth:?} messages after {} s", timeout.as_secs()));
         }
-        let taken = client::run(to, "dead-letters", async |connection| take_ready(connection, name, run, diary).await);
+        let taken = client::run(to, "dead-letters", async |connection| take_ready(connection, name, run, writer).await);
         found.extend(taken.map_err(|broken| format!("{name}: {broken:?}"))?);
     }
 }
@@ -54,7 +54,7 @@ async fn take_ready(
     connection: &Connection,
     name: &str,
     run: u64,
-    diary: &mut Diary,
+    writer: &mut HistoryWriter,
 ) -> Result<Vec<DeadLetter>, Broken> {
     let (consumer, mut found) = (client::consumer(connection, name, client::exact_credit()).await?, Vec::new());
     while let batch @ [_, ..] = &client::fetch(&consumer, CREDIT).await?[..] {
@@ -65,7 +65,7 @@ async fn take_ready(
             }
             let event =
                 if reason == "expired" { Event::Expired { message } } else { Event::Dlq { message, reason: &reason } };
-            diary.tell(&event).map_err(Broken::Refused)?;
+            writer.record(&event).map_err(Broken::Refused)?;
             found.push(DeadLetter { origin, reason });
             delivery.ack()?;
         }

@@ -1,6 +1,6 @@
 //! Consumes the expiry queue throughout a run, so that the history shows when each message expired.
 
-use super::diary::Diary;
+use super::history::HistoryWriter;
 use super::message::Seen;
 use super::topics::Stop;
 use super::{client::RETRY, dead_letters};
@@ -22,19 +22,19 @@ pub(super) struct ExpiryWatch {
 }
 
 impl ExpiryWatch {
-    pub(super) fn start(to: SocketAddr, run: u64, mut diary: Diary) -> ExpiryWatch {
+    pub(super) fn start(to: SocketAddr, run: u64, mut writer: HistoryWriter) -> ExpiryWatch {
         let stop = Stop::default();
         let is_stopped = stop.0.clone();
         let watch = async move {
             while !is_stopped.load(Ordering::Relaxed) {
                 if let Ok(connection) = client::options(to, "expiry").connect().await
-                    && let Err(Broken::Refused(why)) = consume(&connection, run, &mut diary, &is_stopped).await
+                    && let Err(Broken::Refused(why)) = consume(&connection, run, &mut writer, &is_stopped).await
                 {
                     return Err(format!("{}: {why}", dead_letters::EXPIRY));
                 }
                 sleep(RETRY).await;
             }
-            diary.tell(&Event::End)
+            writer.record(&Event::End)
         };
         ExpiryWatch { stop, thread: std::thread::spawn(|| client::block_on(watch)) }
     }
@@ -45,7 +45,12 @@ impl ExpiryWatch {
     }
 }
 
-async fn consume(connection: &Connection, run: u64, diary: &mut Diary, is_stopped: &AtomicBool) -> Result<(), Broken> {
+async fn consume(
+    connection: &Connection,
+    run: u64,
+    writer: &mut HistoryWriter,
+    is_stopped: &AtomicBool,
+) -> Result<(), Broken> {
     // Any error of the library means that the broker has gone.
     let lost = |error: packhorse_client::Error| Broken::Lost(error.to_string());
     let consumer = client::consumer(connection, dead_letters::EXPIRY, ConsumerOptions::new()).await.map_err(lost)?;
@@ -56,7 +61,7 @@ async fn consume(connection: &Connection, run: u64, diary: &mut Diary, is_stoppe
         if !whole {
             return Err(Broken::Refused(format!("message {message} is damaged")));
         }
-        diary.tell(&Event::Expired { message }).map_err(Broken::Refused)?;
+        writer.record(&Event::Expired { message }).map_err(Broken::Refused)?;
         delivery.ack().map_err(lost)?;
     }
     connection.close().await.map_err(lost)

@@ -1,7 +1,7 @@
 //! Starts, commands, suspends and monitors the client processes of a run.
 
 use super::clock::pause;
-use super::flow::{Board, Figures, Stage};
+use super::flow::{Board, Progress, Stage};
 use super::orders::Order;
 use super::plan::{CLIENTS, CONSUMERS, PRODUCERS, Plan, TRANSACTORS};
 use super::process::{Setup, tail};
@@ -22,7 +22,7 @@ const MANAGING: Range<usize> = CONSUMING.end + TRANSACTORS..CLIENTS;
 
 /// One client process.
 #[derive(Debug)]
-struct One {
+struct ClientProcess {
     name: String,
     child: Child,
     log: PathBuf,
@@ -31,7 +31,7 @@ struct One {
 /// All client processes of a run. They are killed on drop.
 #[derive(Debug)]
 pub(super) struct Fleet {
-    clients: Vec<One>,
+    clients: Vec<ClientProcess>,
     board: Board,
 }
 
@@ -79,25 +79,25 @@ impl Fleet {
 
     fn add(&mut self, name: String, log: PathBuf, command: &mut Command) -> Result<(), String> {
         let child = command.spawn().map_err(|e| format!("cannot run a client: {e}"))?;
-        self.clients.push(One { name, child, log });
+        self.clients.push(ClientProcess { name, child, log });
         Ok(())
     }
 
-    fn figures(&self) -> Result<Vec<Figures>, String> {
+    fn progress(&self) -> Result<Vec<Progress>, String> {
         self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))
     }
 
     /// Returns the sums of the clients' counters, or an error if a client has exited.
     pub(super) fn sums(&mut self) -> Result<Sums, String> {
         self.all_alive(0..CLIENTS)?;
-        let figures = self.figures()?;
-        let (producers, consumers) = (&figures[..PRODUCERS], &figures[CONSUMING]);
+        let progress = self.progress()?;
+        let (producers, consumers) = (&progress[..PRODUCERS], &progress[CONSUMING]);
         Ok(Sums {
             confirmed: producers.iter().map(|one| one.done).sum(),
             unconfirmed: producers.iter().map(|one| one.open).sum(),
             acknowledged: consumers.iter().map(|one| one.done).sum(),
             unacknowledged: consumers.iter().map(|one| one.open).sum(),
-            in_doubt: figures[MANAGING].iter().map(|one| one.open).sum(),
+            in_doubt: progress[MANAGING].iter().map(|one| one.open).sum(),
         })
     }
 
@@ -125,7 +125,7 @@ impl Fleet {
         let _ = kill_process(Pid::from_child(&self.clients[which].child), signal);
     }
 
-    fn tell(&mut self, which: Range<usize>, order: Order) -> Result<(), String> {
+    fn send_order(&mut self, which: Range<usize>, order: Order) -> Result<(), String> {
         for one in &mut self.clients[which] {
             let stdin = one.child.stdin.as_mut().ok_or("a client's input is not piped")?;
             let written = stdin.write_all(format!("{}\n", order.word()).as_bytes()).and_then(|()| stdin.flush());
@@ -135,29 +135,29 @@ impl Fleet {
     }
 
     /// Tells the producers to exit once all their sends are answered, and waits for them.
-    pub(super) fn end_producers(&mut self, patience: Duration) -> Result<(), String> {
-        self.tell(0..PRODUCERS, Order::End)?;
-        self.wait_ended(0..PRODUCERS, patience)
+    pub(super) fn end_producers(&mut self, timeout: Duration) -> Result<(), String> {
+        self.send_order(0..PRODUCERS, Order::End)?;
+        self.wait_ended(0..PRODUCERS, timeout)
     }
 
     /// Tells the transactional clients to exit once their transactions are finished, and waits for them.
-    pub(super) fn end_transactions(&mut self, patience: Duration) -> Result<(), String> {
-        self.tell(TRANSACTING, Order::End)?;
-        self.wait_ended(TRANSACTING, patience)
+    pub(super) fn end_transactions(&mut self, timeout: Duration) -> Result<(), String> {
+        self.send_order(TRANSACTING, Order::End)?;
+        self.wait_ended(TRANSACTING, timeout)
     }
 
     /// Tells the consumers to close their links and stay idle, and waits until they have.
-    pub(super) fn hold_consumers(&mut self, patience: Duration) -> Result<(), String> {
-        self.tell(CONSUMING, Order::Hold)?;
-        let until = Instant::now() + patience;
+    pub(super) fn hold_consumers(&mut self, timeout: Duration) -> Result<(), String> {
+        self.send_order(CONSUMING, Order::Hold)?;
+        let until = Instant::now() + timeout;
         loop {
             self.all_alive(CONSUMING)?;
-            let figures = self.figures()?;
-            let late = figures[CONSUMING].iter().position(|one| one.stage != Stage::Held);
+            let progress = self.progress()?;
+            let late = progress[CONSUMING].iter().position(|one| one.stage != Stage::Held);
             let Some(late) = late else { return Ok(()) };
             if Instant::now() > until {
                 let name = &self.clients[PRODUCERS + late].name;
-                return Err(format!("{name} has not given up its links after {} s", patience.as_secs()));
+                return Err(format!("{name} has not given up its links after {} s", timeout.as_secs()));
             }
             pause(Duration::from_millis(2));
         }
@@ -165,25 +165,25 @@ impl Fleet {
 
     /// Tells the consumers to accept every message from now on.
     pub(super) fn let_finish(&mut self) -> Result<(), String> {
-        self.tell(CONSUMING, Order::Finish)
+        self.send_order(CONSUMING, Order::Finish)
     }
 
     /// Tells the consumers to exit gracefully, and waits for them.
-    pub(super) fn end_consumers(&mut self, patience: Duration) -> Result<(), String> {
-        self.tell(CONSUMING, Order::End)?;
-        self.wait_ended(CONSUMING, patience)
+    pub(super) fn end_consumers(&mut self, timeout: Duration) -> Result<(), String> {
+        self.send_order(CONSUMING, Order::End)?;
+        self.wait_ended(CONSUMING, timeout)
     }
 
     /// Waits for all these clients, even after one has failed, so that every finding is reported.
-    fn wait_ended(&mut self, which: Range<usize>, patience: Duration) -> Result<(), String> {
-        let until = Instant::now() + patience;
+    fn wait_ended(&mut self, which: Range<usize>, timeout: Duration) -> Result<(), String> {
+        let until = Instant::now() + timeout;
         let ended = self.clients[which].iter_mut().map(|one| one.wait_ended(until));
         let found: Vec<String> = ended.filter_map(Result::err).collect();
         if found.is_empty() { Ok(()) } else { Err(found.join("; ")) }
     }
 }
 
-impl One {
+impl ClientProcess {
     fn wait_ended(&mut self, until: Instant) -> Result<(), String> {
         loop {
             match self.child.try_wait() {

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_encoded_is_taken_apart_again() {
+    fn messages_round_trip() {
         let mut encoder = Encoder::default();
         for sequence in 0..200 {
             let (message, kind) = (

@@ -4,8 +4,8 @@
 //! flight when it began, and the proxy reports that it affected the connection.
 
 use super::clock::pause;
-use super::diary::Diary;
 use super::flow::Board;
+use super::history::HistoryWriter;
 use crate::Random;
 use crate::proxy::{Fault, Kind, Proxy};
 use packhorse_history::Event;
@@ -18,11 +18,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Maximum number of polls for a client with work in flight.
-const LOOKS: usize = 50;
+const MAX_POLLS: usize = 50;
 /// Maximum number of attempts at one kind of fault before the next kind has its turn.
-const AGAIN: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// Time that the proxy may take in addition to a fault's own duration.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of faults injected and the number that hit, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,12 +87,11 @@ impl Network {
         names: Vec<String>,
         flow: &Path,
     ) -> Result<(), String> {
-        let diary = Diary::begin(&dir.join("network.jsonl"), "network", run)?;
+        let writer = HistoryWriter::begin(&dir.join("network.jsonl"), "network", run)?;
         let board = Board::open(flow, names.len()).map_err(|e| format!("{}: {e}", flow.display()))?;
         let (proxy, stop) = (Arc::clone(&self.proxy), Arc::clone(&self.stop));
-        let disturber =
-            Disturber { proxy, stop, diary, board, names, random: Random::new(seed), hits: Hits::default() };
-        self.thread = Some(std::thread::spawn(move || disturber.work()));
+        let injector = Injector { proxy, stop, writer, board, names, random: Random::new(seed), hits: Hits::default() };
+        self.thread = Some(std::thread::spawn(move || injector.work()));
         Ok(())
     }
 
@@ -118,17 +117,17 @@ impl Drop for Network {
 }
 
 /// The state of the thread that injects faults.
-struct Disturber {
+struct Injector {
     proxy: Arc<Proxy>,
     stop: Arc<AtomicBool>,
-    diary: Diary,
+    writer: HistoryWriter,
     board: Board,
     names: Vec<String>,
     random: Random,
     hits: Hits,
 }
 
-impl Disturber {
+impl Injector {
     /// Injects all kinds in random order and then pauses, so that a stuck broker becomes visible. Repeats until
     /// stopped.
     fn work(mut self) -> Result<Hits, String> {
@@ -136,16 +135,16 @@ impl Disturber {
             let mut kinds: Vec<usize> = (0..Kind::ALL.len()).collect();
             while !kinds.is_empty() && !self.stopped() {
                 let kind = kinds.swap_remove(self.random.below(kinds.len()));
-                for _ in 0..AGAIN {
+                for _ in 0..MAX_ATTEMPTS {
                     self.rest(2, 40);
-                    if self.stopped() || self.one(kind)? {
+                    if self.stopped() || self.inject(kind)? {
                         break;
                     }
                 }
             }
             self.rest(1_200, 2_000);
         }
-        self.diary.tell(&Event::End)?;
+        self.writer.record(&Event::End)?;
         Ok(self.hits)
     }
 
@@ -166,14 +165,14 @@ impl Disturber {
     }
 
     /// Injects one fault and waits for its end. Returns whether it hit.
-    fn one(&mut self, which: usize) -> Result<bool, String> {
+    fn inject(&mut self, which: usize) -> Result<bool, String> {
         let fault = Fault::draw(Kind::ALL[which], &mut self.random);
-        let Some(client) = self.somebody_at_work()? else { return Ok(false) };
+        let Some(client) = self.busy_client()? else { return Ok(false) };
         let target = self.names[client].clone();
-        let told = |start| Event::Fault { kind: fault.kind.name(), target: &target, start };
-        self.diary.tell(&told(true))?;
-        let felt = self.proxy.begin(client, fault).recv_timeout(fault.time + fault.late + PATIENCE);
-        self.diary.tell(&told(false))?;
+        let event = |start| Event::Fault { kind: fault.kind.name(), target: &target, start };
+        self.writer.record(&event(true))?;
+        let felt = self.proxy.begin(client, fault).recv_timeout(fault.time + fault.late + TIMEOUT);
+        self.writer.record(&event(false))?;
         let felt = felt.map_err(|_| format!("{} of {target} has no end", fault.kind.name()))?;
         self.hits.made[which] += 1;
         self.hits.hit[which] += u64::from(felt.done);
@@ -181,10 +180,10 @@ impl Disturber {
     }
 
     /// Returns a random client that has work in flight, if one appears soon.
-    fn somebody_at_work(&mut self) -> Result<Option<usize>, String> {
-        for _ in 0..LOOKS {
-            let figures = self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))?;
-            let working: Vec<usize> = (0..figures.len()).filter(|client| figures[*client].open > 0).collect();
+    fn busy_client(&mut self) -> Result<Option<usize>, String> {
+        for _ in 0..MAX_POLLS {
+            let progress = self.board.read().map_err(|e| format!("cannot read the clients' figures: {e}"))?;
+            let working: Vec<usize> = (0..progress.len()).filter(|client| progress[*client].open > 0).collect();
             if !working.is_empty() {
                 return Ok(Some(*self.random.pick(&working)));
             }

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_come_in_pieces() {
+    fn commands_may_arrive_in_pieces() {
         let mut orders = Orders { held: b"hold\nfin".to_vec() };
         assert_eq!(orders.held_order(), Ok(Some(Order::Hold)));
         assert_eq!(orders.held_order(), Ok(None));

@@ -172,7 +172,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_seed_is_a_plan_and_every_queue_has_clients() {
+    fn a_seed_determines_the_plan_and_every_queue_has_clients() {
         for seed in 0..50 {
             let [one, two] = [(); 2].map(|()| Plan::new(seed, 5, "x".into(), Clients::Ours));
             assert_eq!((one.run, &one.settings, &one.queues), (two.run, &two.settings, &two.queues));

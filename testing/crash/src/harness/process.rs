@@ -14,7 +14,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Maximum time for a broker to exit.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A way of terminating the broker, including what happens to its data directory before the next start.
 pub trait Death {
@@ -217,7 +217,7 @@ impl Broker {
     }
 
     fn end(&mut self) -> Result<ExitStatus, String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             match self.ended() {
                 Some(status) => return Ok(status),
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_free_and_not_those_of_connections() {
+    fn ports_are_free_and_below_the_ephemeral_range() {
         let [amqp, .., http] = Setup::free_ports(1).unwrap();
         assert_ne!(amqp, http);
         for address in [amqp, http] {

@@ -59,7 +59,7 @@ mod tests {
     use crate::harness::Hits;
 
     #[test]
-    fn the_report_has_everything_that_is_kept() {
+    fn the_report_has_seeds_counts_faults_and_failures() {
         let clean = Verdict { word: "kill", seed: 7, runs: 3, counted: 5, pauses: 4, ..Verdict::default() }.report();
         assert_eq!((clean["seeds"].as_str(), clean["violations"].as_u64()), (Some("7–9"), Some(0)));
         assert_eq!(clean["counts"][0], json!(["kills counted", 5]));

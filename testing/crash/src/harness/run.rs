@@ -5,9 +5,9 @@ use super::canary::Canary;
 use super::checkpoints::Checkpoints;
 use super::clock::{now_ns, pause};
 use super::dead_letters;
-use super::diary::Diary;
 use super::expiry::ExpiryWatch;
 use super::fleet::{Fleet, Sums, histories};
+use super::history::HistoryWriter;
 use super::network::{Hits, Network};
 use super::plan::{CLIENTS, CONSUMERS, PRODUCERS, Plan};
 use super::process::{Broker, Death, Setup, tail};
@@ -29,9 +29,9 @@ const ENOUGH_IN_DOUBT: u64 = 2;
 /// Number of messages that must have been confirmed since the last start.
 const ENOUGH_CONFIRMED: u64 = 300;
 /// Timeout for anything that must eventually happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time that a due kill waits for enough to be in flight.
-const LATE: Duration = Duration::from_millis(500);
+const MAX_KILL_DELAY: Duration = Duration::from_millis(500);
 
 /// The redeliveries after which activemq-client dead-letters a message.
 const CLIENT_LIMIT: u32 = 6;
@@ -108,7 +108,7 @@ struct Run<'a> {
     plan: &'a Plan,
     setup: Setup,
     death: &'a mut dyn Death,
-    diary: Diary,
+    writer: HistoryWriter,
     fleet: Fleet,
     canary: Canary,
     /// Set if the run has network faults. The proxy keeps forwarding after they have ended.
@@ -133,7 +133,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     let config = setup.dir.join("packhorse.toml");
     fs::write(&config, ADDRESSES).map_err(|e| format!("{}: {e}", config.display()))?;
     setup.environment.push(("PACKHORSE_CONFIG".into(), config.display().to_string()));
-    let diary = Diary::begin(&dir.join("coordinator.jsonl"), "coordinator", plan.run)?;
+    let writer = HistoryWriter::begin(&dir.join("coordinator.jsonl"), "coordinator", plan.run)?;
     let canary = Canary::start(&setup.dir, plan.run)?;
     let listeners: Vec<_> = (0..CLIENTS).map(|client| setup.address(plan.protocol(client))).collect();
     let mut network = if plan.faults { Some(Network::open(&listeners)?) } else { None };
@@ -147,7 +147,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
         plan,
         setup,
         death,
-        diary,
+        writer,
         fleet,
         canary,
         network,
@@ -160,7 +160,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
         run.outcome.broken.push(broken);
     }
     run.calm()?;
-    run.outcome.checkpoints = Checkpoints::look(&run.setup.data).newest;
+    run.outcome.checkpoints = Checkpoints::read(&run.setup.data).newest;
     let Run { fleet, canary, mut outcome, killed_at, setup, death, .. } = run;
     // Kill any clients that are still running, so that their histories no longer change.
     drop(fleet);
@@ -196,13 +196,13 @@ fn judge(outcome: &mut Outcome, files: &[PathBuf], killed_at: &[u64]) -> Result<
 impl Run<'_> {
     fn work(&mut self) -> Result<(), Broken> {
         let delivery_limit = self.plan.delivery_limit;
-        self.diary.tell(&Event::Policy { delivery_limit, client_limit: CLIENT_LIMIT, reasons: "" })?;
+        self.writer.record(&Event::Policy { delivery_limit, client_limit: CLIENT_LIMIT, reasons: "" })?;
         let mut broker = self.start()?;
-        let topics = TopicLoad::start(self.setup.amqp, self.open_diary("topics")?);
-        let expiry = ExpiryWatch::start(self.setup.amqp, self.plan.run, self.open_diary("expiry")?);
+        let topics = TopicLoad::start(self.setup.amqp, self.open_history("topics")?);
+        let expiry = ExpiryWatch::start(self.setup.amqp, self.plan.run, self.open_history("expiry")?);
         let kills = self.plan.kills;
         while (self.killed_at.len() as u32) < kills {
-            self.live(&mut broker)?;
+            self.run_under_load(&mut broker)?;
             match self.random.below(20) {
                 0 | 1 => {
                     broker = self.stop(broker)?;
@@ -225,17 +225,17 @@ impl Run<'_> {
 
         let finished = self.finish(&broker);
         // If the broker has exited, report that, because it explains any error of `finish`.
-        self.still_there(&mut broker)?;
+        self.check_running(&mut broker)?;
         finished?;
-        self.stop_at_last(broker)
+        self.final_shutdown(broker)
     }
 
-    fn open_diary(&self, name: &str) -> Result<Diary, Broken> {
-        Diary::begin(&self.setup.dir.join("history").join(format!("{name}.jsonl")), name, self.plan.run)
+    fn open_history(&self, name: &str) -> Result<HistoryWriter, Broken> {
+        HistoryWriter::begin(&self.setup.dir.join("history").join(format!("{name}.jsonl")), name, self.plan.run)
     }
 
-    fn tell(&mut self, change: BrokerChange) -> Result<(), Broken> {
-        self.diary.tell(&Event::Broker { change })
+    fn record_change(&mut self, change: BrokerChange) -> Result<(), Broken> {
+        self.writer.record(&Event::Broker { change })
     }
 
     fn start(&mut self) -> Result<Broker, Broken> {
@@ -254,8 +254,8 @@ impl Run<'_> {
             self.start_time = begin.elapsed();
         }
         self.canary.follow(broker.pid());
-        self.diary.put(broker.ready_ns, &Event::Broker { change: BrokerChange::Start })?;
-        self.diary.flush()?;
+        self.writer.put(broker.ready_ns, &Event::Broker { change: BrokerChange::Start })?;
+        self.writer.flush()?;
         Ok(broker)
     }
 
@@ -264,17 +264,17 @@ impl Run<'_> {
     }
 
     /// Waits until enough is in flight, and then for a random time in which random processes are suspended.
-    fn live(&mut self, broker: &mut Broker) -> Result<(), Broken> {
+    fn run_under_load(&mut self, broker: &mut Broker) -> Result<(), Broken> {
         let before = self.fleet.sums()?.confirmed;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let sums = self.fleet.sums()?;
             if is_enough(&sums) && sums.confirmed >= before + ENOUGH_CONFIRMED {
                 break;
             }
-            self.still_there(broker)?;
+            self.check_running(broker)?;
             if Instant::now() > until {
-                return Err(format!("not enough in flight after {} s: {sums:?}", PATIENCE.as_secs()));
+                return Err(format!("not enough in flight after {} s: {sums:?}", TIMEOUT.as_secs()));
             }
             pause(Duration::from_millis(2));
         }
@@ -287,24 +287,24 @@ impl Run<'_> {
                 break;
             }
             pause(Duration::from_millis(self.random.number() % (left / 2)));
-            self.pause_somebody(broker)?;
+            self.pause_random_process(broker)?;
         }
         pause(end.saturating_duration_since(Instant::now()));
-        self.still_there(broker)?;
-        let late = Instant::now() + LATE;
+        self.check_running(broker)?;
+        let late = Instant::now() + MAX_KILL_DELAY;
         while !is_enough(&self.fleet.sums()?) && Instant::now() < late {
             pause(Duration::from_millis(1));
         }
         Ok(())
     }
 
-    fn still_there(&mut self, broker: &mut Broker) -> Result<(), Broken> {
+    fn check_running(&mut self, broker: &mut Broker) -> Result<(), Broken> {
         let Some(status) = broker.ended() else { return Ok(()) };
-        self.tell(BrokerChange::Exit(status.code()))?;
+        self.record_change(BrokerChange::Exit(status.code()))?;
         Err(format!("the broker ended by itself ({status}): {}", tail(&self.setup.log())))
     }
 
-    fn pause_somebody(&mut self, broker: &Broker) -> Result<(), Broken> {
+    fn pause_random_process(&mut self, broker: &Broker) -> Result<(), Broken> {
         self.outcome.pauses += 1;
         let which = self.random.below(self.fleet.count() * 2);
         let time = Duration::from_millis(10 + self.random.number() % 250);
@@ -315,27 +315,27 @@ impl Run<'_> {
             true => self.fleet.signal(which, signal),
             false => broker.signal(signal),
         };
-        self.diary.tell(&fault(true))?;
+        self.writer.record(&fault(true))?;
         signal(Signal::STOP);
         pause(time);
         signal(Signal::CONT);
-        self.diary.tell(&fault(false))
+        self.writer.record(&fault(false))
     }
 
     fn kill(&mut self, broker: Broker) -> Result<(), Broken> {
-        self.tell(BrokerChange::Kill)?;
+        self.record_change(BrokerChange::Kill)?;
         self.killed_at.push(now_ns());
         broker.kill(self.death)?;
-        self.gone()?;
-        self.outcome.checkpoints_under_way += u64::from(Checkpoints::look(&self.setup.data).under_way);
+        self.record_exit()?;
+        self.outcome.checkpoints_under_way += u64::from(Checkpoints::read(&self.setup.data).under_way);
         self.outcome.large_files += self.setup.large_files();
         Ok(())
     }
 
     /// Records the kill a second time, now that the process is gone. Terminating it can take a while, and what it
     /// confirmed in the meantime belongs to that same process.
-    fn gone(&mut self) -> Result<(), Broken> {
-        self.tell(BrokerChange::Kill)
+    fn record_exit(&mut self) -> Result<(), Broken> {
+        self.record_change(BrokerChange::Kill)
     }
 
     /// Starts the broker, and kills it before or just as it becomes ready.
@@ -343,16 +343,16 @@ impl Run<'_> {
         self.draw_shards();
         let broker = Broker::begin(&self.setup, self.death)?;
         pause(Duration::from_micros(500 + self.random.number() % 40_000));
-        self.tell(BrokerChange::Kill)?;
+        self.record_change(BrokerChange::Kill)?;
         broker.kill(self.death)?;
-        self.gone()?;
+        self.record_exit()?;
         self.outcome.killed_starting += 1;
         Ok(())
     }
 
     /// Shuts the broker down gracefully, and starts it again.
     fn stop(&mut self, broker: Broker) -> Result<Broker, Broken> {
-        self.stop_in_order(broker)?;
+        self.shut_down(broker)?;
         self.outcome.stopped += 1;
         self.start()
     }
@@ -361,11 +361,11 @@ impl Run<'_> {
     fn restart_repeatedly(&mut self, mut broker: Broker) -> Result<Broker, Broken> {
         let consumers = PRODUCERS..PRODUCERS + CONSUMERS;
         let fault = |start| Event::Fault { kind: "pause", target: "consumers", start };
-        self.diary.tell(&fault(true))?;
+        self.writer.record(&fault(true))?;
         consumers.clone().for_each(|consumer| self.fleet.signal(consumer, Signal::STOP));
         pause(Duration::from_millis(300));
         consumers.for_each(|consumer| self.fleet.signal(consumer, Signal::CONT));
-        self.diary.tell(&fault(false))?;
+        self.writer.record(&fault(false))?;
         for _ in 0..8 + self.random.below(4) {
             broker = self.stop(broker)?;
             pause(Duration::from_millis(20 + self.random.number() % 100));
@@ -373,13 +373,13 @@ impl Run<'_> {
         Ok(broker)
     }
 
-    fn stop_at_last(&mut self, broker: Broker) -> Result<(), Broken> {
-        self.stop_in_order(broker)?;
-        self.diary.tell(&Event::End)
+    fn final_shutdown(&mut self, broker: Broker) -> Result<(), Broken> {
+        self.shut_down(broker)?;
+        self.writer.record(&Event::End)
     }
 
-    fn stop_in_order(&mut self, broker: Broker) -> Result<(), Broken> {
-        self.tell(BrokerChange::Exit(None))?;
+    fn shut_down(&mut self, broker: Broker) -> Result<(), Broken> {
+        self.record_change(BrokerChange::Exit(None))?;
         let status = broker.stop()?;
         if status.success() {
             return Ok(());
@@ -398,41 +398,41 @@ impl Run<'_> {
     /// Drains all queues, and records their idle counters before and after.
     fn finish(&mut self, broker: &Broker) -> Result<(), Broken> {
         self.calm()?;
-        self.fleet.end_producers(PATIENCE)?;
+        self.fleet.end_producers(TIMEOUT)?;
         // Report the clients' findings but carry on, so that the messages are still checked.
-        if let Err(found) = self.fleet.end_transactions(PATIENCE) {
+        if let Err(found) = self.fleet.end_transactions(TIMEOUT) {
             self.outcome.broken.push(found);
         }
-        self.fleet.hold_consumers(PATIENCE)?;
-        self.quiet(broker)?;
+        self.fleet.hold_consumers(TIMEOUT)?;
+        self.record_idle_counters(broker)?;
         self.fleet.let_finish()?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         for name in self.plan.all_queues() {
             loop {
                 let at = now_ns();
                 let depth = broker.queue(name)?.map_or(Some(0), |queue| queue["depth"].as_u64());
                 if depth == Some(0) {
-                    self.diary.put(at, &Event::Drained { queue: name })?;
+                    self.writer.put(at, &Event::Drained { queue: name })?;
                     break;
                 }
                 if Instant::now() > until {
-                    return Err(format!("{name} still holds {depth:?} messages after {} s", PATIENCE.as_secs()));
+                    return Err(format!("{name} still holds {depth:?} messages after {} s", TIMEOUT.as_secs()));
                 }
                 pause(Duration::from_millis(2));
             }
         }
-        self.diary.flush()?;
-        self.fleet.end_consumers(PATIENCE)?;
+        self.writer.flush()?;
+        self.fleet.end_consumers(TIMEOUT)?;
         let (to, run) = (self.setup.amqp, self.plan.run);
-        let dead = dead_letters::read(dead_letters::NAME, to, broker, run, &mut self.diary, PATIENCE)?;
-        dead_letters::read(dead_letters::EXPIRY, to, broker, run, &mut self.diary, PATIENCE)?;
+        let dead = dead_letters::read(dead_letters::NAME, to, broker, run, &mut self.writer, TIMEOUT)?;
+        dead_letters::read(dead_letters::EXPIRY, to, broker, run, &mut self.writer, TIMEOUT)?;
         self.outcome.dead_letters = dead.len() as u64;
         // Consumers reject messages and fail deliveries. Nothing else in a run justifies a dead letter.
         if let Some(letter) = dead.iter().find(|letter| !["rejected", "delivery-limit"].contains(&&*letter.reason)) {
             self.outcome.broken.push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
-        self.quiet(broker)?;
-        let until = Instant::now() + PATIENCE;
+        self.record_idle_counters(broker)?;
+        let until = Instant::now() + TIMEOUT;
         while self.setup.large_files() > 0 {
             if Instant::now() > until {
                 return Err(format!("{} files of large messages are left behind", self.setup.large_files()));
@@ -443,8 +443,8 @@ impl Run<'_> {
     }
 
     /// Records the counters of each queue once they have stopped changing. All clients must be idle.
-    fn quiet(&mut self, broker: &Broker) -> Result<(), Broken> {
-        let until = Instant::now() + PATIENCE;
+    fn record_idle_counters(&mut self, broker: &Broker) -> Result<(), Broken> {
+        let until = Instant::now() + TIMEOUT;
         for name in self.plan.all_queues() {
             let mut before = None;
             loop {
@@ -465,7 +465,7 @@ impl Run<'_> {
                     .iter()
                     .all(|n| n.unwrap_or(0) == 0);
                 if still && before == Some(counters) {
-                    self.diary.put(at, &Event::Counters { queue: name, counters })?;
+                    self.writer.put(at, &Event::Counters { queue: name, counters })?;
                     break;
                 }
                 if Instant::now() > until {
@@ -475,7 +475,7 @@ impl Run<'_> {
                 pause(Duration::from_millis(1));
             }
         }
-        self.diary.flush()
+        self.writer.flush()
     }
 }
 

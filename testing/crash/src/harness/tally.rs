@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_are_in_flight_until_they_are_answered_or_nobody_will() {
+    fn sends_are_in_flight_until_confirmed_or_their_connection_is_lost() {
         let id = |sequence| MessageId::new(1, sequence);
         let events = [
             (10, send(1, 0, true)),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn deliveries_are_in_flight_until_their_acknowledgement_is_answered_where_answers_are_asked_for() {
+    fn deliveries_are_in_flight_until_settled_or_on_confirming_links_until_confirmed() {
         let recv = |consumer, sequence, redelivered| Event::Recv {
             message: MessageId::new(1, sequence),
             consumer,
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_in_flight_from_the_question_to_the_answer_and_in_doubt_until_they_are_decided() {
+    fn transactions_are_in_flight_from_request_to_reply_and_in_doubt_until_decided() {
         let xa = |verb, code| Event::Xa { verb, xid: "1:aa:bb", code };
         let begin = |tx, xid| Event::TxBegin { tx, xid, broker: None };
         let Event::Send { message, queue, size_bytes, crc, .. } = send(1, 0, true) else { unreachable!() };

@@ -2,7 +2,7 @@
 
 use super::client::RETRY;
 use super::clock::now_ns;
-use super::diary::Diary;
+use super::history::HistoryWriter;
 use crate::client;
 use packhorse_client::{AckMode, Connection, Consumer, Error, Message, Producer, Session, Subscription};
 use packhorse_history::{Event, FanOut, MessageId};
@@ -40,9 +40,10 @@ pub(super) struct TopicLoad {
 }
 
 impl TopicLoad {
-    pub(super) fn start(to: SocketAddr, diary: Diary) -> TopicLoad {
+    pub(super) fn start(to: SocketAddr, writer: HistoryWriter) -> TopicLoad {
         let stop = Stop::default();
-        let worker = Worker { to, stop: stop.0.clone(), oracle: FanOut::default(), links: 0, diary, diary_error: None };
+        let worker =
+            Worker { to, stop: stop.0.clone(), oracle: FanOut::default(), links: 0, writer, history_error: None };
         TopicLoad { stop, thread: std::thread::spawn(|| client::block_on(worker.run())) }
     }
 
@@ -62,8 +63,8 @@ struct Worker {
     stop: Arc<AtomicBool>,
     oracle: FanOut,
     links: u32,
-    diary: Diary,
-    diary_error: Option<String>,
+    writer: HistoryWriter,
+    history_error: Option<String>,
 }
 
 impl Worker {
@@ -76,8 +77,8 @@ impl Worker {
             match timeout(CONNECTION_TIME, self.connect()).await {
                 Ok(Ok(())) => {
                     (0..SUBSCRIPTIONS.len()).for_each(|index| self.record(&Event::Drained { queue: &name(index) }));
-                    self.diary.tell(&Event::End)?;
-                    return self.diary_error.map_or(Ok(self.oracle), Err);
+                    self.writer.record(&Event::End)?;
+                    return self.history_error.map_or(Ok(self.oracle), Err);
                 }
                 failure if is_last => return Err(format!("the subscriptions cannot be drained: {failure:?}")),
                 _ => sleep(RETRY).await,
@@ -165,8 +166,8 @@ impl Worker {
 
     /// This thread is never killed, so its events need no flush.
     fn record(&mut self, event: &Event<'_>) {
-        if let Err(error) = self.diary.put(now_ns(), event) {
-            self.diary_error.get_or_insert(error);
+        if let Err(error) = self.writer.put(now_ns(), event) {
+            self.history_error.get_or_insert(error);
         }
     }
 }

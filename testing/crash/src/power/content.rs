@@ -131,7 +131,7 @@ impl Content {
 
     /// Applies a power cut: only the unsynced data that `fate` keeps survives.
     pub(crate) fn cut(&mut self, fate: &mut dyn Fate) {
-        for redo in self.take_back() {
+        for redo in self.undo_unsynced() {
             self.redo(&redo, fate, false);
         }
     }
@@ -139,7 +139,7 @@ impl Content {
     /// Applies a failed sync of the changes up to `number`, after which the kernel marks their pages clean. The data
     /// that did not reach the medium is lost, although the kernel's page cache still shows it.
     pub(crate) fn drop_pages(&mut self, number: u64, fate: &mut dyn Fate) {
-        for redo in self.take_back() {
+        for redo in self.undo_unsynced() {
             if redo.number <= number {
                 self.redo(&redo, fate, true);
                 continue;
@@ -152,7 +152,7 @@ impl Content {
     }
 
     /// Undoes all unsynced changes, and returns them in their original order.
-    fn take_back(&mut self) -> Vec<Redo> {
+    fn undo_unsynced(&mut self) -> Vec<Redo> {
         let mut redo = Vec::new();
         for change in std::mem::take(&mut self.pending).into_iter().rev() {
             let new = match change.kind {
@@ -168,16 +168,16 @@ impl Content {
         redo
     }
 
-    fn redo(&mut self, redo: &Redo, fate: &mut dyn Fate, size_is_safe: bool) {
+    fn redo(&mut self, redo: &Redo, fate: &mut dyn Fate, size_is_durable: bool) {
         match redo.kind {
             Kind::Resize { to } => {
-                if size_is_safe || fate.keeps_size() {
+                if size_is_durable || fate.keeps_size() {
                     self.live.resize(to, 0);
                 }
             }
             Kind::Write { offset, length, .. } => {
                 let end = offset + length;
-                if end > self.live.len() && (size_is_safe || fate.keeps_size()) {
+                if end > self.live.len() && (size_is_durable || fate.keeps_size()) {
                     self.live.resize(end, 0);
                 }
                 let piece = fate.piece();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_stays_and_the_rest_goes_piece_by_piece() {
+    fn synced_data_survives_and_unsynced_data_is_lost_by_piece() {
         let mut content = synced(&[1; 1536]);
         content.write(256, &[2; 1024], 1);
         content.write(512, &[3; 512], 1);
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_pages_are_gone_and_what_came_later_is_not() {
+    fn dropping_pages_keeps_later_writes() {
         let mut content = synced(&[1; 8]);
         content.write(0, &[2; 12], 1);
         let begun = content.number();
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_was_done_a_cut_leaves_what_was_there_since_the_last_sync() {
+    fn a_cut_leaves_only_bytes_that_existed_since_the_last_sync() {
         for seed in 0..400 {
             let mut random = Random::new(seed);
             let mut content = Content::default();

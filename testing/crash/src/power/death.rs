@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum time that a cut waits for its chosen request. Directory changes are rare, so that request may not come.
-const PATIENCE: Duration = Duration::from_millis(150);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(150);
 /// Maximum time until a fault must have triggered. The slowest clients send only a few messages per second.
-const STRIKES: Duration = Duration::from_secs(30);
+const FAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time within which a broker must exit after a failed flush.
-const GONE: Duration = Duration::from_secs(1);
+const EXIT_DEADLINE: Duration = Duration::from_secs(1);
 /// Time after which the harness stops waiting for that exit.
-const GIVEN_UP: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The exit code of a broker whose storage failed.
 const STORAGE_FAILED: i32 = 70;
 
@@ -57,7 +57,7 @@ impl Run {
     }
 }
 
-fn none() -> String {
+fn no_run() -> String {
     "no run has begun".into()
 }
 
@@ -102,15 +102,15 @@ impl Death for PowerCut {
     }
 
     fn kill(&mut self, broker: &mut Child) -> Result<(), String> {
-        let Run { layer, random, .. } = self.run.as_mut().ok_or_else(none)?;
+        let Run { layer, random, .. } = self.run.as_mut().ok_or_else(no_run)?;
         let moment = *random.pick(&[Moment::Write, Moment::Sync, Moment::Name, Moment::Name, Moment::Overlap]);
         let (side, more) = match moment {
             Moment::Overlap => (Side::After, 0),
             _ => (*random.pick(&[Side::Before, Side::After]), random.below(4) as u32),
         };
         // Fall back to the moment before a sync, when there is always unsynced data to lose.
-        let came =
-            layer.freeze_at(moment, side, more, PATIENCE) || layer.freeze_at(Moment::Sync, Side::Before, 0, PATIENCE);
+        let came = layer.freeze_at(moment, side, more, REQUEST_TIMEOUT)
+            || layer.freeze_at(Moment::Sync, Side::Before, 0, REQUEST_TIMEOUT);
         layer.freeze();
         broker.kill().map_err(|e| format!("cannot kill the broker: {e}"))?;
         // Threads that are blocked in a request can exit only once the cut has aborted it.
@@ -180,15 +180,15 @@ impl Death for FailedFlush {
     }
 
     fn kill(&mut self, broker: &mut Child) -> Result<(), String> {
-        let Run { layer, random, .. } = self.run.as_mut().ok_or_else(none)?;
+        let Run { layer, random, .. } = self.run.as_mut().ok_or_else(no_run)?;
         let mut fault = draw(random);
         layer.fail(fault.clone());
-        let mut since = layer.until_failed(PATIENCE * 4);
+        let mut since = layer.until_failed(REQUEST_TIMEOUT * 4);
         if since.is_none() {
             // The chosen request may be rare: with the default segment size, new files are seldom created.
             fault = Fault { op: Faulty::Sync, path: String::new(), after: 0, ..fault };
             layer.fail(fault.clone());
-            since = layer.until_failed(STRIKES);
+            since = layer.until_failed(FAULT_TIMEOUT);
         }
         let since = since.ok_or("nothing was flushed although clients work")?;
         let status = wait(broker).map_err(|why| format!("{fault:?}: {why}"))?;
@@ -200,7 +200,7 @@ impl Death for FailedFlush {
             self.cuts += layer.cut(random);
         }
         match status.code() {
-            Some(STORAGE_FAILED) if took <= GONE => Ok(()),
+            Some(STORAGE_FAILED) if took <= EXIT_DEADLINE => Ok(()),
             Some(STORAGE_FAILED) => Err(format!("{fault:?}: the broker went on for {took:?}")),
             _ => Err(format!("{fault:?}: the broker ended with {status}, not {STORAGE_FAILED}")),
         }
@@ -217,12 +217,12 @@ impl Death for FailedFlush {
 
 /// Waits for the broker to exit without being killed.
 fn wait(broker: &mut Child) -> Result<ExitStatus, String> {
-    let until = Instant::now() + GIVEN_UP;
+    let until = Instant::now() + EXIT_TIMEOUT;
     loop {
         match broker.try_wait().map_err(|e| format!("cannot wait for the broker: {e}"))? {
             Some(status) => return Ok(status),
             None if Instant::now() > until => {
-                return Err(format!("the broker goes on for {GIVEN_UP:?}"));
+                return Err(format!("the broker goes on for {EXIT_TIMEOUT:?}"));
             }
             None => pause(Duration::from_millis(1)),
         }

@@ -75,7 +75,7 @@ impl fmt::Display for Cuts {
 
 /// Which pieces of the unsynced writes a cut keeps.
 #[derive(Clone, Copy, Debug)]
-enum Temper {
+enum Policy {
     Lose,
     Keep,
     /// Keeps each piece independently, with a probability of this many sixteenths.
@@ -91,44 +91,44 @@ enum Temper {
 /// The random decisions of one cut, and their counts.
 pub(crate) struct Drawn<'a> {
     random: &'a mut Random,
-    temper: Temper,
+    policy: Policy,
     piece: usize,
     /// Number of pieces of the current write seen so far. `at` is the piece at which a prefix ends or a suffix begins.
     turn: usize,
     at: usize,
     whole: bool,
-    pub(crate) did: Cuts,
+    pub(crate) effects: Cuts,
 }
 
 impl Drawn<'_> {
     pub(crate) fn new(random: &mut Random) -> Drawn<'_> {
-        let temper = match random.below(16) {
-            0 | 1 => Temper::Lose,
-            2 => Temper::Keep,
-            3..=5 => Temper::Begin,
-            6..=8 => Temper::End,
-            9 | 10 => Temper::Whole,
-            11 => Temper::Pieces(1),
-            12 => Temper::Pieces(15),
-            _ => Temper::Pieces(8),
+        let policy = match random.below(16) {
+            0 | 1 => Policy::Lose,
+            2 => Policy::Keep,
+            3..=5 => Policy::Begin,
+            6..=8 => Policy::End,
+            9 | 10 => Policy::Whole,
+            11 => Policy::Pieces(1),
+            12 => Policy::Pieces(15),
+            _ => Policy::Pieces(8),
         };
-        Drawn::with(random, temper)
+        Drawn::with(random, policy)
     }
 
     /// Returns decisions that keep nothing.
     pub(crate) fn nothing(random: &mut Random) -> Drawn<'_> {
-        Drawn::with(random, Temper::Lose)
+        Drawn::with(random, Policy::Lose)
     }
 
     /// Returns decisions that keep some pages and lose others, as a failed sync does.
     pub(crate) fn some(random: &mut Random) -> Drawn<'_> {
-        Drawn::with(random, Temper::Pieces(4))
+        Drawn::with(random, Policy::Pieces(4))
     }
 
-    fn with(random: &mut Random, temper: Temper) -> Drawn<'_> {
+    fn with(random: &mut Random, policy: Policy) -> Drawn<'_> {
         let piece = if random.below(2) == 0 { SECTOR } else { 8 * SECTOR };
-        let did = Cuts { cuts: 1, ..Cuts::default() };
-        Drawn { random, temper, piece, turn: 0, at: 0, whole: false, did }
+        let effects = Cuts { cuts: 1, ..Cuts::default() };
+        Drawn { random, policy, piece, turn: 0, at: 0, whole: false, effects }
     }
 
     fn coin(&mut self) -> bool {
@@ -137,20 +137,20 @@ impl Drawn<'_> {
 
     /// Returns how many of a directory's `n` unsynced changes are kept.
     pub(crate) fn below(&mut self, n: usize) -> usize {
-        match self.temper {
-            Temper::Lose => 0,
-            Temper::Keep => n,
+        match self.policy {
+            Policy::Lose => 0,
+            Policy::Keep => n,
             _ => self.random.below(n + 1),
         }
     }
 
     /// Finishes the cut, given the numbers of directory changes that were kept and undone. Returns its counts.
     pub(crate) fn end(mut self, (kept, undone): (usize, usize)) -> Cuts {
-        self.did.names_kept += kept as u64;
-        self.did.names_undone += undone as u64;
-        let Cuts { sectors_lost, names_undone, sizes_undone, .. } = self.did;
-        self.did.lossy = u64::from(sectors_lost + names_undone + sizes_undone > 0);
-        self.did
+        self.effects.names_kept += kept as u64;
+        self.effects.names_undone += undone as u64;
+        let Cuts { sectors_lost, names_undone, sizes_undone, .. } = self.effects;
+        self.effects.lossy = u64::from(sectors_lost + names_undone + sizes_undone > 0);
+        self.effects
     }
 }
 
@@ -166,31 +166,31 @@ impl Fate for Drawn<'_> {
 
     fn keeps(&mut self, bytes: usize) -> bool {
         self.turn += 1;
-        let keeps = match self.temper {
-            Temper::Lose => false,
-            Temper::Keep => true,
-            Temper::Pieces(of_16) => self.random.below(16) < of_16,
-            Temper::Begin => self.turn <= self.at,
-            Temper::End => self.turn > self.at,
-            Temper::Whole => self.whole,
+        let keeps = match self.policy {
+            Policy::Lose => false,
+            Policy::Keep => true,
+            Policy::Pieces(of_16) => self.random.below(16) < of_16,
+            Policy::Begin => self.turn <= self.at,
+            Policy::End => self.turn > self.at,
+            Policy::Whole => self.whole,
         };
         let sectors = bytes.div_ceil(SECTOR) as u64;
-        *(if keeps { &mut self.did.sectors_kept } else { &mut self.did.sectors_lost }) += sectors;
+        *(if keeps { &mut self.effects.sectors_kept } else { &mut self.effects.sectors_lost }) += sectors;
         keeps
     }
 
     fn keeps_size(&mut self) -> bool {
-        let keeps = match self.temper {
-            Temper::Lose => false,
-            Temper::Keep => true,
+        let keeps = match self.policy {
+            Policy::Lose => false,
+            Policy::Keep => true,
             _ => self.coin(),
         };
-        self.did.sizes_undone += u64::from(!keeps);
+        self.effects.sizes_undone += u64::from(!keeps);
         keeps
     }
 
     fn written(&mut self, kept: usize, pieces: usize) {
-        self.did.writes += 1;
-        self.did.torn += u64::from(kept > 0 && kept < pieces);
+        self.effects.writes += 1;
+        self.effects.torn += u64::from(kept > 0 && kept < pieces);
     }
 }

@@ -41,7 +41,7 @@ use std::time::{Duration, Instant};
 const WORKERS: usize = 5;
 
 /// One write in this many is delayed by [`Options::stall`].
-const STALL_EACH: u64 = 32;
+const STALL_ONE_IN: u64 = 32;
 
 /// The timing and capacity of a layer.
 #[derive(Clone, Copy, Debug)]
@@ -234,10 +234,10 @@ impl Layer {
 
     /// Freezes the layer at a request of kind `moment`, after letting `more` of them pass. Returns false, without
     /// freezing, if that request does not arrive within `timeout`.
-    pub fn freeze_at(&self, moment: Moment, side: Side, more: u32, patience: Duration) -> bool {
+    pub fn freeze_at(&self, moment: Moment, side: Side, more: u32, timeout: Duration) -> bool {
         let mut state = self.shared.lock();
         state.at = Some((moment, side, more));
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         while !state.frozen {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -271,16 +271,16 @@ impl Layer {
         // Resolve the names first, because a file whose name is lost disappears with its contents.
         let names = state.tree.cut(|n| drawn.below(n));
         for content in state.tree.files_mut() {
-            drawn.did.overlaps += u64::from(content.overlaps());
+            drawn.effects.overlaps += u64::from(content.overlaps());
             content.cut(&mut drawn);
         }
-        let did = drawn.end(names);
+        let effects = drawn.end(names);
         state.frozen = false;
         state.at = None;
         state.listings.clear();
         drop(state);
         self.begin().unwrap_or_else(|why| panic!("after a power cut: {why}"));
-        did
+        effects
     }
 
     /// Adds a fault. Earlier faults stay in effect.
@@ -296,9 +296,9 @@ impl Layer {
     }
 
     /// Waits until a fault has triggered. Returns the time of the first failure, or `None` after `timeout`.
-    pub fn until_failed(&self, patience: Duration) -> Option<Instant> {
+    pub fn until_failed(&self, timeout: Duration) -> Option<Instant> {
         let state = self.shared.lock();
-        let waited = self.shared.news.wait_timeout_while(state, patience, |state| state.failed.is_none());
+        let waited = self.shared.news.wait_timeout_while(state, timeout, |state| state.failed.is_none());
         waited.expect("no thread panics under this lock").0.failed.map(|(since, _)| since)
     }
 

@@ -7,7 +7,7 @@ use super::content::Content;
 use super::fate::Drawn;
 use super::protocol::{Answer, BUFFER, Head, Looks, Request, decode, errno};
 use super::tree::{Body, Folder, Node, Refused, Tree};
-use super::{Fault, Faulty, Moment, Options, Pages, STALL_EACH, Side, Traffic};
+use super::{Fault, Faulty, Moment, Options, Pages, STALL_ONE_IN, Side, Traffic};
 use crate::random::Random;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -187,7 +187,7 @@ impl Shared {
             self.news.notify_all();
             return Err(Frozen);
         }
-        let stalls = moment == Some(Moment::Write) && state.traffic.writes % STALL_EACH == 0;
+        let stalls = moment == Some(Moment::Write) && state.traffic.writes % STALL_ONE_IN == 0;
         drop(state);
         if stalls {
             wait(self.options.stall);

@@ -29,7 +29,7 @@ fn names(path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn it_is_a_file_system_as_the_broker_needs_it() {
+fn the_layer_supports_the_file_operations_of_the_broker() {
     let dir = tempfile::tempdir().unwrap();
     let Some(layer) = layer(&dir) else { return };
     let folder = layer.path().join("data/journal");
@@ -76,7 +76,7 @@ fn it_is_a_file_system_as_the_broker_needs_it() {
 }
 
 #[test]
-fn what_was_synced_survives_each_cut_and_what_was_not_may_be_lost() {
+fn synced_data_survives_each_cut_and_unsynced_data_may_be_lost() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut layer) = layer(&dir) else { return };
     let path = layer.path().join("kept");
@@ -92,20 +92,23 @@ fn what_was_synced_survives_each_cut_and_what_was_not_may_be_lost() {
         create(&layer.path().join("new"));
         assert_eq!(layer.unsynced(), (1, 8192, 1));
         drop(file);
-        let did = layer.cut(&mut Random::new(seed));
-        assert_eq!((did.cuts, did.sectors_kept + did.sectors_lost, did.names_kept + did.names_undone), (1, 16, 1));
+        let effects = layer.cut(&mut Random::new(seed));
+        assert_eq!(
+            (effects.cuts, effects.sectors_kept + effects.sectors_lost, effects.names_kept + effects.names_undone),
+            (1, 16, 1)
+        );
         let content = fs::read(&path).unwrap();
         // Every sector is entirely old or entirely new, in the numbers that the cut reported.
         let new = content.chunks(512).filter(|sector| **sector == [2; 512]).count();
         let old = content.chunks(512).filter(|sector| **sector == [1; 512]).count();
-        assert_eq!((old + new, new as u64), (16, did.sectors_kept), "seed {seed}");
-        assert_eq!(layer.path().join("new").exists(), did.names_kept == 1);
+        assert_eq!((old + new, new as u64), (16, effects.sectors_kept), "seed {seed}");
+        assert_eq!(layer.path().join("new").exists(), effects.names_kept == 1);
         seen.insert(match new {
             0 => "nothing",
             16 => "all",
             _ => "torn",
         });
-        seen.insert(if did.names_kept == 1 { "created" } else { "not created" });
+        seen.insert(if effects.names_kept == 1 { "created" } else { "not created" });
         // Restore the initial state.
         let _ = fs::remove_file(layer.path().join("new"));
         let file = File::options().write(true).open(&path).unwrap();
@@ -117,7 +120,7 @@ fn what_was_synced_survives_each_cut_and_what_was_not_may_be_lost() {
 }
 
 #[test]
-fn a_rename_that_was_not_synced_may_be_undone_and_one_that_was_is_not() {
+fn only_an_unsynced_rename_may_be_undone() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut layer) = layer(&dir) else { return };
     let [a, b] = ["a", "b"].map(|name| layer.path().join(name));
@@ -155,7 +158,7 @@ fn a_rename_that_was_not_synced_may_be_undone_and_one_that_was_is_not() {
 }
 
 #[test]
-fn a_frozen_layer_changes_nothing_and_answers_nobody() {
+fn a_frozen_layer_neither_applies_nor_answers_requests() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut layer) = layer(&dir) else { return };
     let path = layer.path().join("file");
@@ -167,17 +170,17 @@ fn a_frozen_layer_changes_nothing_and_answers_nobody() {
         sync_folder(layer.path());
         // Write and sync in a loop, counting the successful rounds.
         let writer = std::thread::spawn(move || {
-            let mut told = 0_u8;
-            while file.write_all_at(&[told.wrapping_add(1); 512], 0).and_then(|()| file.sync_data()).is_ok() {
-                told = told.wrapping_add(1);
+            let mut confirmed = 0_u8;
+            while file.write_all_at(&[confirmed.wrapping_add(1); 512], 0).and_then(|()| file.sync_data()).is_ok() {
+                confirmed = confirmed.wrapping_add(1);
             }
-            told
+            confirmed
         });
         assert!(layer.freeze_at(moment, side, 0, Duration::from_secs(60)), "the request comes");
         assert!(!writer.is_finished(), "it waits");
         layer.cut(&mut Random::new(3));
-        let told = writer.join().unwrap();
-        assert_eq!(fs::read(&path).unwrap(), [told.wrapping_add(more); 512], "{moment:?} {side:?}");
+        let confirmed = writer.join().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), [confirmed.wrapping_add(more); 512], "{moment:?} {side:?}");
         fs::remove_file(&path).unwrap();
         sync_folder(layer.path());
     }
@@ -187,7 +190,7 @@ fn a_frozen_layer_changes_nothing_and_answers_nobody() {
 }
 
 #[test]
-fn a_failing_sync_says_so_and_leaves_its_pages_dirty_or_drops_them() {
+fn a_failing_sync_returns_eio_and_leaves_its_pages_dirty_or_drops_them() {
     for pages in [Pages::Dirty, Pages::Dropped] {
         let dir = tempfile::tempdir().unwrap();
         let Some(layer) = layer(&dir) else { return };
@@ -235,7 +238,7 @@ fn a_failing_write_writes_nothing_until_it_is_healed() {
 }
 
 #[test]
-fn a_folder_s_sync_and_changes_of_its_names_may_fail() {
+fn directory_syncs_and_directory_changes_may_fail() {
     let dir = tempfile::tempdir().unwrap();
     let Some(mut layer) = layer(&dir) else { return };
     let folder = layer.path().join("journal");

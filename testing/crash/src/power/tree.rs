@@ -24,7 +24,7 @@ pub(crate) type Entries = BTreeMap<Vec<u8>, Node>;
 #[derive(Debug, Default)]
 pub(crate) struct Folder {
     pub(crate) live: Entries,
-    safe: Entries,
+    durable: Entries,
 }
 
 #[derive(Debug)]
@@ -184,7 +184,7 @@ impl Tree {
     /// Makes the changes of a directory durable.
     pub(crate) fn sync(&mut self, folder: Node) {
         let chosen = self.pending.iter().map(|change| change.names().any(|(f, _)| f == folder)).collect();
-        self.make_safe(chosen);
+        self.make_durable(chosen);
         self.sweep();
     }
 
@@ -204,51 +204,51 @@ impl Tree {
             let kept = below(of.len());
             of.iter().take(kept).for_each(|i| chosen[*i] = true);
         }
-        self.make_safe(chosen);
+        self.make_durable(chosen);
         let undone = self.pending.len();
         self.pending.clear();
         for item in self.items.values_mut() {
             item.opens = 0;
             if let Body::Folder(folder) = &mut item.body {
-                folder.live = folder.safe.clone();
+                folder.live = folder.durable.clone();
             }
         }
         self.sweep();
-        self.name_again(ROOT);
+        self.update_paths(ROOT);
         (all - undone, undone)
     }
 
     /// Recomputes the paths after a cut, which may have undone renames.
-    fn name_again(&mut self, folder: Node) {
+    fn update_paths(&mut self, folder: Node) {
         let Ok(Folder { live, .. }) = self.folder(folder) else { return };
         for (name, node) in live.clone() {
             let path = self.path(folder, &name);
             if let Ok(item) = self.item_mut(node) {
                 item.path = path;
             }
-            self.name_again(node);
+            self.update_paths(node);
         }
     }
 
     /// Makes the chosen changes durable, together with the changes that they require.
-    fn make_safe(&mut self, mut chosen: Vec<bool>) {
+    fn make_durable(&mut self, mut chosen: Vec<bool>) {
         for later in (0..chosen.len()).rev().filter(|i| chosen[*i]).collect::<Vec<_>>() {
             self.choose_needed(later, &mut chosen);
         }
         let mut chosen = chosen.into_iter();
-        let (safe, rest): (Vec<_>, Vec<_>) =
+        let (durable, rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.pending).into_iter().partition(|_| chosen.next() == Some(true));
         self.pending = rest;
-        for Change { folder, name, node, kind } in safe {
+        for Change { folder, name, node, kind } in durable {
             if let Kind::Rename { folder, name } = &kind
                 && let Ok(from) = self.folder(*folder)
             {
-                from.safe.remove(name);
+                from.durable.remove(name);
             }
             let Ok(at) = self.folder(folder) else { continue };
             match kind {
-                Kind::Remove => drop(at.safe.remove(&name)),
-                Kind::Add | Kind::Rename { .. } => drop(at.safe.insert(name, node)),
+                Kind::Remove => drop(at.durable.remove(&name)),
+                Kind::Add | Kind::Rename { .. } => drop(at.durable.insert(name, node)),
             }
         }
     }
@@ -267,8 +267,8 @@ impl Tree {
         let mut named: BTreeSet<Node> = self.pending.iter().map(|change| change.node).collect();
         named.insert(ROOT);
         for item in self.items.values() {
-            if let Body::Folder(Folder { live, safe }) = &item.body {
-                named.extend(live.values().chain(safe.values()));
+            if let Body::Folder(Folder { live, durable }) = &item.body {
+                named.extend(live.values().chain(durable.values()));
             }
         }
         self.items.retain(|node, item| item.opens > 0 || named.contains(node));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_safe_when_their_folder_was_synced() {
+    fn names_are_durable_once_their_directory_is_synced() {
         let (mut tree, a, b) = tree();
         tree.add(a, b"1", file()).unwrap();
         tree.add(b, b"2", file()).unwrap();
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_was_not_synced_above_is_lost_with_all_in_it() {
+    fn a_directory_whose_parent_was_not_synced_is_lost_with_its_contents() {
         let mut tree = Tree::new();
         let data = tree.add(ROOT, b"data", folder()).unwrap();
         tree.add(data, b"1", file()).unwrap();
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_between_folders_happens_or_does_not() {
+    fn a_rename_between_directories_is_atomic() {
         for synced in [None, Some(true), Some(false)] {
             let (mut tree, a, b) = tree();
             tree.add(a, b"1", file()).unwrap();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_used_again_needs_what_freed_it() {
+    fn reusing_a_name_requires_the_change_that_freed_it() {
         let (mut tree, a, b) = tree();
         let first = tree.add(a, b"1", file()).unwrap();
         tree.sync(a);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_unlinked_may_come_back_with_its_content() {
+    fn an_unlinked_file_may_return_with_its_contents() {
         let (mut tree, a, _) = tree();
         let node = tree.add(a, b"1", file()).unwrap();
         tree.file(node).unwrap().write(0, b"here", 1);

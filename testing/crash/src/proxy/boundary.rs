@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_their_bytes_come() {
+    fn frames_are_found_with_any_fragmentation() {
         let mut stream = b"AMQP\x03\x01\x00\x00".to_vec();
         stream.extend_from_slice(&[0, 0, 0, 8, 2, 0, 0, 0]);
         stream.extend_from_slice(&[&[0, 0, 1, 4, 2, 0, 0, 0][..], &[7; 252]].concat());
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_told_once_and_no_more() {
+    fn no_frame_is_reported_after_an_invalid_size() {
         let mut boundary = Boundary::default();
         boundary.pass(b"AMQP\x00\x01\x00\x00", |_, _| {});
         boundary.pass(&[0; 1_000], |start, size| panic!("a frame of {size} at {start}"));

@@ -13,7 +13,7 @@ mod relay;
 mod tests;
 
 use crate::Random;
-use pair::Ordered;
+use pair::PlannedCut;
 use relay::{Order, Relay};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -193,7 +193,7 @@ impl Proxy {
     /// connection ends earlier.
     pub fn cut_next(&self, door: usize, way: Way, bytes: u64, rude: bool) -> Receiver<Felt> {
         let (reply, felt) = channel();
-        self.wait_for(|begun| Order::CutNext { door, ordered: Ordered { way, bytes, rude, reply }, begun });
+        self.wait_for(|begun| Order::CutNext { door, planned_cut: PlannedCut { way, bytes, rude, reply }, begun });
         felt
     }
 

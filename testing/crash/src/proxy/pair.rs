@@ -9,13 +9,13 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 /// Bytes sent to the broker after which a connection counts as in use. A login, a session and a link take fewer.
-const WORKS_BYTES: u64 = 600;
+const IN_USE_BYTES: u64 = 600;
 /// Bytes in each direction after which a connection is established enough for a fault.
-const STANDS_BYTES: u64 = 200;
+const ESTABLISHED_BYTES: u64 = 200;
 /// Time allowed for a graceful close when the other end is already gone.
-const FAREWELL_NS: u64 = 500_000_000;
+const CLOSE_TIMEOUT_NS: u64 = 500_000_000;
 /// Number of bytes that must be forwarded singly for `OneByte` to count as a hit.
-const ALONE_BYTES: u64 = 50;
+const MIN_SINGLE_BYTES: u64 = 50;
 
 /// The stage of an active fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum Stage {
 
 /// A fault in progress.
 #[derive(Debug)]
-struct Trouble {
+struct ActiveFault {
     fault: Fault,
     stage: Stage,
     until: u64,
@@ -44,7 +44,7 @@ struct Trouble {
 
 /// A planned cut at a byte offset from the start of the connection.
 #[derive(Debug)]
-pub(super) struct Ordered {
+pub(super) struct PlannedCut {
     pub(super) way: Way,
     pub(super) bytes: u64,
     pub(super) rude: bool,
@@ -61,10 +61,10 @@ pub(super) struct Pair {
     broker: Option<TcpStream>,
     up: Pipe,
     down: Pipe,
-    trouble: Option<Trouble>,
-    ordered: Option<Ordered>,
+    active: Option<ActiveFault>,
+    planned_cut: Option<PlannedCut>,
     /// Deadline for a graceful close, set once one side has been sent the end of the stream.
-    farewell: Option<u64>,
+    close_deadline: Option<u64>,
     over: bool,
 }
 
@@ -75,15 +75,15 @@ impl Pair {
         door: usize,
         client: TcpStream,
         broker: TcpStream,
-        ordered: Option<Ordered>,
+        planned_cut: Option<PlannedCut>,
     ) -> Pair {
         let (mut up, mut down) = (Pipe::new(), Pipe::new());
-        if let Some(Ordered { way, bytes, .. }) = ordered {
+        if let Some(PlannedCut { way, bytes, .. }) = planned_cut {
             let pipe = if way == Way::ToBroker { &mut up } else { &mut down };
             pipe.limit = Some(bytes);
         }
         let (client, broker) = (Some(client), Some(broker));
-        Pair { number, door, client, broker, up, down, trouble: None, ordered, farewell: None, over: false }
+        Pair { number, door, client, broker, up, down, active: None, planned_cut, close_deadline: None, over: false }
     }
 
     /// Returns whether the connection is finished.
@@ -92,14 +92,14 @@ impl Pair {
     }
 
     /// Returns whether the client is using the connection: it has sent work, and the broker has replied.
-    pub(super) fn works(&self) -> bool {
-        self.client.is_some() && self.up.written >= WORKS_BYTES && self.down.written >= STANDS_BYTES
+    pub(super) fn is_in_use(&self) -> bool {
+        self.client.is_some() && self.up.written >= IN_USE_BYTES && self.down.written >= ESTABLISHED_BYTES
     }
 
     /// Returns whether a fault can start on this connection.
-    pub(super) fn stands(&self) -> bool {
-        let carried = self.up.written >= STANDS_BYTES && self.down.written >= STANDS_BYTES;
-        carried && self.trouble.is_none() && self.ordered.is_none() && self.client.is_some() && self.broker.is_some()
+    pub(super) fn accepts_fault(&self) -> bool {
+        let carried = self.up.written >= ESTABLISHED_BYTES && self.down.written >= ESTABLISHED_BYTES;
+        carried && self.active.is_none() && self.planned_cut.is_none() && self.client.is_some() && self.broker.is_some()
     }
 
     /// Returns each socket, with whether to poll it for reading and for writing.
@@ -112,8 +112,8 @@ impl Pair {
 
     /// Returns when `step` must next be called even without socket events.
     pub(super) fn next_deadline(&self, now: u64) -> Option<u64> {
-        let until = self.trouble.as_ref().map(|trouble| trouble.until);
-        [until, self.farewell, self.up.next_due(now), self.down.next_due(now)].into_iter().flatten().min()
+        let until = self.active.as_ref().map(|active| active.until);
+        [until, self.close_deadline, self.up.next_due(now), self.down.next_due(now)].into_iter().flatten().min()
     }
 
     /// Starts a fault.
@@ -137,7 +137,7 @@ impl Pair {
             Kind::Cut(way) => self.pipe(way).cut_frame = Some(fault.at),
         }
         (self.up.slowed, self.down.slowed) = (0, 0);
-        self.trouble = Some(Trouble { fault, stage, until, reply });
+        self.active = Some(ActiveFault { fault, stage, until, reply });
     }
 
     fn pipe(&mut self, way: Way) -> &mut Pipe {
@@ -151,13 +151,13 @@ impl Pair {
     /// use.
     pub(super) fn step(&mut self, now: u64, newer: bool) {
         self.carry(now);
-        if let Some(trouble) = self.trouble.take() {
-            self.trouble = self.suffer(trouble, now, newer);
+        if let Some(active) = self.active.take() {
+            self.active = self.advance_fault(active, now, newer);
         }
-        if self.ordered.as_ref().is_some_and(|ordered| self.limited(ordered.way).at_limit()) {
-            let ordered = self.ordered.take().expect("looked at just now");
-            self.cut(ordered.way, ordered.rude, now);
-            let _ = ordered.reply.send(Felt { done: true, bytes: ordered.bytes });
+        if self.planned_cut.as_ref().is_some_and(|planned_cut| self.limited(planned_cut.way).at_limit()) {
+            let planned_cut = self.planned_cut.take().expect("looked at just now");
+            self.cut(planned_cut.way, planned_cut.rude, now);
+            let _ = planned_cut.reply.send(Felt { done: true, bytes: planned_cut.bytes });
         }
         self.end_if_done(now);
     }
@@ -180,11 +180,11 @@ impl Pair {
     }
 
     /// Advances a fault. Returns `None` once it is over and its result has been sent.
-    fn suffer(&mut self, mut trouble: Trouble, now: u64, newer: bool) -> Option<Trouble> {
-        let Fault { kind, rude, .. } = trouble.fault;
-        let late = now >= trouble.until;
+    fn advance_fault(&mut self, mut active: ActiveFault, now: u64, newer: bool) -> Option<ActiveFault> {
+        let Fault { kind, rude, .. } = active.fault;
+        let late = now >= active.until;
         let felt = |done, bytes| Felt { done, bytes };
-        let end = match (kind, trouble.stage) {
+        let end = match (kind, active.stage) {
             (Kind::Cut(way), _) if self.limited(way).at_limit() => {
                 let bytes = self.limited(way).written;
                 self.cut(way, rude, now);
@@ -207,9 +207,9 @@ impl Pair {
                     }
                     self.up.source = Source::Ended;
                     self.down.flow = Flow::Dropped;
-                    trouble.until = now + trouble.fault.time.as_nanos() as u64;
-                    trouble.stage = Stage::Waits;
-                    return Some(trouble);
+                    active.until = now + active.fault.time.as_nanos() as u64;
+                    active.stage = Stage::Waits;
+                    return Some(active);
                 }
             }
             (Kind::OldAlive, Stage::Waits) if newer || late => {
@@ -219,10 +219,10 @@ impl Pair {
                 } else {
                     let before = self.up.written;
                     self.up.flow = Flow::Free;
-                    trouble.until = now + FAREWELL_NS;
-                    trouble.stage = Stage::Releases { before };
+                    active.until = now + CLOSE_TIMEOUT_NS;
+                    active.stage = Stage::Releases { before };
                     self.carry(now);
-                    return Some(trouble);
+                    return Some(active);
                 }
             }
             (Kind::OldAlive, Stage::Releases { before }) if late || self.up.is_done() => {
@@ -233,8 +233,8 @@ impl Pair {
                 }
                 felt(bytes > 0, bytes)
             }
-            (Kind::OldAlive, _) => return Some(trouble),
-            _ if !late && (self.client.is_some() || self.broker.is_some()) => return Some(trouble),
+            (Kind::OldAlive, _) => return Some(active),
+            _ if !late && (self.client.is_some() || self.broker.is_some()) => return Some(active),
             (Kind::Blackhole(way), _) => {
                 let bytes = self.withheld(way);
                 if rude {
@@ -259,7 +259,7 @@ impl Pair {
                 let bytes = self.up.slowed + self.down.slowed;
                 self.up.set_free();
                 self.down.set_free();
-                felt(bytes >= if kind == Kind::OneByte { ALONE_BYTES } else { 1 }, bytes)
+                felt(bytes >= if kind == Kind::OneByte { MIN_SINGLE_BYTES } else { 1 }, bytes)
             }
             (Kind::Cut(_), _) => {
                 self.up.set_free();
@@ -268,7 +268,7 @@ impl Pair {
                 felt(false, 0)
             }
         };
-        let _ = trouble.reply.send(end);
+        let _ = active.reply.send(end);
         None
     }
 
@@ -296,7 +296,7 @@ impl Pair {
             pipe.broken = true;
             pipe.flow = Flow::Dropped;
         }
-        self.farewell = Some(now + FAREWELL_NS);
+        self.close_deadline = Some(now + CLOSE_TIMEOUT_NS);
     }
 
     /// Resets both ends, and discards the buffered bytes.
@@ -309,12 +309,12 @@ impl Pair {
     /// Forwards closes and resets, and marks the connection as finished when both ends are gone.
     fn end_if_done(&mut self, now: u64) {
         let was_reset = |pipe: &Pipe| pipe.source == Source::Reset;
-        let silent = self.trouble.as_ref().is_some_and(|trouble| trouble.fault.kind != Kind::OldAlive);
+        let silent = self.active.as_ref().is_some_and(|active| active.fault.kind != Kind::OldAlive);
         if silent && (self.up.flow == Flow::Held || self.down.flow == Flow::Held) {
             // The fault also holds back the end of the stream.
             return;
         }
-        if self.farewell.is_some_and(|until| now >= until) {
+        if self.close_deadline.is_some_and(|until| now >= until) {
             self.abort();
         }
         let (up, down) = (self.up.is_done(), self.down.is_done());
@@ -325,11 +325,11 @@ impl Pair {
         } else if up || down {
             let to = if up { &self.broker } else { &self.client };
             match to {
-                Some(socket) if self.farewell.is_none() => {
+                Some(socket) if self.close_deadline.is_none() => {
                     let _ = socket.shutdown(Shutdown::Write);
                     // If the client is gone, bound the wait. Otherwise, wait for the other side to close.
                     if self.client.is_none() {
-                        self.farewell = Some(now + FAREWELL_NS);
+                        self.close_deadline = Some(now + CLOSE_TIMEOUT_NS);
                     }
                 }
                 Some(_) => {}
@@ -346,29 +346,29 @@ impl Pair {
 
     /// Sends the results of a fault or planned cut whose connection has ended first.
     fn answer(&mut self) {
-        if let Some(trouble) = self.trouble.take() {
+        if let Some(active) = self.active.take() {
             let slowed = self.up.slowed + self.down.slowed;
-            let least = if trouble.fault.kind == Kind::OneByte { ALONE_BYTES } else { 1 };
-            let done = matches!(trouble.fault.kind, Kind::OneByte | Kind::Delay) && slowed >= least;
-            let _ = trouble.reply.send(Felt { done, bytes: slowed });
+            let least = if active.fault.kind == Kind::OneByte { MIN_SINGLE_BYTES } else { 1 };
+            let done = matches!(active.fault.kind, Kind::OneByte | Kind::Delay) && slowed >= least;
+            let _ = active.reply.send(Felt { done, bytes: slowed });
         }
-        if let Some(ordered) = self.ordered.take() {
-            let _ = ordered.reply.send(Felt::default());
+        if let Some(planned_cut) = self.planned_cut.take() {
+            let _ = planned_cut.reply.send(Felt::default());
         }
     }
 
     /// Ends the active fault early.
     pub(super) fn calm(&mut self, now: u64) {
-        let Some(trouble) = &mut self.trouble else {
+        let Some(active) = &mut self.active else {
             if self.client.is_none() {
                 self.abort();
             }
             return;
         };
         let stands = self.client.is_some() && self.broker.is_some();
-        match trouble.fault.kind {
+        match active.fault.kind {
             Kind::Blackhole(_) | Kind::OneByte | Kind::Delay | Kind::Cut(_) if stands => {
-                (trouble.fault.rude, trouble.until) = (false, now);
+                (active.fault.rude, active.until) = (false, now);
                 // Cancel a cut that has not happened yet.
                 (self.up.cut_frame, self.down.cut_frame) = (None, None);
                 (self.up.limit, self.down.limit) = (None, None);

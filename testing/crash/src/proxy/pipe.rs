@@ -87,8 +87,8 @@ impl Pipe {
 
     /// Returns whether the pipe wants to read.
     pub(super) fn reads(&self) -> bool {
-        let room = self.held() < HELD_BYTES || self.broken || self.flow == Flow::Dropped;
-        self.source == Source::Open && self.flow != Flow::Held && room
+        let has_capacity = self.held() < HELD_BYTES || self.broken || self.flow == Flow::Dropped;
+        self.source == Source::Open && self.flow != Flow::Held && has_capacity
     }
 
     /// Returns whether the source has ended and no bytes are left to forward.
@@ -117,13 +117,13 @@ impl Pipe {
         let before = self.held.len();
         match recv(from, spare_capacity(&mut self.held), RecvFlags::DONTWAIT) {
             Ok((0, _)) => self.source = Source::Ended,
-            Ok((count, _)) => self.took(before, count, now),
+            Ok((count, _)) => self.on_read(before, count, now),
             Err(Errno::AGAIN | Errno::INTR) => {}
             Err(_) => self.source = Source::Reset,
         }
     }
 
-    fn took(&mut self, before: usize, count: usize, now: u64) {
+    fn on_read(&mut self, before: usize, count: usize, now: u64) {
         let (cut, limit) = (&mut self.cut_frame, &mut self.limit);
         self.boundary.pass(&self.held[before..], |start, size| {
             if let Some(at) = cut.take_if(|_| size > 1) {
@@ -194,7 +194,7 @@ impl Pipe {
                 if self.flow == Flow::Bytewise {
                     self.slowed += written as u64;
                 }
-                self.went(written);
+                self.consume_due(written);
             }
             Err(Errno::AGAIN | Errno::INTR) => {}
             Err(_) => {
@@ -205,7 +205,7 @@ impl Pipe {
     }
 
     /// Removes written bytes from the list of delayed chunks, oldest first.
-    fn went(&mut self, mut written: usize) {
+    fn consume_due(&mut self, mut written: usize) {
         let late: usize = self.due.iter().map(|(count, _)| count).sum();
         // Skip the bytes that were buffered before the delay began, which are not in the list.
         written = written.saturating_sub((self.held() + written).saturating_sub(late));

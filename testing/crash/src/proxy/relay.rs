@@ -1,6 +1,6 @@
 //! The proxy's thread. It accepts connections, polls all sockets and the command channel, and steps each connection.
 
-use super::pair::{Ordered, Pair};
+use super::pair::{Pair, PlannedCut};
 use super::{Fault, Felt};
 use crate::harness::now_ns;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -21,7 +21,7 @@ pub(super) enum Order {
     /// Starts a fault, for `Proxy::begin`.
     Fault { door: usize, fault: Fault, reply: Sender<Felt>, begun: Sender<()> },
     /// Plans a cut of the next connection, for `Proxy::cut_next`.
-    CutNext { door: usize, ordered: Ordered, begun: Sender<()> },
+    CutNext { door: usize, planned_cut: PlannedCut, begun: Sender<()> },
     /// Ends all faults, for `Proxy::calm`.
     Calm { begun: Sender<()> },
     /// Sets the target of each door, for `Proxy::redirect`.
@@ -35,7 +35,7 @@ pub(super) enum Order {
 struct Door {
     listener: TcpListener,
     /// The cut that is planned for the next connection.
-    ordered: Option<Ordered>,
+    planned_cut: Option<PlannedCut>,
 }
 
 /// The state of the proxy's thread.
@@ -62,7 +62,7 @@ impl Relay {
     pub(super) fn new(listeners: Vec<TcpListener>, woken: UnixStream, orders: Receiver<Order>) -> io::Result<Relay> {
         woken.set_nonblocking(true)?;
         listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
-        let doors: Vec<_> = listeners.into_iter().map(|listener| Door { listener, ordered: None }).collect();
+        let doors: Vec<_> = listeners.into_iter().map(|listener| Door { listener, planned_cut: None }).collect();
         Ok(Relay { to: vec![None; doors.len()], doors, woken, orders, pairs: Vec::new(), next: 0 })
     }
 
@@ -86,7 +86,7 @@ impl Relay {
                 }
             }
             self.pairs.retain(|pair| !pair.is_over());
-            if orders && !self.obey() {
+            if orders && !self.execute_orders() {
                 return;
             }
         }
@@ -94,7 +94,7 @@ impl Relay {
 
     fn step(&mut self, at: usize, now: u64) {
         let Pair { door, number, .. } = self.pairs[at];
-        let newer = self.pairs.iter().any(|pair| pair.door == door && pair.number > number && pair.works());
+        let newer = self.pairs.iter().any(|pair| pair.door == door && pair.number > number && pair.is_in_use());
         self.pairs[at].step(now, newer);
     }
 
@@ -129,8 +129,8 @@ impl Relay {
         if poll(&mut fds, timeout.as_ref()).is_err() {
             return;
         }
-        let told = fds.iter().zip(owners).filter(|(fd, _)| !fd.revents().is_empty());
-        for (_, owner) in told {
+        let signaled = fds.iter().zip(owners).filter(|(fd, _)| !fd.revents().is_empty());
+        for (_, owner) in signaled {
             if !matches!((ready.last(), owner), (Some(Owner::Pair(last)), Owner::Pair(this)) if *last == this) {
                 ready.push(owner);
             }
@@ -152,18 +152,18 @@ impl Relay {
             super::pair::reset(&mut Some(client));
             return;
         };
-        let ordered = self.doors[door].ordered.take();
+        let planned_cut = self.doors[door].planned_cut.take();
         let mut of_door = self.pairs.iter_mut().filter(|pair| pair.door == door && !pair.is_over());
         if let Some(oldest) = of_door.next().filter(|_| of_door.count() + 1 >= PAIRS) {
             oldest.abort();
         }
-        self.pairs.push(Pair::new(self.next, door, client, broker, ordered));
+        self.pairs.push(Pair::new(self.next, door, client, broker, planned_cut));
         self.next += 1;
         self.step(self.pairs.len() - 1, now_ns());
     }
 
     /// Executes the pending commands. Returns false if the thread must stop.
-    fn obey(&mut self) -> bool {
+    fn execute_orders(&mut self) -> bool {
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(count) if count == bytes.len()) {}
         loop {
@@ -176,7 +176,7 @@ impl Relay {
             match order {
                 Order::Fault { door, fault, reply, begun } => {
                     let newest = self.pairs.iter().rposition(|pair| pair.door == door);
-                    match newest.filter(|at| self.pairs[*at].stands()) {
+                    match newest.filter(|at| self.pairs[*at].accepts_fault()) {
                         Some(at) => {
                             self.pairs[at].begin(fault, reply, now);
                             self.step(at, now);
@@ -187,8 +187,8 @@ impl Relay {
                     }
                     let _ = begun.send(());
                 }
-                Order::CutNext { door, ordered, begun } => {
-                    self.doors[door].ordered = Some(ordered);
+                Order::CutNext { door, planned_cut, begun } => {
+                    self.doors[door].planned_cut = Some(planned_cut);
                     let _ = begun.send(());
                 }
                 Order::Calm { begun } => {

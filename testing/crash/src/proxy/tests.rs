@@ -8,7 +8,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 /// Timeout for anything that must eventually happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a test listens to verify that nothing arrives.
 const SILENCE: Duration = Duration::from_millis(30);
 /// The duration of a fault that `calm` will end.
@@ -30,7 +30,7 @@ impl Net {
     fn join(&self) -> (TcpStream, TcpStream) {
         let client = TcpStream::connect(self.proxy.door(0)).unwrap();
         let (server, _) = self.server.accept().unwrap();
-        [&client, &server].into_iter().for_each(|end| end.set_read_timeout(Some(PATIENCE)).unwrap());
+        [&client, &server].into_iter().for_each(|end| end.set_read_timeout(Some(TIMEOUT)).unwrap());
         (client, server)
     }
 
@@ -59,7 +59,7 @@ fn hears_nothing(end: &mut TcpStream) {
     end.set_read_timeout(Some(SILENCE)).unwrap();
     let heard = end.read(&mut [0; 10]).map_err(|e| e.kind());
     assert!(matches!(heard, Err(ErrorKind::WouldBlock | ErrorKind::TimedOut)), "{heard:?}");
-    end.set_read_timeout(Some(PATIENCE)).unwrap();
+    end.set_read_timeout(Some(TIMEOUT)).unwrap();
 }
 
 fn is_reset(end: &mut TcpStream) {
@@ -75,7 +75,7 @@ fn rest(end: &mut TcpStream) -> Vec<u8> {
 }
 
 #[test]
-fn bytes_and_ends_are_passed_on() {
+fn bytes_and_closes_are_forwarded() {
     let net = Net::new();
     let (mut client, mut server) = net.join();
     let text: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
@@ -134,7 +134,7 @@ fn a_reset_reaches_both_ends() {
 }
 
 #[test]
-fn of_a_half_open_connection_one_end_hears_nothing() {
+fn one_end_of_a_half_open_connection_receives_nothing() {
     let net = Net::new();
     for kind in [Kind::HalfOpenClient, Kind::HalfOpenBroker] {
         let (mut client, mut server) = net.work();
@@ -151,7 +151,7 @@ fn of_a_half_open_connection_one_end_hears_nothing() {
 }
 
 #[test]
-fn what_an_old_connection_had_sent_comes_when_the_next_one_works() {
+fn the_bytes_of_an_old_connection_arrive_once_the_next_is_in_use() {
     let net = Net::new();
     for rude in [false, true] {
         let (mut client, mut old) = net.work();
@@ -169,7 +169,7 @@ fn what_an_old_connection_had_sent_comes_when_the_next_one_works() {
 }
 
 #[test]
-fn bytes_go_alone() {
+fn bytes_are_forwarded_singly() {
     let net = Net::new();
     let (mut client, mut server) = net.work();
     let felt = net.begin(Kind::OneByte, LONG, LONG, false);
@@ -181,7 +181,7 @@ fn bytes_go_alone() {
 }
 
 #[test]
-fn bytes_are_late_and_in_order() {
+fn delayed_bytes_stay_in_order() {
     let net = Net::new();
     let (mut client, mut server) = net.work();
     let late = Duration::from_millis(40);

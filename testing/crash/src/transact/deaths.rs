@@ -23,7 +23,7 @@ const SETTINGS: [&str; 4] = ["--set", "data.segment_bytes=1048576", "--openwire"
 /// Timeout for a branch whose connection stays open but silent. No other connection can end the work in such a branch.
 const TIMEOUT_MS: u64 = 400;
 /// Maximum wait for such a branch to time out.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A step in the life of a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +152,7 @@ struct Deaths {
     uses_openwire: bool,
 }
 
-fn told(broken: Broken) -> String {
+fn describe(broken: Broken) -> String {
     format!("{broken:?}")
 }
 
@@ -166,7 +166,7 @@ impl Deaths {
         self.next += 1;
         let name = format!("t12-{number}");
         let mut branch = Branch { name, number, txn: Vec::new(), decision: None, heuristic: None };
-        let answer = self.bench.client("feeder").send(None, IN, number).map_err(told)?;
+        let answer = self.bench.client("feeder").send(None, IN, number).map_err(describe)?;
         expect("a message", &answer, answer == Answer::Accepted)?;
         let mut manager = self.connect("manager")?;
         self.live(&mut manager, &mut branch, cell)?;
@@ -176,7 +176,7 @@ impl Deaths {
 
     fn connect(&self, name: &str) -> Result<Manager, String> {
         match self.uses_openwire {
-            true => Manager::open_openwire(self.bench.broker().openwire()).map_err(told),
+            true => Manager::open_openwire(self.bench.broker().openwire()).map_err(describe),
             false => Ok(self.bench.client(name)),
         }
     }
@@ -194,7 +194,7 @@ impl Deaths {
             _ => self.random.below(2) == 0,
         });
         if cell.step == Step::Forget {
-            self.interfere(manager, branch)?;
+            self.decide_as_operator(manager, branch)?;
         }
         self.last(manager, branch, cell)
     }
@@ -204,7 +204,7 @@ impl Deaths {
         match cell.when {
             When::Before => return Ok(()),
             When::During => {
-                self.begin(cell.step, manager, branch, cell).map_err(told)?;
+                self.begin(cell.step, manager, branch, cell).map_err(describe)?;
                 pause(Duration::from_micros(self.random.number() % 3_000));
                 return Ok(());
             }
@@ -225,15 +225,15 @@ impl Deaths {
         let ledger = &mut self.bench.ledger;
         let code = match step {
             Step::Start => {
-                let started = manager.start(&branch.name, flags::NONE, Deaths::timeout(cell)).map_err(told)?;
+                let started = manager.start(&branch.name, flags::NONE, Deaths::timeout(cell)).map_err(describe)?;
                 branch.txn = started.map_err(|code| format!("start: {code}"))?;
                 Ok(0)
             }
             Step::Work => {
-                let got = take_one(manager).map_err(told)?;
+                let got = take_one(manager).map_err(describe)?;
                 expect("the message that is there", got.number, got.number == branch.number)?;
-                manager.accept(Some(&branch.txn), &got).map_err(told)?;
-                let answer = manager.send(Some(&branch.txn), OUT, branch.number).map_err(told)?;
+                manager.accept(Some(&branch.txn), &got).map_err(describe)?;
+                let answer = manager.send(Some(&branch.txn), OUT, branch.number).map_err(describe)?;
                 expect("work", &answer, answer == Answer::Staged)?;
                 Ok(0)
             }
@@ -243,7 +243,7 @@ impl Deaths {
             Step::Rollback => ledger.decide(manager, &branch.name, false),
             Step::Forget => manager.forget(&branch.name),
         };
-        let code = code.map_err(told)?;
+        let code = code.map_err(describe)?;
         expect(&format!("{step:?}"), code, code == 0)
     }
 
@@ -277,7 +277,7 @@ impl Deaths {
     }
 
     /// Decides the branch as an operator, and checks that the manager gets the heuristic outcome.
-    fn interfere(&mut self, manager: &mut Manager, branch: &mut Branch) -> Result<(), String> {
+    fn decide_as_operator(&mut self, manager: &mut Manager, branch: &mut Branch) -> Result<(), String> {
         let commits = self.random.below(2) == 0;
         let hex: String = branch.name.bytes().map(|byte| format!("{byte:02x}")).collect();
         let act = if commits { "commit" } else { "rollback" };
@@ -291,7 +291,7 @@ impl Deaths {
             *manager = self.connect("manager")?;
         }
         let decision = branch.decision.unwrap_or(false);
-        let code = self.bench.ledger.decide(manager, &branch.name, decision).map_err(told)?;
+        let code = self.bench.ledger.decide(manager, &branch.name, decision).map_err(describe)?;
         expect("what the manager hears", code, code == heuristic(commits))
     }
 
@@ -320,7 +320,7 @@ impl Deaths {
 
     fn recover(&mut self, branch: &Branch, cell: Cell, silent: Option<Manager>) -> Result<(), String> {
         let mut manager = self.connect("recovery")?;
-        let listed = manager.recover().map_err(told)?;
+        let listed = manager.recover().map_err(describe)?;
         self.figures.count("found in doubt", listed.len() as u64);
         let wrong = self.bench.ledger.judge(&listed);
         expect("recover", &wrong, wrong.is_empty())?;
@@ -332,17 +332,17 @@ impl Deaths {
                 expect("listed after it", is_listed, !is_listed || cell.when != When::After)?;
                 let decision = branch.decision.unwrap_or(false);
                 if is_listed {
-                    let code = self.bench.ledger.decide(&mut manager, &branch.name, decision).map_err(told)?;
+                    let code = self.bench.ledger.decide(&mut manager, &branch.name, decision).map_err(describe)?;
                     // The forget that was sent before the failure may have arrived only now.
                     let late = cell.when == When::During && code == -4;
                     expect("what the manager hears again", code, late || code == heuristic(commits))?;
                 }
-                let code = manager.forget(&branch.name).map_err(told)?;
+                let code = manager.forget(&branch.name).map_err(describe)?;
                 expect("forget", code, code == 0 || (code == -4 && cell.when != When::Before))?;
                 commits
             }
             (None, Some(Heard::Decided(commits))) => {
-                let code = self.bench.ledger.decide(&mut manager, &branch.name, commits).map_err(told)?;
+                let code = self.bench.ledger.decide(&mut manager, &branch.name, commits).map_err(describe)?;
                 expect("the same decision again", code, code == 0)?;
                 commits
             }
@@ -366,7 +366,7 @@ impl Deaths {
         self.bench.nothing_in_doubt();
         let mut taker = self.bench.client("taker");
         for (queue, there) in [(IN, !happened), (OUT, happened)] {
-            let taken = taker.take(queue).map_err(told)?;
+            let taken = taker.take(queue).map_err(describe)?;
             let numbers: Vec<u64> = taken.iter().map(|(number, _)| *number).collect();
             let expected = if there { vec![branch.number] } else { vec![] };
             expect(&format!("{queue} (it happened: {happened})"), &numbers, numbers == expected)?;
@@ -378,9 +378,9 @@ impl Deaths {
     /// until the branch times out.
     fn decide(&mut self, manager: &mut Manager, branch: &Branch, commit: bool) -> Result<i32, String> {
         const PROTO: i32 = -6;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
-            let code = self.bench.ledger.decide(manager, &branch.name, commit).map_err(told)?;
+            let code = self.bench.ledger.decide(manager, &branch.name, commit).map_err(describe)?;
             if code != PROTO || Instant::now() > until {
                 return Ok(code);
             }

@@ -62,7 +62,7 @@ pub fn run(dir: &Path, bytes: u64, seed: u64) -> Figures {
     giant.figures
 }
 
-fn told(broken: Broken) -> String {
+fn describe(broken: Broken) -> String {
     format!("{broken:?}")
 }
 
@@ -88,13 +88,13 @@ impl Giant {
 
     fn manager(&self) -> Result<Manager, String> {
         let commits = Commits { session: SESSION, next: self.counter };
-        Manager::open_as(self.bench.broker().amqp(), "giant", Some(commits)).map_err(told)
+        Manager::open_as(self.bench.broker().amqp(), "giant", Some(commits)).map_err(describe)
     }
 
     /// Registers the session with an empty commit, before any real commit depends on it.
     fn first_commit(&mut self, manager: &mut Manager) -> Result<(), String> {
-        let txn = manager.declare().map_err(told)?;
-        let answer = manager.commit_as(&txn, self.counter).map_err(told)?;
+        let txn = manager.declare().map_err(describe)?;
+        let answer = manager.commit_as(&txn, self.counter).map_err(describe)?;
         self.counter += 1;
         if answer == Answer::Accepted { Ok(()) } else { Err(format!("a commit of nothing: {answer:?}")) }
     }
@@ -103,7 +103,7 @@ impl Giant {
     fn one(&mut self, kind: Kind, at: At) -> Result<Duration, String> {
         let mut manager = self.manager()?;
         self.first_commit(&mut manager)?;
-        let txn = manager.declare().map_err(told)?;
+        let txn = manager.declare().map_err(describe)?;
         let messages = self.messages(kind);
         let part = if at == At::Work { messages.div_ceil(2) } else { messages };
         let mut open = Vec::new();
@@ -111,7 +111,7 @@ impl Giant {
             if open.len() >= WINDOW {
                 staged(&mut manager, &mut open)?;
             }
-            open.push(manager.send_on(Some(&txn), QUEUE, number, true, self.size(kind)).map_err(told)?);
+            open.push(manager.send_on(Some(&txn), QUEUE, number, true, self.size(kind)).map_err(describe)?);
         }
         if at != At::Work {
             staged(&mut manager, &mut open)?;
@@ -122,7 +122,7 @@ impl Giant {
             At::Work => Err(Broken::Lost("not asked for".into())),
             At::End => manager.commit_as(&txn, counter),
             At::Commit(after) => {
-                let token = manager.ask_to_commit(&txn, counter).map_err(told)?;
+                let token = manager.ask_to_commit(&txn, counter).map_err(describe)?;
                 pause(after.saturating_sub(begin.elapsed()));
                 self.resident();
                 self.bench.stop();
@@ -149,7 +149,7 @@ impl Giant {
     fn judge(&mut self, kind: Kind, at: At, answer: &Result<Answer, Broken>, counter: u64) -> Result<(), String> {
         let mut manager = self.manager()?;
         let depth = self.bench.broker().queue(QUEUE)["depth"].as_u64().unwrap_or(0);
-        let outcome = manager.status(counter).map_err(told)?;
+        let outcome = manager.status(counter).map_err(describe)?;
         let committed = outcome == TxOutcome::Committed;
         let known = matches!(outcome, TxOutcome::Committed | TxOutcome::RolledBack);
         let heard = *answer == Ok(Answer::Accepted);
@@ -160,7 +160,7 @@ impl Giant {
         self.figures.count(if committed { "committed" } else { "rolled back" }, 1);
         self.figures.count("bytes committed", whole * self.size(kind) as u64);
         // `take` also verifies the checksum of each body.
-        let numbers: Vec<u64> = manager.take(QUEUE).map_err(told)?.into_iter().map(|(number, _)| number).collect();
+        let numbers: Vec<u64> = manager.take(QUEUE).map_err(describe)?.into_iter().map(|(number, _)| number).collect();
         if !numbers.iter().copied().eq(0..whole) {
             return Err(format!("{at:?}: {} messages came, and not in order", numbers.len()));
         }
@@ -179,7 +179,7 @@ impl Giant {
 /// Waits for the replies to these sends, which must all be staged.
 fn staged(manager: &mut Manager, open: &mut Vec<u64>) -> Result<(), String> {
     for token in open.drain(..) {
-        let answer = manager.answer(token).map_err(told)?;
+        let answer = manager.answer(token).map_err(describe)?;
         if answer != Answer::Staged {
             return Err(format!("a message: {answer:?}"));
         }

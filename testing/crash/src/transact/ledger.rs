@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_prepare_that_says_that_nobody_knows_is_none() {
+    fn xaer_rmfail_leaves_a_prepare_unanswered() {
         for (code, heard) in [(-7, Some(Heard::Asked)), (0, Some(Heard::Prepared)), (100, Some(Heard::Gone)), (3, None)]
         {
             let mut one = Ledger::default();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_answered_decides_and_what_was_not_may_be_either() {
+    fn only_branches_with_unanswered_requests_may_be_listed_or_not() {
         let all = ledger(&[
             ("asked", Heard::Asked),
             ("prepared", Heard::Prepared),

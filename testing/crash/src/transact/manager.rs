@@ -20,7 +20,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Timeout for a reply.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum wait for input in one turn.
 const TURN: Duration = Duration::from_millis(20);
 const BUFFER_BYTES: usize = 256 << 10;
@@ -63,7 +63,7 @@ pub struct Got {
 
 /// The replies and messages that have arrived and have not been taken yet.
 #[derive(Debug, Default)]
-struct Heap {
+struct Inbox {
     /// `Some` once the connection is open, with the broker's id if the protocol has one.
     broker: Option<[u8; 16]>,
     /// The tokens of the unanswered requests on each link to the coordinator, oldest first.
@@ -78,7 +78,7 @@ struct Heap {
     settled: BTreeSet<u32>,
 }
 
-impl Heap {
+impl Inbox {
     fn take(&mut self, event: Event) -> Result<(), Broken> {
         match event {
             Event::Opened { broker } => self.broker = Some(broker.unwrap_or_default()),
@@ -135,7 +135,7 @@ pub struct Manager {
     start: Instant,
     control: u64,
     commits: Option<Commits>,
-    heap: Heap,
+    inbox: Inbox,
     next: u64,
     senders: BTreeMap<String, u64>,
 }
@@ -159,16 +159,16 @@ impl Manager {
     /// Connects over OpenWire, which has no XA flags, branch timeouts, named commits or drain.
     pub fn open_openwire(to: SocketAddr) -> Result<Manager, Broken> {
         let id = format!("ID:manager-{}", crate::harness::now_ns());
-        Manager::connect(to, Box::new(OpenWire::new(id, None, None, PATIENCE.as_millis() as u32, 0)), None)
+        Manager::connect(to, Box::new(OpenWire::new(id, None, None, TIMEOUT.as_millis() as u32, 0)), None)
     }
 
     fn connect(to: SocketAddr, wire: Box<dyn Connection>, commits: Option<Commits>) -> Result<Manager, Broken> {
         let socket = TcpStream::connect(to).map_err(lost)?;
         // A full broker stops reading, so writes need a timeout too.
-        socket.set_nodelay(true).and(socket.set_write_timeout(Some(PATIENCE))).map_err(lost)?;
-        let (start, heap, senders) = (Instant::now(), Heap::default(), BTreeMap::new());
-        let mut manager = Manager { wire, socket, start, control: 0, commits, heap, next: 1, senders };
-        manager.until("the login", |manager| manager.heap.broker.is_some())?;
+        socket.set_nodelay(true).and(socket.set_write_timeout(Some(TIMEOUT))).map_err(lost)?;
+        let (start, inbox, senders) = (Instant::now(), Inbox::default(), BTreeMap::new());
+        let mut manager = Manager { wire, socket, start, control: 0, commits, inbox, next: 1, senders };
+        manager.until("the login", |manager| manager.inbox.broker.is_some())?;
         manager.wire.open_coordinator(0, true).map_err(Broken::Refused)?;
         Ok(manager)
     }
@@ -241,7 +241,7 @@ impl Manager {
         let (now_ms, mut result) = (self.now_ms(), Ok(()));
         while let Some(event) = self.wire.next(&mut input, now_ms).map_err(Broken::Refused)? {
             // Prefer the error of a closed connection to those of the links that ended with it.
-            result = match self.heap.take(event) {
+            result = match self.inbox.take(event) {
                 closed @ Err(Broken::Closed { .. }) => closed,
                 other => result.and(other),
             };
@@ -250,10 +250,10 @@ impl Manager {
     }
 
     fn until(&mut self, what: &str, mut done: impl FnMut(&mut Manager) -> bool) -> Result<(), Broken> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !done(self) {
             if Instant::now() > until {
-                return Err(Broken::Lost(format!("{what}: not after {} s", PATIENCE.as_secs())));
+                return Err(Broken::Lost(format!("{what}: not after {} s", TIMEOUT.as_secs())));
             }
             self.turn(TURN)?;
         }
@@ -265,7 +265,7 @@ impl Manager {
         let (control, token) = (self.control, self.token());
         self.until("credit of the coordinator", |manager| manager.wire.can_send(control))?;
         self.wire.request(control, request).map_err(Broken::Refused)?;
-        self.heap.asked.entry(control).or_default().push_back(token);
+        self.inbox.asked.entry(control).or_default().push_back(token);
         self.write()?;
         // The OpenWire client answers a start locally, so the reply may already be there.
         self.take_events(&[])?;
@@ -274,8 +274,8 @@ impl Manager {
 
     /// Waits for the reply with this token.
     pub fn answer(&mut self, token: u64) -> Result<Answer, Broken> {
-        self.until("an answer", |manager| manager.heap.answers.contains_key(&token))?;
-        Ok(self.heap.answers.remove(&token).expect("it is there"))
+        self.until("an answer", |manager| manager.inbox.answers.contains_key(&token))?;
+        Ok(self.inbox.answers.remove(&token).expect("it is there"))
     }
 
     fn request(&mut self, request: &Request<'_>) -> Result<Answer, Broken> {
@@ -339,8 +339,8 @@ impl Manager {
             if code != 0 {
                 return Err(Broken::Refused(format!("recover answers {code}")));
             }
-            all.append(&mut self.heap.page);
-            if !self.heap.more {
+            all.append(&mut self.inbox.page);
+            if !self.inbox.more {
                 return Ok(all.into_iter().collect());
             }
         }
@@ -382,7 +382,7 @@ impl Manager {
 
     /// Returns the broker's id from its `open`.
     pub fn broker(&self) -> [u8; 16] {
-        self.heap.broker.unwrap_or_default()
+        self.inbox.broker.unwrap_or_default()
     }
 
     /// Sends a numbered message, optionally in a transaction, and waits for its outcome.
@@ -456,7 +456,7 @@ impl Manager {
     /// Waits until `count` untaken messages have arrived on a link, and takes them.
     pub fn receive(&mut self, link: u64, count: usize) -> Result<Vec<Got>, Broken> {
         let there =
-            |manager: &mut Manager| manager.heap.messages.iter().filter(|got| got.link == link).count() >= count;
+            |manager: &mut Manager| manager.inbox.messages.iter().filter(|got| got.link == link).count() >= count;
         self.until("messages", there)?;
         let mut left = count;
         let mut taken = |got: &mut Got| {
@@ -464,15 +464,15 @@ impl Manager {
             left -= usize::from(wanted);
             wanted
         };
-        Ok(self.heap.messages.extract_if(.., |got| taken(got)).collect())
+        Ok(self.inbox.messages.extract_if(.., |got| taken(got)).collect())
     }
 
     /// Drains a link, and takes all its messages that were not taken yet.
     pub fn drain(&mut self, link: u64) -> Result<Vec<Got>, Broken> {
-        self.heap.drained.remove(&link);
+        self.inbox.drained.remove(&link);
         self.wire.drain(link).map_err(Broken::Refused)?;
-        self.until("the answer to a drain", |manager| manager.heap.drained.contains(&link))?;
-        Ok(self.heap.messages.extract_if(.., |got| got.link == link).collect())
+        self.until("the answer to a drain", |manager| manager.inbox.drained.contains(&link))?;
+        Ok(self.inbox.messages.extract_if(.., |got| got.link == link).collect())
     }
 
     /// Accepts a message, optionally in a transaction, without waiting.
@@ -494,10 +494,10 @@ impl Manager {
     /// Accepts messages, and waits until the broker confirms that as durable.
     pub fn accept_all(&mut self, got: &[Got]) -> Result<(), Broken> {
         for one in got {
-            self.heap.settled.remove(&one.delivery);
+            self.inbox.settled.remove(&one.delivery);
             self.accept(None, one)?;
         }
-        let all = |manager: &mut Manager| got.iter().all(|one| manager.heap.settled.contains(&one.delivery));
+        let all = |manager: &mut Manager| got.iter().all(|one| manager.inbox.settled.contains(&one.delivery));
         self.until("the answer to acknowledgements", all)
     }
 

@@ -18,9 +18,9 @@ const OUT: &str = "pipeline-out";
 /// creates a new one.
 const SETTINGS: [&str; 4] = ["--set", "queues.delivery_limit=100000", "--set", "data.segment_bytes=1048576"];
 /// The broker is killed together with the manager once in this many times.
-const BROKER: usize = 6;
+const BROKER_KILL_ONE_IN: usize = 6;
 /// The manager dies without a decision once in this many times.
-const UNDECIDED: usize = 5;
+const UNDECIDED_ONE_IN: usize = 5;
 
 /// The decision log. This file is the only state that one manager leaves to the next.
 struct Log(PathBuf);
@@ -57,7 +57,7 @@ pub fn run(dir: &Path, deaths: u64, seed: u64) -> Figures {
     figures
 }
 
-fn told(broken: Broken) -> String {
+fn describe(broken: Broken) -> String {
     format!("{broken:?}")
 }
 
@@ -66,7 +66,7 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
     let mut bench = Bench::new(dir, &SETTINGS);
     let mut feeder = bench.client("feeder");
     for number in 0..deaths {
-        let answer = feeder.send(None, IN, number).map_err(told)?;
+        let answer = feeder.send(None, IN, number).map_err(describe)?;
         if answer != Answer::Accepted {
             return Err(format!("message {number}: {answer:?}"));
         }
@@ -76,13 +76,13 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
         let mut manager = bench.client("manager");
         decide_as_logged(&mut bench, &mut manager, &log, figures)?;
         let branch = format!("pipeline-{death}");
-        let number = one(&mut bench, &mut manager, &branch)?;
-        if random.below(UNDECIDED) > 0 {
+        let number = prepare_transfer(&mut bench, &mut manager, &branch)?;
+        if random.below(UNDECIDED_ONE_IN) > 0 {
             log.put(&branch, number, random.below(5) < 3)?;
         }
         figures.fault("deaths of the manager");
         drop(manager);
-        if random.below(BROKER) == 0 {
+        if random.below(BROKER_KILL_ONE_IN) == 0 {
             figures.fault("of these with the broker");
             bench.kill();
         }
@@ -97,14 +97,14 @@ fn work(dir: &Path, deaths: u64, figures: &mut Figures) -> Result<(), String> {
 }
 
 /// Forwards one message in a branch, and prepares the branch. Returns the message's number.
-fn one(bench: &mut Bench, manager: &mut Manager, branch: &str) -> Result<u64, String> {
-    let txn = manager.begin(branch).map_err(told)?;
-    let link = manager.receiver(IN, 1).map_err(told)?;
-    let got = manager.receive(link, 1).map_err(told)?[0];
-    manager.accept(Some(&txn), &got).map_err(told)?;
-    let sent = manager.send(Some(&txn), OUT, got.number).map_err(told)?;
-    let ended = manager.end(branch, flags::SUCCESS).map_err(told)?;
-    let prepared = bench.ledger.prepare(manager, branch).map_err(told)?;
+fn prepare_transfer(bench: &mut Bench, manager: &mut Manager, branch: &str) -> Result<u64, String> {
+    let txn = manager.begin(branch).map_err(describe)?;
+    let link = manager.receiver(IN, 1).map_err(describe)?;
+    let got = manager.receive(link, 1).map_err(describe)?[0];
+    manager.accept(Some(&txn), &got).map_err(describe)?;
+    let sent = manager.send(Some(&txn), OUT, got.number).map_err(describe)?;
+    let ended = manager.end(branch, flags::SUCCESS).map_err(describe)?;
+    let prepared = bench.ledger.prepare(manager, branch).map_err(describe)?;
     if (&sent, ended, prepared) != (&Answer::Staged, 0, 0) {
         return Err(format!("{branch}: sent {sent:?}, end {ended}, prepare {prepared}"));
     }
@@ -113,7 +113,7 @@ fn one(bench: &mut Bench, manager: &mut Manager, branch: &str) -> Result<u64, St
 
 /// Recovers the in-doubt branches, and decides each as the log says. A branch that is not in the log is rolled back.
 fn decide_as_logged(bench: &mut Bench, manager: &mut Manager, log: &Log, figures: &mut Figures) -> Result<(), String> {
-    let listed = manager.recover().map_err(told)?;
+    let listed = manager.recover().map_err(describe)?;
     let wrong = bench.ledger.judge(&listed);
     if !wrong.is_empty() {
         return Err(wrong.join("; "));
@@ -121,7 +121,7 @@ fn decide_as_logged(bench: &mut Bench, manager: &mut Manager, log: &Log, figures
     let log = log.read()?;
     for branch in listed {
         let commit = log.get(&branch).is_some_and(|(_, commit)| *commit);
-        let code = bench.ledger.decide(manager, &branch, commit).map_err(told)?;
+        let code = bench.ledger.decide(manager, &branch, commit).map_err(describe)?;
         if code != 0 {
             return Err(format!("{branch}, commit {commit}: {code}"));
         }
@@ -134,7 +134,7 @@ fn judge(bench: &Bench, deaths: u64, mut committed: Vec<u64>, figures: &mut Figu
     committed.sort_unstable();
     let mut taker = bench.client("taker");
     let mut take = |queue: &str| -> Result<Vec<u64>, String> {
-        Ok(taker.take(queue).map_err(told)?.into_iter().map(|(number, _)| number).collect())
+        Ok(taker.take(queue).map_err(describe)?.into_iter().map(|(number, _)| number).collect())
     };
     let (left, mut out) = (take(IN)?, take(OUT)?);
     out.sort_unstable();

@@ -20,12 +20,12 @@ fn fs_62_killed_at_each_step_of_compaction_and_of_its_checkpoints() {
     ] {
         let broker = start(dir.path(), "", &SMALL);
         let (sending, trickling) = (produce(&broker, sender), produce(&broker, trickle));
-        let eating = consume(&broker, consumer);
+        let consuming = consume(&broker, consumer);
         broker.until("compaction empties a segment", |b| b.status()["compaction"]["segments"].as_u64() > Some(0));
         // Crash only on the third pass, so that the response to this request is sent first.
         ask(&broker, "PUT", &format!("/{point}"), "crash@3");
         killed(broker);
-        (sender, trickle, consumer) = (sending.end().0, trickling.end().0, eating.end().0);
+        (sender, trickle, consumer) = (sending.end().0, trickling.end().0, consuming.end().0);
         consumer.life += 1;
     }
     assert!(finish(dir.path(), sender, consumer).confirmed() > 1000);

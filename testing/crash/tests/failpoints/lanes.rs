@@ -1,6 +1,6 @@
 //! A broker dies at one step of a handover, and every message still arrives exactly once.
 
-use crate::{ask, figure};
+use crate::{ask, counter};
 use packhorse_crash::nodes::{Node, judge, judge_unordered};
 use packhorse_crash::{Consumer, Producer, Receipt};
 use tempfile::TempDir;
@@ -87,7 +87,7 @@ fn fs_04_a_local_consumer_gets_only_what_was_never_sent() {
     arm(&scene.a, "src.after_send", "pause");
     scene.b.heal();
     scene.b.until("an arrival", || scene.b.count(QUEUE, "depth") > 0);
-    scene.a.broker().until("the pause", |a| figure(a, "lane.src.after_send", "waiting") == 1);
+    scene.a.broker().until("the pause", |a| counter(a, "lane.src.after_send", "waiting") == 1);
     scene.a.kill();
     scene.b.isolate();
     scene.a.start();
@@ -105,7 +105,7 @@ fn fs_05_the_target_dies_before_it_stores() {
 }
 
 #[test]
-fn fs_06_what_the_target_has_stored_is_not_sent_again() {
+fn fs_06_messages_that_the_target_has_stored_are_not_sent_again() {
     let mut scene = Scene::new();
     scene.crash_target("dst.after_store_sync");
     let sent_total = || scene.a.get("bridges/link")["sent_total"].as_u64().unwrap();

@@ -46,7 +46,7 @@ fn ask(broker: &Broker, method: &str, name: &str, action: &str) -> Value {
 }
 
 /// Returns the counter `what` of a failpoint.
-fn figure(broker: &Broker, name: &str, what: &str) -> u64 {
+fn counter(broker: &Broker, name: &str, what: &str) -> u64 {
     let all = ask(broker, "GET", "", "");
     let one = all.as_array().and_then(|all| all.iter().find(|point| point["name"] == name));
     one.and_then(|point| point[what].as_u64()).expect("a point of the table")
@@ -82,9 +82,9 @@ fn work<C: Send + 'static>(
     run: impl FnOnce(&mut C, SocketAddr, &AtomicBool, &AtomicU64) -> Result<(), Broken> + Send + 'static,
 ) -> Worker<C> {
     let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let (his_stop, his_count) = (Arc::clone(&stop), Arc::clone(&count));
+    let (thread_stop, thread_count) = (Arc::clone(&stop), Arc::clone(&count));
     let thread = std::thread::spawn(move || {
-        let end = run(&mut client, to, &his_stop, &his_count);
+        let end = run(&mut client, to, &thread_stop, &thread_count);
         (client, end)
     });
     Worker { thread, stop, count }
@@ -157,7 +157,7 @@ fn fs_47_killed_around_an_enqueue() {
 }
 
 #[test]
-fn fs_47_sent_again_under_the_same_duplicate_id_it_is_there_once() {
+fn fs_47_a_message_resent_with_the_same_duplicate_id_is_stored_once() {
     for (point, stored) in [
         ("entry.enqueue.before_sync", 2),
         ("entry.enqueue.after_sync_before_visible", 3),
@@ -192,7 +192,7 @@ fn fs_47_sent_again_under_the_same_duplicate_id_it_is_there_once() {
 }
 
 #[test]
-fn fs_47_sent_again_under_the_same_number_it_is_there_once() {
+fn fs_47_a_message_resent_with_the_same_number_is_stored_once() {
     for (point, stored) in [
         ("entry.enqueue.before_sync", 0),
         ("entry.enqueue.after_sync_before_visible", 1),
@@ -259,7 +259,7 @@ fn fs_49_killed_around_an_acknowledgement_that_wants_a_reply() {
 }
 
 /// Repeatedly returns the queue's first message as failed, until the broker dies. Returns the number of failures.
-fn fail_until_it_is_gone(to: SocketAddr) -> usize {
+fn fail_until_broker_dies(to: SocketAddr) -> usize {
     let refused = |misuse: Misuse| Broken::Refused(misuse.to_string());
     let (mut wire, session) = Wire::open(to, "failing").expect("the broker lives");
     let options = ReceiverOptions { name: "failing", address: QUEUE, presettled: false, credit: 1, token: 0 };
@@ -287,7 +287,7 @@ fn fail_until_it_is_gone(to: SocketAddr) -> usize {
 }
 
 #[test]
-fn fs_56_killed_around_the_move_to_the_dead_letter_queue_it_is_in_one_place() {
+fn fs_56_a_kill_around_dead_lettering_leaves_the_message_in_one_queue() {
     let limit = format!("queues.delivery_limit={DELIVERY_LIMIT}");
     let flags = [&SMALL[..], &["--set", &limit]].concat();
     for (point, moved) in [("entry.relocate.before_sync", false), ("entry.relocate.after_sync", true)] {
@@ -295,7 +295,7 @@ fn fs_56_killed_around_the_move_to_the_dead_letter_queue_it_is_in_one_place() {
         let broker = start(dir.path(), &format!("{point}=crash"), &flags);
         let (sent, end) = produce(&broker, producer(2)).end();
         end.expect("the broker lives");
-        assert_eq!(fail_until_it_is_gone(broker.amqp()), DELIVERY_LIMIT, "{point}");
+        assert_eq!(fail_until_broker_dies(broker.amqp()), DELIVERY_LIMIT, "{point}");
         killed(broker);
         let broker = start(dir.path(), "", &flags);
         let mut received = Vec::new();
@@ -319,7 +319,7 @@ fn fs_56_killed_around_the_move_to_the_dead_letter_queue_it_is_in_one_place() {
 }
 
 #[test]
-fn fs_63_a_torn_or_flipped_last_block_that_nobody_was_told_of_is_cut_off() {
+fn fs_63_a_torn_or_flipped_unconfirmed_last_block_is_discarded() {
     for torn in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         // With one message in flight, the third is stored but never confirmed.
@@ -362,13 +362,13 @@ fn fs_62_killed_at_each_step_of_a_checkpoint_under_load() {
                     continue;
                 }
             };
-            let (sending, eating) = (produce(&broker, sender), consume(&broker, consumer));
+            let (sending, consuming) = (produce(&broker, sender), consume(&broker, consumer));
             killed(broker);
             let end;
             (sender, end) = sending.end();
             end.expect_err("the broker is gone");
             let end;
-            (consumer, end) = eating.end();
+            (consumer, end) = consuming.end();
             end.expect_err("the broker is gone");
             consumer.life += 1;
         }
@@ -378,7 +378,7 @@ fn fs_62_killed_at_each_step_of_a_checkpoint_under_load() {
 }
 
 #[test]
-fn fs_64_a_flush_that_fails_once_ends_it_all_and_nothing_confirmed_is_missing() {
+fn fs_64_one_failed_flush_stops_the_broker_and_loses_no_confirmed_message() {
     for action in ["disk.sync=error@1", "disk.write=error@1", "checkpoint.before_switch=error@1"] {
         let dir = tempfile::tempdir().unwrap();
         let broker = start(dir.path(), "", &SMALL);
@@ -414,12 +414,12 @@ fn a_broken_assertion_ends_the_process_with_134_and_loses_nothing() {
 }
 
 #[test]
-fn a_process_that_stands_still_confirms_nothing_and_goes_on_when_told() {
+fn a_paused_broker_confirms_nothing_until_it_is_resumed() {
     const POINT: &str = "entry.enqueue.after_sync_before_visible";
     let dir = tempfile::tempdir().unwrap();
     let broker = start(dir.path(), &format!("{POINT}=pause@10"), &SMALL);
     let worker = produce(&broker, Producer { window: 1, ..producer(50) });
-    broker.until("it stands still", |broker| figure(broker, POINT, "waiting") == 1);
+    broker.until("it stands still", |broker| counter(broker, POINT, "waiting") == 1);
     assert_eq!(worker.count(), 9, "the tenth is stored and not confirmed");
     ask(&broker, "DELETE", &format!("/{POINT}"), "");
     let (sent, end) = worker.end();
@@ -435,7 +435,7 @@ fn a_slow_flush_costs_time_and_nothing_else() {
     let broker = start(dir.path(), "disk.sync=delay:30@1+", &SMALL);
     let (sent, end) = produce(&broker, producer(2_000)).end();
     end.expect("slow is not broken");
-    assert!(figure(&broker, "disk.sync", "passed") > 10);
+    assert!(counter(&broker, "disk.sync", "passed") > 10);
     broker.kill();
     finish(dir.path(), sent, Consumer::new(QUEUE, 300));
 }

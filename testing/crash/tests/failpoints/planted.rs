@@ -5,7 +5,7 @@ use packhorse_crash::transact::{Figures, deaths};
 use std::path::PathBuf;
 
 #[test]
-fn deaths_at_each_step_find_branches_that_are_forgotten_and_messages_that_are_let_go() {
+fn the_crash_matrix_detects_forgotten_branches_and_released_messages() {
     for fault in ["forget-branch:1", "release-remove:1"] {
         let dir = tempfile::tempdir().expect("a folder");
         let found = deaths::run_planted(dir.path(), 1, 1, Some(fault)).found;
@@ -16,7 +16,7 @@ fn deaths_at_each_step_find_branches_that_are_forgotten_and_messages_that_are_le
 }
 
 #[test]
-fn what_is_sent_on_in_halves_of_transactions_is_found() {
+fn the_transform_run_detects_partial_commits() {
     let dir = tempfile::tempdir().expect("a folder");
     let program = PathBuf::from(env!("CARGO_BIN_EXE_packhorse-crash"));
     let bin = std::env::var_os("PACKHORSE_BIN").map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);

@@ -1,6 +1,6 @@
 //! A real panic in the broker, and a disk that hangs.
 
-use crate::{QUEUE, SMALL, ask, figure, killed, produce, producer, start};
+use crate::{QUEUE, SMALL, ask, counter, killed, produce, producer, start};
 use packhorse_crash::transact::Bench;
 use packhorse_crash::{Broker, Reader};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
@@ -34,7 +34,7 @@ fn shutdown_is_bounded_when_the_disk_hangs() {
     produce(&broker, producer(3)).end().1.unwrap();
     ask(&broker, "PUT", "/disk.sync", "pause@1+");
     let unconfirmed = produce(&broker, producer(1));
-    broker.until("a flush hangs", |broker| figure(broker, "disk.sync", "waiting") > 0);
+    broker.until("a flush hangs", |broker| counter(broker, "disk.sync", "waiting") > 0);
     broker.signal(Signal::TERM);
     let ended = broker.end();
     assert!(ended.code == Some(0) && ended.log.contains("shutdown took longer"), "{ended:?}");

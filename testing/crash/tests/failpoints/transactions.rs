@@ -48,7 +48,7 @@ fn fs_26_killed_before_the_prepare_is_durable() {
 }
 
 #[test]
-fn fs_27_killed_when_the_prepare_is_durable_and_nobody_knows() {
+fn fs_27_killed_when_the_prepare_is_durable_but_unanswered() {
     let (_dir, mut bench) = armed("xa.prepare.after_sync_before_reply=crash");
     let mut manager = bench.client("application");
     worked(&mut manager);
@@ -115,7 +115,7 @@ fn fs_29_killed_when_the_decision_is_durable_and_not_applied() {
 }
 
 /// Sends an operator's request, and asserts that the connection ends without a response.
-fn ask_in_vain(broker: &Broker, path: &str, body: &str) {
+fn request_without_response(broker: &Broker, path: &str, body: &str) {
     let mut stream = TcpStream::connect(broker.http()).unwrap();
     let length = body.len();
     let head = "host: localhost\r\nconnection: close\r\ncontent-type: application/json";
@@ -132,7 +132,7 @@ fn fs_41_killed_when_an_operators_decision_is_durable() {
         let (_dir, mut bench) = armed("xa.heuristic.after_sync=crash");
         drop(prepared(&mut bench));
         let body = json!({ "who": "ann", "reason": "the manager is gone" }).to_string();
-        ask_in_vain(bench.broker(), &format!("/api/v1/transactions/1:58:62/{act}"), &body);
+        request_without_response(bench.broker(), &format!("/api/v1/transactions/1:58:62/{act}"), &body);
         bench.killed();
         bench.start();
         let mut manager = bench.manager();
@@ -174,20 +174,20 @@ fn fs_44_killed_around_a_one_phase_commit_before_its_answer() {
         bench.killed();
         bench.start();
         let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
-        let told = manager.status(1).unwrap();
+        let outcome = manager.status(1).unwrap();
         if done {
-            assert_eq!(told, TxOutcome::Committed, "{point}");
+            assert_eq!(outcome, TxOutcome::Committed, "{point}");
             assert_eq!(numbers(&take(&bench)), [10], "{point}");
         } else {
             // The session's first commit was lost in the crash, so the broker does not know the session.
-            assert_ne!(told, TxOutcome::Committed, "{point}");
+            assert_ne!(outcome, TxOutcome::Committed, "{point}");
             assert_eq!(numbers(&take(&bench)), [0], "{point}");
         }
     }
 }
 
 #[test]
-fn fs_44_what_was_said_in_it_beside_accepted_happens_with_it_or_not() {
+fn fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit() {
     for (point, done) in [
         ("tx.commit.before_sync", false),
         ("tx.commit.after_sync_before_apply", true),
@@ -213,7 +213,7 @@ fn fs_44_what_was_said_in_it_beside_accepted_happens_with_it_or_not() {
 }
 
 #[test]
-fn fs_44_killed_after_a_later_commit_it_is_known_and_a_retry_doubles_nothing() {
+fn fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing() {
     let (_dir, mut bench) = armed("tx.commit.before_sync=crash@2");
     let session = |next| Some(Commits { session: [8; 16], next });
     let mut manager = Manager::open_as(bench.broker().amqp(), "application", session(1)).unwrap();
@@ -237,7 +237,7 @@ fn fs_44_killed_after_a_later_commit_it_is_known_and_a_retry_doubles_nothing() {
 }
 
 #[test]
-fn fs_44_a_branch_that_is_committed_in_one_phase_is_known_when_it_is_asked_for_again() {
+fn fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome() {
     for (point, code, after) in [
         ("tx.commit.before_sync", -4, [0, 1, 2, 3]),
         ("tx.commit.after_sync_before_apply", 0, [2, 3, 10, 11]),
@@ -293,7 +293,12 @@ fn taken(manager: &mut Manager) -> Vec<Got> {
 
 /// Runs a branch over all fifty queues through its commit. Some bodies are so large that they are written ahead of the
 /// branch's record.
-fn over_fifty(manager: &mut Manager, ledger: &mut Ledger, branch: &str, taken: &[Got]) -> Result<(), Broken> {
+fn commit_over_fifty_queues(
+    manager: &mut Manager,
+    ledger: &mut Ledger,
+    branch: &str,
+    taken: &[Got],
+) -> Result<(), Broken> {
     let txn = manager.begin(branch)?;
     for (nth, got) in taken.iter().enumerate() {
         manager.accept(Some(&txn), got)?;
@@ -321,7 +326,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
         let taken = taken(&mut manager);
         let point = if bench.has_database() { "/store.submit" } else { "/disk.write" };
         ask(bench.broker(), "PUT", point, &format!("crash@{n}"));
-        let over = match over_fifty(&mut manager, &mut bench.ledger, &branch, &taken) {
+        let over = match commit_over_fifty_queues(&mut manager, &mut bench.ledger, &branch, &taken) {
             Ok(()) => true,
             Err(Broken::Lost(_)) => false,
             Err(broken) => panic!("{branch}: {broken:?}"),
@@ -364,7 +369,7 @@ fn fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write() {
 fn the_scenarios_pass_on_postgres() {
     packhorse_crash::postgres::run_scenarios(&[
         fs_26_killed_before_the_prepare_is_durable,
-        fs_27_killed_when_the_prepare_is_durable_and_nobody_knows,
+        fs_27_killed_when_the_prepare_is_durable_but_unanswered,
         fs_28_killed_before_the_decision_is_durable,
         fs_29_killed_when_the_decision_is_durable_and_not_applied,
         fs_41_killed_when_an_operators_decision_is_durable,
@@ -377,9 +382,9 @@ mod long {
     fn the_scenarios_pass_on_postgres() {
         packhorse_crash::postgres::run_scenarios(&[
             super::fs_44_killed_around_a_one_phase_commit_before_its_answer,
-            super::fs_44_what_was_said_in_it_beside_accepted_happens_with_it_or_not,
-            super::fs_44_killed_after_a_later_commit_it_is_known_and_a_retry_doubles_nothing,
-            super::fs_44_a_branch_that_is_committed_in_one_phase_is_known_when_it_is_asked_for_again,
+            super::fs_44_outcomes_other_than_accepted_are_atomic_with_the_commit,
+            super::fs_44_after_a_kill_in_a_later_commit_its_outcome_is_known_and_a_retry_duplicates_nothing,
+            super::fs_44_a_retried_one_phase_commit_reports_the_earlier_outcome,
             super::fs_45_a_branch_over_fifty_queues_is_all_or_nothing_at_each_write,
         ]);
     }

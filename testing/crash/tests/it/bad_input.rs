@@ -28,7 +28,7 @@ use std::process::Command;
 
 /// Asserts that a frame has this error condition, and a one-line description with all of `parts`. Returns the
 /// description.
-fn says(heard: &Heard, condition: &str, parts: &[&str]) -> String {
+fn assert_error(heard: &Heard, condition: &str, parts: &[&str]) -> String {
     assert_eq!(heard.condition(), condition, "{heard:?}");
     let (_, sentence) = heard.error.clone().unwrap();
     for part in parts {
@@ -54,13 +54,13 @@ fn names_that_are_too_long_or_hold_control_characters() {
     let broker = Broker::start(dir.path(), &[]);
     let mut peer = Peer::begun(broker.amqp());
     let long = "n".repeat(256);
-    let told = peer.sender(0, &long).until("detach");
-    says(&told, "amqp:invalid-field", &["255", "256"]);
+    let reply = peer.sender(0, &long).until("detach");
+    assert_error(&reply, "amqp:invalid-field", &["255", "256"]);
     logged(&broker, &["255", "256"]);
-    let told = peer.receiver(1, &long).until("detach");
-    says(&told, "amqp:invalid-field", &["255", "256"]);
-    let told = peer.sender(2, "a\u{7}b").until("detach");
-    says(&told, "amqp:invalid-field", &["control"]);
+    let reply = peer.receiver(1, &long).until("detach");
+    assert_error(&reply, "amqp:invalid-field", &["255", "256"]);
+    let reply = peer.sender(2, "a\u{7}b").until("detach");
+    assert_error(&reply, "amqp:invalid-field", &["control"]);
     // The longest valid name. The limit counts bytes, not characters.
     let longest = "ü".repeat(127) + "x";
     peer.sender(3, &longest).until_credit();
@@ -79,8 +79,8 @@ fn messages_over_the_limit() {
     // First a message that is too large in a single frame, then one that exceeds the limit over several.
     peer.sender(0, "q").until_credit();
     let message = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x30, 0][..], &[1; 0x3000]].concat();
-    let told = peer.transfer(0, 0, &message).until("detach");
-    says(&told, "amqp:link:message-size-exceeded", &["10000", "12296"]);
+    let reply = peer.transfer(0, 0, &message).until("detach");
+    assert_error(&reply, "amqp:link:message-size-exceeded", &["10000", "12296"]);
     logged(&broker, &["amqp:link:message-size-exceeded", "10000"]);
     peer.sender(1, "q").until_credit();
     for part in 0..4 {
@@ -97,7 +97,7 @@ fn messages_over_the_limit() {
             out.extend_from_slice(&message[if first { 0..3000 } else { 3000..6000 }]);
         });
     }
-    says(&peer.until("detach"), "amqp:link:message-size-exceeded", &["10000"]);
+    assert_error(&peer.until("detach"), "amqp:link:message-size-exceeded", &["10000"]);
     // A message exactly at the limit is accepted, on the same session.
     let fits = [&[0x00, 0x53, 0x75, 0xb0, 0, 0, 0x27, 0x08][..], &[1; 0x2708]].concat();
     assert_eq!(fits.len(), 10_000);
@@ -111,13 +111,13 @@ fn frames_over_the_limit() {
     let broker = Broker::start(dir.path(), &["--set", "limits.max_frame_bytes=4096"]);
     // A frame that is one byte too large is refused as soon as its size has arrived.
     let mut peer = Peer::opened(broker.amqp());
-    let told = peer.say(&4097u32.to_be_bytes()).until("close");
-    says(&told, "amqp:connection:framing-error", &["4096", "4097"]);
+    let reply = peer.say(&4097u32.to_be_bytes()).until("close");
+    assert_error(&reply, "amqp:connection:framing-error", &["4096", "4097"]);
     logged(&broker, &["4096", "4097"]);
     // A different limit applies before `open`.
     let mut peer = Peer::connect(broker.amqp());
-    let told = peer.log_in().say(&8193u32.to_be_bytes()).until("close");
-    says(&told, "amqp:connection:framing-error", &["8192", "8193"]);
+    let reply = peer.log_in().say(&8193u32.to_be_bytes()).until("close");
+    assert_error(&reply, "amqp:connection:framing-error", &["8192", "8193"]);
     // SASL frames have a third limit. SASL cannot carry the error, so it appears only in the log.
     let mut peer = Peer::connect(broker.amqp());
     let all = peer.say(&SASL_PROTOCOL_HEADER).say(&16_385u32.to_be_bytes()).rest();
@@ -174,7 +174,7 @@ fn bad_logins() {
 }
 
 #[test]
-fn what_is_not_there_yet_says_so() {
+fn unimplemented_features_are_reported_as_such() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut peer = Peer::begun(broker.amqp());
@@ -188,11 +188,11 @@ fn what_is_not_there_yet_says_so() {
     };
     let plain = || AttachTarget::Target(Target::default());
     let exchange = Source { address: Some("/exchanges/prices"), ..Source::default() };
-    let told = peer.frame(0, |out| link(0, exchange, plain()).encode(out)).until("detach");
-    says(&told, "amqp:not-implemented", &["exchange"]);
+    let reply = peer.frame(0, |out| link(0, exchange, plain()).encode(out)).until("detach");
+    assert_error(&reply, "amqp:not-implemented", &["exchange"]);
     let management = Source { address: Some("$management"), ..Source::default() };
-    let told = peer.frame(0, |out| link(1, management, plain()).encode(out)).until("detach");
-    says(&told, "amqp:not-implemented", &["management"]);
+    let reply = peer.frame(0, |out| link(1, management, plain()).encode(out)).until("detach");
+    assert_error(&reply, "amqp:not-implemented", &["management"]);
 }
 
 // ---- the data directory ----
@@ -224,7 +224,7 @@ fn refused(command: Command, dir: &Path) -> (Option<i32>, String) {
 }
 
 #[test]
-fn fs_63_a_damaged_journal_is_65_with_file_and_place_and_stays_as_it_is() {
+fn fs_63_a_damaged_journal_exits_with_65_names_file_and_offset_and_is_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let data = with_messages(dir.path());
     let segment = segments(&data).pop().unwrap();
@@ -233,11 +233,11 @@ fn fs_63_a_damaged_journal_is_65_with_file_and_place_and_stays_as_it_is() {
     let at = 15 * 4096 + 80;
     bytes[at] ^= 0xff;
     fs::write(&segment, &bytes).unwrap();
-    let (code, said) = refused(serve(dir.path(), &[]), dir.path());
-    assert_eq!(code, Some(65), "{said}");
+    let (code, message) = refused(serve(dir.path(), &[]), dir.path());
+    assert_eq!(code, Some(65), "{message}");
     let name = segment.file_name().unwrap().to_str().unwrap();
     for part in [name, "61440", "orders", &data.display().to_string()] {
-        assert!(said.contains(part), "{part:?} is not in {said}");
+        assert!(message.contains(part), "{part:?} is not in {message}");
     }
     assert_eq!(fs::read(&segment).unwrap(), bytes, "nothing was changed");
     // Once the byte is restored, the broker starts again.
@@ -248,31 +248,31 @@ fn fs_63_a_damaged_journal_is_65_with_file_and_place_and_stays_as_it_is() {
 }
 
 #[test]
-fn a_journal_without_its_store_file_is_65() {
+fn a_journal_without_its_store_file_exits_with_65() {
     let dir = tempfile::tempdir().unwrap();
     let data = with_messages(dir.path());
     let store = fs::read(data.join("STORE")).unwrap();
     fs::remove_file(data.join("STORE")).unwrap();
     let before = segments(&data);
-    let (code, said) = refused(serve(dir.path(), &[]), dir.path());
-    assert_eq!(code, Some(65), "{said}");
-    assert!(said.contains("STORE") && said.contains(&data.display().to_string()), "{said}");
+    let (code, message) = refused(serve(dir.path(), &[]), dir.path());
+    assert_eq!(code, Some(65), "{message}");
+    assert!(message.contains("STORE") && message.contains(&data.display().to_string()), "{message}");
     assert_eq!(segments(&data), before);
     // A truncated STORE file is refused too.
     fs::write(data.join("STORE"), &store[..20]).unwrap();
-    let (code, said) = refused(serve(dir.path(), &[]), dir.path());
-    assert_eq!(code, Some(65), "{said}");
-    assert!(said.contains("STORE"), "{said}");
+    let (code, message) = refused(serve(dir.path(), &[]), dir.path());
+    assert_eq!(code, Some(65), "{message}");
+    assert!(message.contains("STORE"), "{message}");
     fs::write(data.join("STORE"), &store).unwrap();
     assert_eq!(Broker::start(dir.path(), &[]).queue("orders")["ready"], 20);
 }
 
 #[test]
-fn an_idle_time_out_that_nobody_can_keep_is_a_close() {
+fn an_idle_timeout_below_the_minimum_closes_the_connection() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &[]);
     let mut peer = Peer::connect(broker.amqp());
     let open = packhorse_client_core::codec::Open { idle_time_out: Some(5), ..OPEN };
-    let told = peer.log_in().open(&open).until("close");
-    says(&told, "amqp:not-allowed", &["5", "1000"]);
+    let reply = peer.log_in().open(&open).until("close");
+    assert_error(&reply, "amqp:not-allowed", &["5", "1000"]);
 }

@@ -105,7 +105,7 @@ fn settled_as(bench: &Bench, letters: u64) -> (Vec<(u64, u32)>, Vec<u64>) {
 }
 
 #[test]
-fn killed_right_behind_a_commit_other_outcomes_have_happened() {
+fn outcomes_other_than_accepted_survive_a_kill_right_after_the_commit() {
     let (_dir, mut bench) = bench(&SMALL);
     let mut manager = bench.client("application");
     fill(&mut manager, 0..5);
@@ -123,7 +123,7 @@ fn killed_right_behind_a_commit_other_outcomes_have_happened() {
 }
 
 #[test]
-fn killed_before_a_commit_other_outcomes_have_not_happened() {
+fn outcomes_other_than_accepted_are_undone_by_a_kill_before_the_commit() {
     let (_dir, mut bench) = bench(&SMALL);
     let mut manager = bench.client("application");
     fill(&mut manager, 0..5);
@@ -425,7 +425,7 @@ fn fs_46_a_pipeline_with_an_external_decision_log() {
 }
 
 #[test]
-fn t12_whoever_dies_at_each_step_a_branch_happens_as_a_whole_or_not_at_all() {
+fn t12_a_branch_is_atomic_under_any_failure_at_any_step() {
     // The full run repeats each cell: `cargo xtask crash --xa 20`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(12);

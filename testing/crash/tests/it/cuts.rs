@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// An upper bound on the bytes of a session, so that the test cannot loop forever.
-const MOST: u64 = 5_000;
+const MAX_BYTES: u64 = 5_000;
 /// A lower bound on the bytes in each direction: a login, a session, two links, a message each way and the close.
-const LEAST: u64 = 400;
+const MIN_BYTES: u64 = 400;
 
 /// Cuts sessions after 0, 1, 2, … bytes in direction `way`, until one finishes before its cut. Returns the number of
 /// cuts.
 fn cut_everywhere(proxy: &Proxy, door: usize, way: Way, client: &mut Short) -> u64 {
-    for cut in 0..MOST * 2 {
+    for cut in 0..MAX_BYTES * 2 {
         // Cut at each byte twice: the receiver sees a normal close first, and then a reset.
         let (bytes, rude) = (cut / 2, cut % 2 == 1);
         let felt = proxy.cut_next(door, way, bytes, rude);
@@ -25,7 +25,7 @@ fn cut_everywhere(proxy: &Proxy, door: usize, way: Way, client: &mut Short) -> u
             return cut;
         }
     }
-    panic!("a session has {MOST} bytes");
+    panic!("a session has {MAX_BYTES} bytes");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_session_is_cut_after_each_of_its_bytes() {
         });
         for thread in threads.collect::<Vec<_>>() {
             let cuts = thread.join().unwrap();
-            assert!(cuts > LEAST * 2, "{cuts} cuts");
+            assert!(cuts > MIN_BYTES * 2, "{cuts} cuts");
             pair.goes_on().unwrap();
         }
     });

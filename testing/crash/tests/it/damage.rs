@@ -40,8 +40,9 @@ fn fs_63_a_flip_in_a_body_damages_that_message_alone_and_is_never_silent() {
         assert_eq!((&queue["damaged"], &queue["depth"]), (&1.into(), &1.into()), "{queue}");
         broker.signal(Signal::TERM);
         let ended = broker.end();
-        let told = ended.log.lines().filter(|line| line.contains("is damaged: its body failed its checksum")).count();
-        assert_eq!(told, 1, "{}", ended.log);
+        let log_count =
+            ended.log.lines().filter(|line| line.contains("is damaged: its body failed its checksum")).count();
+        assert_eq!(log_count, 1, "{}", ended.log);
     }
 }
 

@@ -113,7 +113,7 @@ fn fs_58_a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_
 }
 
 #[test]
-fn what_is_accepted_at_the_fourth_time_was_no_poison() {
+fn a_message_accepted_at_the_fourth_start_is_not_quarantined() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     filled(dir.path(), MESSAGES);
     for _ in 0..3 {

@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Timeout for anything that must eventually happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A data directory on a layer, and clients whose records span all restarts of the broker.
 struct Stage {
@@ -219,7 +219,7 @@ fn power_cuts_at_each_step_of_a_start_leave_a_store_that_starts() {
 }
 
 #[test]
-fn after_a_stop_in_order_the_power_may_go_at_once() {
+fn a_power_cut_right_after_a_graceful_shutdown_loses_nothing() {
     let Some(mut stage) = Stage::new() else { return };
     for life in 0..3 {
         let broker = stage.start();
@@ -237,14 +237,14 @@ fn after_a_stop_in_order_the_power_may_go_at_once() {
 
 /// Injects a fault under load, and asserts that the broker exits with 70 and one error line, and that its clients
 /// notice.
-fn meet(stage: &mut Stage, fault: Fault) {
+fn fail_under_load(stage: &mut Stage, fault: Fault) {
     let errors = |log: &str| log.lines().filter(|line| line.contains(" ERROR ")).count();
     let broker = stage.start();
     let before = errors(&broker.log());
     let running = stage.run(&broker);
     stage.until_confirmed(&broker, 1000);
     stage.layer.fail(fault);
-    let since = stage.layer.until_failed(PATIENCE).expect("the fault strikes under load");
+    let since = stage.layer.until_failed(TIMEOUT).expect("the fault strikes under load");
     let then = stage.confirmed();
     let ended = broker.end();
     println!(
@@ -263,10 +263,10 @@ fn meet(stage: &mut Stage, fault: Fault) {
 
 /// Like `fail_under_load`, without the consumer and the producer of large messages. Spare files are written only while
 /// no segment can be reused and no large message is being written.
-fn meet_while_writing_spares(stage: &mut Stage, fault: Fault) {
+fn fail_while_writing_spares(stage: &mut Stage, fault: Fault) {
     let queue = std::mem::replace(&mut stage.consumer.queue, "empty");
     let large = stage.producers.pop();
-    meet(stage, fault);
+    fail_under_load(stage, fault);
     stage.producers.extend(large);
     stage.consumer.queue = queue;
 }
@@ -281,7 +281,7 @@ fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
     // A sync that fails only once would succeed if retried, as on real systems.
     for times in [1, u64::MAX, 1, u64::MAX] {
         for pages in [Pages::Dirty, Pages::Dropped] {
-            meet(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
+            fail_under_load(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
             stage.layer.lose();
         }
     }
@@ -292,7 +292,7 @@ fn after_a_failed_flush_nothing_is_confirmed_that_the_medium_does_not_have() {
 fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
     let Some(mut stage) = Stage::new() else { return };
     for (times, pages) in [(u64::MAX, Pages::Dropped), (1, Pages::Dropped), (1, Pages::Dirty)] {
-        meet(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
+        fail_under_load(&mut stage, fault(Faulty::Sync, "journal/", times, pages));
         // Restart without a cut, so that the page cache still shows data that the medium does not have.
         stage.live_and_lose();
     }
@@ -300,7 +300,7 @@ fn a_start_after_a_failed_flush_does_not_trust_the_page_cache() {
 }
 
 #[test]
-fn whatever_fails_ends_the_process_and_a_start_finds_everything() {
+fn any_disk_error_stops_the_broker_and_a_restart_recovers_everything() {
     let Some(mut stage) = Stage::new() else { return };
     for (op, path) in [
         (Faulty::Write, "journal/"),
@@ -315,17 +315,17 @@ fn whatever_fails_ends_the_process_and_a_start_finds_everything() {
         (Faulty::SyncFolder, "large"),
     ] {
         println!("{op:?} {path}");
-        let meet = if path == "pool/" { meet_while_writing_spares } else { meet };
-        meet(&mut stage, fault(op, path, u64::MAX, Pages::Dropped));
+        let fail_under_load = if path == "pool/" { fail_while_writing_spares } else { fail_under_load };
+        fail_under_load(&mut stage, fault(op, path, u64::MAX, Pages::Dropped));
         stage.live_and_lose();
     }
     stage.finish();
 }
 
 #[test]
-fn a_start_on_a_disk_that_fails_is_70_and_changes_nothing() {
+fn a_start_on_a_failing_disk_exits_with_70_and_changes_nothing() {
     let Some(mut stage) = Stage::new() else { return };
-    meet(&mut stage, fault(Faulty::Sync, "journal/", u64::MAX, Pages::Dropped));
+    fail_under_load(&mut stage, fault(Faulty::Sync, "journal/", u64::MAX, Pages::Dropped));
     for (op, path) in [(Faulty::Sync, ""), (Faulty::SyncFolder, ""), (Faulty::Write, ""), (Faulty::Name, "")] {
         stage.layer.fail(Fault { op, path: path.into(), after: 0, times: u64::MAX, pages: Pages::Dropped });
         let ended = Broker::from_command(stage.dir.path(), stage.command()).err().expect("no disk, no broker");

@@ -132,12 +132,12 @@ fn judge(load: Load, seed: u64) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a fault comes at a time that nothing in the broker has to do with")]
-fn let_it_live(random: &mut Random, from_ms: usize, to_ms: usize) {
+fn sleep_randomly(random: &mut Random, from_ms: usize, to_ms: usize) {
     std::thread::sleep(Duration::from_millis((from_ms + random.below(to_ms - from_ms)) as u64));
 }
 
 #[test]
-fn an_orderly_stop_under_load_tells_everybody_and_loses_nothing() {
+fn a_graceful_shutdown_under_load_notifies_all_clients_and_loses_nothing() {
     const LIVES: u32 = 4;
     let (mut random, seed) = Random::from_environment(0x7465_726d);
     let dir = tempfile::tempdir().unwrap();
@@ -148,7 +148,7 @@ fn an_orderly_stop_under_load_tells_everybody_and_loses_nothing() {
         let before = load.confirmed.load(Ordering::Relaxed);
         let running = load.run(broker.amqp());
         broker.until("confirms come", |_| running.confirmed() > before);
-        let_it_live(&mut random, 1, 250);
+        sleep_randomly(&mut random, 1, 250);
         broker.signal(Signal::TERM);
         let ended = broker.end();
         assert_eq!(ended.code, Some(0), "{}", ended.log);

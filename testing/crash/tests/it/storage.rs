@@ -93,7 +93,7 @@ fn a_write_that_fails_under_load_ends_the_process_with_70_and_one_sentence() {
 }
 
 #[test]
-fn a_full_disk_confirms_nothing_and_goes_on_when_there_is_room() {
+fn a_full_disk_pauses_confirms_until_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let Some(_disk) = SmallDisk::new(&data, 32) else { return };
@@ -116,22 +116,23 @@ fn a_full_disk_confirms_nothing_and_goes_on_when_there_is_room() {
     println!("full at {seen} of 9,000");
     let alarms = broker.status()["alarms"].clone();
     assert_eq!(alarms[0]["code"], "disk-full", "{alarms}");
-    let told = |broker: &Broker, text: &str| broker.log().lines().filter(|line| line.contains(text)).count();
-    broker.until("the operator is told", |broker| told(broker, "WARN the disk of the data directory is full") == 1);
+    let log_count = |broker: &Broker, text: &str| broker.log().lines().filter(|line| line.contains(text)).count();
+    broker
+        .until("the operator is told", |broker| log_count(broker, "WARN the disk of the data directory is full") == 1);
     std::fs::remove_file(&filler).unwrap();
     broker.until("it goes on", |_| confirmed.load(Ordering::Relaxed) == 9_000);
     let (producer, end) = worker.join().unwrap();
     end.unwrap();
-    broker.until("the operator is told", |broker| told(broker, "there is room again") == 1);
+    broker.until("the operator is told", |broker| log_count(broker, "there is room again") == 1);
     assert_eq!(broker.status()["alarms"].as_array().map(Vec::len), Some(0));
-    assert_eq!(told(&broker, "directory is full"), 1, "once, not at each attempt");
+    assert_eq!(log_count(&broker, "directory is full"), 1, "once, not at each attempt");
     broker.kill();
     let broker = Broker::start(dir.path(), &flags);
     take_all_and_judge(&broker, producer);
 }
 
 #[test]
-fn a_full_disk_at_the_start_is_70_with_what_is_needed() {
+fn a_start_on_a_full_disk_exits_with_70_and_states_the_space_needed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let Some(_disk) = SmallDisk::new(&data, 2) else { return };

@@ -5,7 +5,7 @@ use packhorse_crash::harness::transform::{Plan, run};
 use std::path::PathBuf;
 
 #[test]
-fn what_is_sent_on_in_transactions_arrives_exactly_once_whoever_is_killed() {
+fn messages_forwarded_in_transactions_arrive_exactly_once_under_kills() {
     // The full run has 100,000 messages: `cargo xtask crash --transform 100000`.
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(100);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// A commit that was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Asked {
+pub(super) struct Commit {
     /// The commit's number in the client's session.
     pub(super) counter: u64,
     /// The transaction's number in the history. `None` for the empty transaction that registers the session with the
@@ -24,9 +24,9 @@ pub(super) struct Book {
     /// The number of the next commit.
     pub(super) next: u64,
     /// The last commit that succeeded.
-    pub(super) committed: Option<Asked>,
+    pub(super) committed: Option<Commit>,
     /// The commit whose outcome is still unknown.
-    pub(super) open: Option<Asked>,
+    pub(super) open: Option<Commit>,
 }
 
 impl Book {
@@ -50,7 +50,7 @@ impl Book {
         match words[..] {
             ["ask", counter, tx, origins] => {
                 let tx = if tx == "-" { None } else { Some(tx.parse().ok()?) };
-                let asked = Asked { counter: counter.parse().ok()?, tx, origins: origins.parse().ok()? };
+                let asked = Commit { counter: counter.parse().ok()?, tx, origins: origins.parse().ok()? };
                 (self.next, self.open) = (asked.counter + 1, Some(asked));
             }
             ["yes"] => self.committed = self.open.take(),
@@ -66,7 +66,7 @@ impl Book {
 
     /// Logs a commit that is about to be requested, and returns its number.
     pub(super) fn ask(&mut self, tx: Option<u64>, origins: u64) -> Result<u64, String> {
-        let asked = Asked { counter: self.next, tx, origins };
+        let asked = Commit { counter: self.next, tx, origins };
         let tx = tx.map_or("-".to_owned(), |tx| tx.to_string());
         self.put(&format!("ask {} {tx} {origins}\n", asked.counter))?;
         (self.next, self.open) = (self.next + 1, Some(asked));
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_life_knows_what_an_earlier_one_asked_for() {
+    fn a_restarted_worker_recovers_its_requested_commits() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("book");
         let mut book = Book::open(&path).unwrap();
@@ -103,7 +103,7 @@ mod tests {
         book.learn(true).unwrap();
         book.ask(Some(7), 50).unwrap();
         let mut book = Book::open(&path).unwrap();
-        let open = Asked { counter: 2, tx: Some(7), origins: 50 };
+        let open = Commit { counter: 2, tx: Some(7), origins: 50 };
         assert_eq!((book.next, book.open, book.origins()), (3, Some(open), 0));
         book.learn(false).unwrap();
         book.ask(Some(8), 50).unwrap();

@@ -3,8 +3,8 @@
 
 use super::super::clock::{now_ns, pause};
 use super::super::dead_letters;
-use super::super::diary::Diary;
 use super::super::fleet::histories;
+use super::super::history::HistoryWriter;
 use super::super::orders::Order;
 use super::super::process::{Broker, KillNine, Setup, tail};
 use super::worker::Role;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 const TRANSFORMERS: u32 = 3;
 /// Timeout for anything that must eventually happen.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time until committed messages become visible.
 const APPLIED: Duration = Duration::from_secs(5);
 /// Raises the delivery limit, because a message may be rolled back many times.
@@ -64,7 +64,7 @@ struct Run<'a> {
     plan: &'a Plan,
     setup: Setup,
     random: Random,
-    diary: Diary,
+    writer: HistoryWriter,
     run: u64,
     workers: Vec<Worker>,
     figures: Figures,
@@ -93,7 +93,7 @@ pub fn run(plan: &Plan) -> Result<Figures, String> {
         plan,
         setup,
         random: Random::new(plan.seed),
-        diary: Diary::begin(&history.join("coordinator.jsonl"), "coordinator", run)?,
+        writer: HistoryWriter::begin(&history.join("coordinator.jsonl"), "coordinator", run)?,
         run,
         workers: Vec::new(),
         figures: Figures::new(plan.seed),
@@ -115,8 +115,8 @@ impl Run<'_> {
     fn start(&mut self) -> Result<Broker, String> {
         self.setup.shards = 1 + self.random.below(2) as u16;
         let broker = Broker::start(&self.setup, &mut KillNine)?;
-        self.diary.put(broker.ready_ns, &Event::Broker { change: BrokerChange::Start })?;
-        self.diary.flush()?;
+        self.writer.put(broker.ready_ns, &Event::Broker { change: BrokerChange::Start })?;
+        self.writer.flush()?;
         Ok(broker)
     }
 
@@ -160,15 +160,15 @@ impl Run<'_> {
                     (progress, seen) = (out, Instant::now());
                     break;
                 }
-                if seen.elapsed() > PATIENCE {
+                if seen.elapsed() > TIMEOUT {
                     let log = tail(&self.setup.log());
-                    return Err(format!("{out} messages are sent on, and no more for {PATIENCE:?}: {log}"));
+                    return Err(format!("{out} messages are sent on, and no more for {TIMEOUT:?}: {log}"));
                 }
                 // Keep waiting. The last messages may be fewer than `PROGRESS`, and then no further kill happens.
                 pause(Duration::from_millis(2));
             }
             if self.random.below(2) == 0 {
-                self.diary.tell(&Event::Broker { change: BrokerChange::Kill })?;
+                self.writer.record(&Event::Broker { change: BrokerChange::Kill })?;
                 broker.kill(&mut KillNine)?;
                 self.figures.fault("the broker killed");
                 broker = self.start()?;
@@ -221,10 +221,10 @@ impl Run<'_> {
     fn finish(&mut self, mut broker: Broker) -> Result<std::collections::HashMap<u64, u32>, String> {
         for worker in &mut self.workers[1..] {
             let stdin = worker.child.stdin.as_mut().ok_or("a worker's input is not piped")?;
-            let told = stdin.write_all(format!("{}\n", Order::End.word()).as_bytes()).and_then(|()| stdin.flush());
-            told.map_err(|e| format!("a worker takes no orders: {e}"))?;
+            let written = stdin.write_all(format!("{}\n", Order::End.word()).as_bytes()).and_then(|()| stdin.flush());
+            written.map_err(|e| format!("a worker takes no orders: {e}"))?;
         }
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         for index in 1..self.workers.len() {
             loop {
                 match self.workers[index].child.try_wait() {
@@ -248,30 +248,30 @@ impl Run<'_> {
             }
             pause(Duration::from_millis(2));
         }
-        self.diary.tell(&Event::Broker { change: BrokerChange::Kill })?;
+        self.writer.record(&Event::Broker { change: BrokerChange::Kill })?;
         broker.kill(&mut KillNine)?;
         self.figures.fault("the broker killed");
         broker = self.start()?;
         let depth = self.depth(&broker, OUT)?;
-        let origins = sink::take(self.setup.amqp, self.run, SINK, depth, &mut self.diary)?;
+        let origins = sink::take(self.setup.amqp, self.run, SINK, depth, &mut self.writer)?;
         for queue in [IN, OUT] {
             let at = now_ns();
             match self.depth(&broker, queue)? {
-                0 => self.diary.put(at, &Event::Drained { queue })?,
+                0 => self.writer.put(at, &Event::Drained { queue })?,
                 left => self.figures.found.push(format!("{left} messages are left in {queue}")),
             }
         }
         let dead =
-            dead_letters::read(dead_letters::NAME, self.setup.amqp, &broker, self.run, &mut self.diary, PATIENCE)?;
+            dead_letters::read(dead_letters::NAME, self.setup.amqp, &broker, self.run, &mut self.writer, TIMEOUT)?;
         for letter in dead {
             self.figures.found.push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
-        self.diary.tell(&Event::Broker { change: BrokerChange::Exit(None) })?;
+        self.writer.record(&Event::Broker { change: BrokerChange::Exit(None) })?;
         let status = broker.stop()?;
         if !status.success() {
             self.figures.found.push(format!("a stop in order ended with {status}"));
         }
-        self.diary.tell(&Event::End)?;
+        self.writer.record(&Event::End)?;
         Ok(origins)
     }
 

@@ -1,7 +1,7 @@
 //! Drains the output queue after all workers have stopped. Counts the messages by origin, and records them in the
 //! history.
 
-use super::super::diary::Diary;
+use super::super::history::HistoryWriter;
 use super::super::message::Seen;
 use super::OUT;
 use crate::{Broken, client};
@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 const CREDIT: u32 = 1_000;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Consumes the `depth` messages of the queue. Returns how often each origin was received.
 pub(super) fn take(
@@ -20,9 +20,9 @@ pub(super) fn take(
     run: u64,
     consumer: u32,
     depth: u64,
-    diary: &mut Diary,
+    writer: &mut HistoryWriter,
 ) -> Result<HashMap<u64, u32>, String> {
-    client::run(to, "sink", async |connection| drain(connection, run, consumer, depth, diary).await)
+    client::run(to, "sink", async |connection| drain(connection, run, consumer, depth, writer).await)
         .map_err(|broken| format!("taking what is in {OUT}: {broken:?}"))
 }
 
@@ -31,14 +31,14 @@ async fn drain(
     run: u64,
     consumer: u32,
     depth: u64,
-    diary: &mut Diary,
+    writer: &mut HistoryWriter,
 ) -> Result<HashMap<u64, u32>, Broken> {
-    let mut record = |event: Event<'_>| diary.tell(&event).map_err(Broken::Refused);
+    let mut record = |event: Event<'_>| writer.record(&event).map_err(Broken::Refused);
     record(Event::Attach { consumer, queue: OUT, presettled: false, filtered: false })?;
     let link = client::consumer(connection, OUT, client::exact_credit()).await?;
     let (mut origins, mut confirmed, mut last_progress) = (HashMap::new(), 0, Instant::now());
     while confirmed < depth {
-        if last_progress.elapsed() > PATIENCE {
+        if last_progress.elapsed() > TIMEOUT {
             return Err(Broken::Refused(format!("{confirmed} of {depth} came, and no more for a minute")));
         }
         record(Event::Credit { consumer, credit: CREDIT })?;

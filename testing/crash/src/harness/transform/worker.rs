@@ -5,7 +5,7 @@
 //! It writes its own coordinator requests, because the commit tokens of `packhorse-client` do not outlive the process.
 
 use super::super::clock::now_ns;
-use super::super::diary::Diary;
+use super::super::history::HistoryWriter;
 use super::super::message::{Encoder, Kind, Seen};
 use super::super::orders::{self, Order, Orders};
 use super::book::Book;
@@ -15,8 +15,8 @@ use crate::wire::{Broken, Wire, misuse};
 use packhorse_client_core::codec::Discharge;
 use packhorse_client_core::transaction::{Request, Response, TxCommit, TxOutcome, TxStatus};
 use packhorse_client_core::{
-    Client, Commits, ControllerOptions, Decision, Event as Told, Joiner, LinkId, Options, Piece, ReceiverOptions,
-    SenderOptions, SenderSettleMode, SessionId, Verdict, broker_id, response,
+    Client, Commits, ControllerOptions, Decision, Event as ClientEvent, Joiner, LinkId, Options, Piece,
+    ReceiverOptions, SenderOptions, SenderSettleMode, SessionId, Verdict, broker_id, response,
 };
 use packhorse_history::{Event, MessageId};
 use std::collections::VecDeque;
@@ -28,17 +28,17 @@ use std::time::{Duration, Instant};
 const RETRY: Duration = Duration::from_millis(3);
 /// Maximum wait for input in one turn, and the timeout for a reply.
 const TURN: Duration = Duration::from_millis(20);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of messages that a transformer forwards in one transaction.
-const MOST: usize = 24;
+const MAX_BATCH: usize = 24;
 const CREDIT: u32 = 100;
 /// One transaction in this many is rolled back on purpose.
-const ROLLED_BACK: usize = 12;
+const ROLLBACK_ONE_IN: usize = 12;
 /// Minimum interval between two ticks in the history.
 const TICK_NS: u64 = 50_000_000;
 /// Maximum number of incarnations of a worker, and of transactions in each.
-const LIVES: u32 = 400;
-const EACH: u64 = 1_000_000;
+const MAX_INCARNATIONS: u32 = 400;
+const TRANSACTIONS_PER_INCARNATION: u64 = 1_000_000;
 
 /// The job of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -114,19 +114,19 @@ struct Got {
 
 /// The messages and replies received in earlier turns.
 #[derive(Default)]
-struct Heap {
+struct Inbox {
     got: VecDeque<Got>,
     joiner: Joiner,
     /// The token of the request whose reply is awaited. The next field holds that reply.
     waits: u64,
-    answer: Option<Said>,
+    answer: Option<Reply>,
     consumer: u32,
     run: u64,
 }
 
 /// A reply from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
+enum Reply {
     Declared(Vec<u8>),
     Accepted,
     Rejected(String),
@@ -134,27 +134,27 @@ enum Said {
     Other,
 }
 
-impl Heap {
-    fn take(&mut self, client: &Client, event: Told<'_>, diary: &mut Diary) -> Result<(), Broken> {
+impl Inbox {
+    fn take(&mut self, client: &Client, event: ClientEvent<'_>, writer: &mut HistoryWriter) -> Result<(), Broken> {
         match event {
-            Told::Message(transfer) => {
+            ClientEvent::Message(transfer) => {
                 let Some(bytes) = self.joiner.push(&transfer) else { return Ok(()) };
                 let seen @ Seen { message, origin, .. } = Seen::of(self.run, bytes);
-                diary.put(now_ns(), &seen.event(self.consumer, IN)).map_err(Broken::Refused)?;
+                writer.put(now_ns(), &seen.event(self.consumer, IN)).map_err(Broken::Refused)?;
                 let origin = origin.ok_or_else(|| Broken::Refused(format!("{message} has no origin")))?;
                 self.got.push_back(Got { delivery: transfer.delivery_id, message, origin });
             }
-            Told::Outcomes { state } => {
+            ClientEvent::Outcomes { state } => {
                 for outcome in client.outcomes() {
                     if outcome.token == self.waits && outcome.state != Decision::Transactional {
                         self.answer = Some(match response(state.as_ref()) {
-                            Response::Declared(id) => Said::Declared(id.to_vec()),
-                            Response::Accepted => Said::Accepted,
+                            Response::Declared(id) => Reply::Declared(id.to_vec()),
+                            Response::Accepted => Reply::Accepted,
                             Response::Rejected(error) => {
-                                Said::Rejected(error.map_or(String::new(), |error| error.condition.to_owned()))
+                                Reply::Rejected(error.map_or(String::new(), |error| error.condition.to_owned()))
                             }
-                            Response::Status(outcome) => Said::Status(outcome),
-                            Response::Result(_) | Response::Other => Said::Other,
+                            Response::Status(outcome) => Reply::Status(outcome),
+                            Response::Result(_) | Response::Other => Reply::Other,
                         });
                     } else if outcome.state == Decision::Rejected {
                         return Err(Broken::Refused(format!("a message in a transaction is refused: {state:?}")));
@@ -170,7 +170,7 @@ impl Heap {
 struct Worker<'a> {
     options: &'a WorkerOptions,
     random: Random,
-    diary: Diary,
+    writer: HistoryWriter,
     book: Book,
     orders: Orders,
     encoder: Encoder,
@@ -178,7 +178,7 @@ struct Worker<'a> {
     base: u32,
     links: u32,
     txs: u64,
-    told_to_end: bool,
+    must_exit: bool,
     ticked_at: u64,
     /// The last transaction for which `CommitUnknown` was recorded.
     unknown: Option<u64>,
@@ -195,27 +195,27 @@ struct Open {
     producer: u32,
     sequence: u64,
     broker: [u8; 16],
-    heap: Heap,
+    inbox: Inbox,
     tokens: u64,
 }
 
 /// Runs a worker until its work is done or it is told to exit. Returns an error if it cannot continue.
 pub fn work(options: &WorkerOptions) -> Result<(), String> {
-    if options.life >= LIVES {
+    if options.life >= MAX_INCARNATIONS {
         return Err(format!("worker {} has no life {}", options.number, options.life));
     }
     let name = format!("{:?}-{}-{}", options.role, options.number, options.life).to_lowercase();
     let mut worker = Worker {
         options,
         random: Random::new(options.seed),
-        diary: Diary::begin(&options.history, &name, options.run)?,
+        writer: HistoryWriter::begin(&options.history, &name, options.run)?,
         book: Book::open(&options.book)?,
         orders: Orders::default(),
         encoder: Encoder::default(),
-        base: options.number * LIVES + options.life,
+        base: options.number * MAX_INCARNATIONS + options.life,
         links: 0,
         txs: 0,
-        told_to_end: false,
+        must_exit: false,
         ticked_at: 0,
         unknown: None,
         consumer: None,
@@ -225,18 +225,18 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
             Err(End::Lost) => {
                 if let Some(consumer) = worker.consumer.take() {
                     let gone = Event::Detach { consumer, orderly: false, confirmed: false };
-                    worker.diary.tell(&gone)?;
+                    worker.writer.record(&gone)?;
                 }
                 // Record the unknown outcome only once, however many attempts to connect fail.
                 let open = worker.book.open.and_then(|asked| asked.tx);
                 if let Some(tx) = open.filter(|_| worker.unknown != open) {
                     worker.unknown = open;
-                    worker.diary.tell(&Event::CommitUnknown { tx })?;
+                    worker.writer.record(&Event::CommitUnknown { tx })?;
                 }
                 orders::wait(RETRY);
                 worker.listen()?;
             }
-            Ok(()) => return worker.diary.tell(&Event::End),
+            Ok(()) => return worker.writer.record(&Event::End),
             Err(End::Failed(why)) => return Err(why),
         }
     }
@@ -245,7 +245,7 @@ pub fn work(options: &WorkerOptions) -> Result<(), String> {
 impl Worker<'_> {
     fn listen(&mut self) -> Result<(), String> {
         if let Some(order) = self.orders.next()? {
-            self.told_to_end |= order == Order::End;
+            self.must_exit |= order == Order::End;
         }
         Ok(())
     }
@@ -258,7 +258,7 @@ impl Worker<'_> {
 
     fn tx_number(&mut self) -> u64 {
         self.txs += 1;
-        u64::from(self.base) * EACH + self.txs
+        u64::from(self.base) * TRANSACTIONS_PER_INCARNATION + self.txs
     }
 
     /// Returns the client's session id, which is the same for all incarnations.
@@ -282,8 +282,8 @@ impl Worker<'_> {
             SenderOptions { name: "out", address: Some(address), settle: SenderSettleMode::Unsettled, token: 1 };
         let out = wire.client.sender(session, &sender).map_err(misuse)?;
         let (producer, control) = (self.link_number(), control.map_err(misuse)?);
-        let heap = Heap { run: self.options.run, ..Heap::default() };
-        let mut open = Open { wire, session, control, out, producer, sequence: 0, broker, heap, tokens: 0 };
+        let inbox = Inbox { run: self.options.run, ..Inbox::default() };
+        let mut open = Open { wire, session, control, out, producer, sequence: 0, broker, inbox, tokens: 0 };
         self.resolve(&mut open)?;
         if self.book.committed.is_none() {
             // Register the session with an empty commit, before any real commit depends on it.
@@ -300,14 +300,14 @@ impl Worker<'_> {
 
     /// Writes, and reads briefly. Flushes the history first, so that actions are recorded before their bytes are sent.
     fn turn(&mut self, open: &mut Open) -> Result<(), End> {
-        self.diary.flush()?;
-        let (heap, diary) = (&mut open.heap, &mut self.diary);
-        open.wire.turn(TURN, |client, event| heap.take(client, event, diary))?;
+        self.writer.flush()?;
+        let (inbox, writer) = (&mut open.inbox, &mut self.writer);
+        open.wire.turn(TURN, |client, event| inbox.take(client, event, writer))?;
         Ok(())
     }
 
-    fn ask(&mut self, open: &mut Open, request: &Request<'_>) -> Result<Said, End> {
-        let until = Instant::now() + PATIENCE;
+    fn ask(&mut self, open: &mut Open, request: &Request<'_>) -> Result<Reply, End> {
+        let until = Instant::now() + TIMEOUT;
         while !open.wire.client.sendable(open.control) {
             self.turn(open)?;
             if Instant::now() > until {
@@ -316,12 +316,12 @@ impl Worker<'_> {
         }
         open.tokens += 1;
         // Requests use even tokens, and messages use odd ones.
-        open.heap.waits = open.tokens * 2;
-        open.heap.answer = None;
-        open.wire.client.request(open.control, open.heap.waits, request).map_err(misuse)?;
+        open.inbox.waits = open.tokens * 2;
+        open.inbox.answer = None;
+        open.wire.client.request(open.control, open.inbox.waits, request).map_err(misuse)?;
         loop {
-            if let Some(said) = open.heap.answer.take() {
-                return Ok(said);
+            if let Some(reply) = open.inbox.answer.take() {
+                return Ok(reply);
             }
             if Instant::now() > until {
                 return Err(End::Failed(format!("no answer to {request:?} for a minute")));
@@ -334,22 +334,22 @@ impl Worker<'_> {
     fn resolve(&mut self, open: &mut Open) -> Result<(), End> {
         let Some(asked) = self.book.open else { return Ok(()) };
         let (broker, session) = (open.broker, self.session());
-        let said = self.ask(open, &Request::TxStatus(TxStatus { broker, session, counter: asked.counter }))?;
-        let committed = match (said, asked.tx) {
-            (Said::Status(TxOutcome::Committed), _) => true,
-            (Said::Status(TxOutcome::RolledBack), _) => false,
+        let reply = self.ask(open, &Request::TxStatus(TxStatus { broker, session, counter: asked.counter }))?;
+        let committed = match (reply, asked.tx) {
+            (Reply::Status(TxOutcome::Committed), _) => true,
+            (Reply::Status(TxOutcome::RolledBack), _) => false,
             // The broker does not know the session if its first, empty commit was lost.
-            (Said::Status(TxOutcome::Expired), None) => false,
-            (said, _) => return Err(End::Failed(format!("what became of {asked:?}: {said:?}"))),
+            (Reply::Status(TxOutcome::Expired), None) => false,
+            (reply, _) => return Err(End::Failed(format!("what became of {asked:?}: {reply:?}"))),
         };
-        self.know(committed)?;
+        self.record_outcome(committed)?;
         Ok(())
     }
 
-    fn know(&mut self, committed: bool) -> Result<(), String> {
+    fn record_outcome(&mut self, committed: bool) -> Result<(), String> {
         if let Some(tx) = self.book.open.and_then(|asked| asked.tx) {
             let event = if committed { Event::CommitOk { tx } } else { Event::RollbackOk { tx } };
-            self.diary.tell(&event)?;
+            self.writer.record(&event)?;
         }
         self.book.learn(committed)
     }
@@ -359,15 +359,15 @@ impl Worker<'_> {
     fn transaction(&mut self, open: &mut Open, origins: &[u64], took: Option<(LinkId, &[Got])>) -> Result<(), End> {
         let tx = (!origins.is_empty()).then(|| self.tx_number());
         if let Some(tx) = tx {
-            self.diary.put(now_ns(), &Event::TxBegin { tx, xid: None, broker: None })?;
+            self.writer.put(now_ns(), &Event::TxBegin { tx, xid: None, broker: None })?;
         }
         let txn = match self.ask(open, &Request::Declare)? {
-            Said::Declared(txn) => txn,
-            said => return Err(End::Failed(format!("{said:?} to a declare"))),
+            Reply::Declared(txn) => txn,
+            reply => return Err(End::Failed(format!("{reply:?} to a declare"))),
         };
         if let (Some((link, all)), Some(consumer)) = (took, self.consumer) {
             for got in all {
-                self.diary.put(now_ns(), &Event::Ack { message: got.message, consumer, confirmed: false, tx })?;
+                self.writer.put(now_ns(), &Event::Ack { message: got.message, consumer, confirmed: false, tx })?;
                 open.wire.client.settle_in(&txn, link, got.delivery, Verdict::Accept).map_err(misuse)?;
             }
         }
@@ -375,24 +375,24 @@ impl Worker<'_> {
             self.send(open, &txn, tx, *origin)?;
         }
         if let Some(tx) = tx
-            && self.random.below(ROLLED_BACK) == 0
+            && self.random.below(ROLLBACK_ONE_IN) == 0
         {
-            let said = self.ask(open, &Request::Discharge(Discharge { txn_id: &txn, fail: true }))?;
-            if said != Said::Accepted {
-                return Err(End::Failed(format!("{said:?} to a rollback")));
+            let reply = self.ask(open, &Request::Discharge(Discharge { txn_id: &txn, fail: true }))?;
+            if reply != Reply::Accepted {
+                return Err(End::Failed(format!("{reply:?} to a rollback")));
             }
-            self.diary.put(now_ns(), &Event::RollbackOk { tx })?;
+            self.writer.put(now_ns(), &Event::RollbackOk { tx })?;
             return Ok(());
         }
         let counter = self.book.ask(tx, origins.last().map_or(self.book.origins(), |last| last + 1))?;
         if let Some(tx) = tx {
-            self.diary.put(now_ns(), &Event::CommitSent { tx })?;
+            self.writer.put(now_ns(), &Event::CommitSent { tx })?;
         }
         let (broker, session) = (open.broker, self.session());
         match self.ask(open, &Request::TxCommit(TxCommit { txn_id: &txn, broker, session, counter }))? {
-            Said::Accepted => self.know(true)?,
-            Said::Rejected(why) if why.starts_with("amqp:transaction:") => self.know(false)?,
-            said => return Err(End::Failed(format!("{said:?} to a commit"))),
+            Reply::Accepted => self.record_outcome(true)?,
+            Reply::Rejected(why) if why.starts_with("amqp:transaction:") => self.record_outcome(false)?,
+            reply => return Err(End::Failed(format!("{reply:?} to a commit"))),
         }
         Ok(())
     }
@@ -404,7 +404,7 @@ impl Worker<'_> {
         let queue = if self.options.role == Role::Feeder { IN } else { OUT };
         let (bytes, crc) = self.encoder.encode_about(self.options.run, message, kind, Some(origin));
         let bytes = bytes.to_vec();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !open.wire.client.sendable(open.out) || !open.wire.client.fits(open.out, bytes.len()) {
             self.turn(open)?;
             if Instant::now() > until {
@@ -422,7 +422,7 @@ impl Worker<'_> {
             priority: kind.priority,
             tx,
         };
-        self.diary.put(now_ns(), &event)?;
+        self.writer.put(now_ns(), &event)?;
         let token = message.sequence * 2 + 1;
         open.wire.client.send_in(txn, open.out, token, false, &[Piece::Copy(&bytes)]).map_err(misuse)?;
         Ok(())
@@ -432,7 +432,7 @@ impl Worker<'_> {
         while self.book.origins() < self.options.origins {
             self.listen()?;
             let first = self.book.origins();
-            let last = (first + 1 + self.random.below(4 * MOST) as u64).min(self.options.origins);
+            let last = (first + 1 + self.random.below(4 * MAX_BATCH) as u64).min(self.options.origins);
             let origins: Vec<u64> = (first..last).collect();
             self.transaction(open, &origins, None)?;
         }
@@ -442,33 +442,33 @@ impl Worker<'_> {
     fn transform(&mut self, open: &mut Open) -> Result<(), End> {
         let consumer = self.link_number();
         let at = now_ns();
-        self.diary.put(at, &Event::Attach { consumer, queue: IN, presettled: false, filtered: false })?;
-        self.diary.put(at, &Event::Credit { consumer, credit: CREDIT })?;
+        self.writer.put(at, &Event::Attach { consumer, queue: IN, presettled: false, filtered: false })?;
+        self.writer.put(at, &Event::Credit { consumer, credit: CREDIT })?;
         let receiver = ReceiverOptions { name: "in", address: IN, presettled: false, credit: CREDIT, token: 2 };
         let link = open.wire.client.receiver(open.session, &receiver).map_err(misuse)?;
-        (self.consumer, open.heap.consumer) = (Some(consumer), consumer);
+        (self.consumer, open.inbox.consumer) = (Some(consumer), consumer);
         loop {
             self.listen()?;
             let now = now_ns();
             if now - self.ticked_at >= TICK_NS {
                 self.ticked_at = now;
-                self.diary.put(now, &Event::Tick)?;
+                self.writer.put(now, &Event::Tick)?;
             }
-            if open.heap.got.is_empty() {
-                if self.told_to_end {
-                    self.diary.tell(&Event::Detach { consumer, orderly: true, confirmed: false })?;
+            if open.inbox.got.is_empty() {
+                if self.must_exit {
+                    self.writer.record(&Event::Detach { consumer, orderly: true, confirmed: false })?;
                     self.consumer = None;
                     return Ok(());
                 }
                 self.turn(open)?;
             } else {
-                let count = open.heap.got.len().min(1 + self.random.below(MOST));
-                let took: Vec<Got> = open.heap.got.drain(..count).collect();
+                let count = open.inbox.got.len().min(1 + self.random.below(MAX_BATCH));
+                let took: Vec<Got> = open.inbox.got.drain(..count).collect();
                 let origins: Vec<u64> = took.iter().map(|got| got.origin).collect();
                 self.transaction(open, &origins, Some((link, &took)))?;
             }
             if open.wire.client.credit(link) <= CREDIT / 2 {
-                self.diary.put(now_ns(), &Event::Credit { consumer, credit: CREDIT })?;
+                self.writer.put(now_ns(), &Event::Credit { consumer, credit: CREDIT })?;
                 open.wire.client.grant(link, CREDIT).map_err(misuse)?;
             }
         }

@@ -87,8 +87,8 @@ pub(crate) fn openings(run: &Run) {
 pub(crate) fn tiny_frame_sizes(run: &Run) {
     for size in 0..512 {
         let mut peer = Peer::connect(run.to);
-        let told = peer.log_in().open(&Open { max_frame_size: size, ..OPEN }).closed();
-        let (condition, sentence) = told.error.unwrap_or_default();
+        let reply = peer.log_in().open(&Open { max_frame_size: size, ..OPEN }).closed();
+        let (condition, sentence) = reply.error.unwrap_or_default();
         assert_eq!(condition, "amqp:connection:framing-error", "{size}");
         assert!(sentence.contains("512") && sentence.contains(&size.to_string()), "limit and value: {sentence}");
     }
@@ -103,13 +103,13 @@ pub(crate) fn messages(run: &Run) {
     for (delivery, case) in frames::message_cases().into_iter().enumerate() {
         // All cases use the same link, which must survive them.
         peer.transfer(0, delivery as u32, &case.bytes);
-        let told = peer.until("disposition");
-        assert_eq!(told.delivery, Some(delivery as u32), "{}", case.name);
+        let reply = peer.until("disposition");
+        assert_eq!(reply.delivery, Some(delivery as u32), "{}", case.name);
         match case.owed {
             Owed::Reject(condition) => {
-                assert_eq!((&*told.state, told.condition()), ("rejected", condition), "{}: {told:?}", case.name);
+                assert_eq!((&*reply.state, reply.condition()), ("rejected", condition), "{}: {reply:?}", case.name);
             }
-            _ => assert_eq!(told.state, "accepted", "{}: {told:?}", case.name),
+            _ => assert_eq!(reply.state, "accepted", "{}: {reply:?}", case.name),
         }
     }
     assert_eq!(run.broker.queue("hostile-messages")["ready"], 1, "only the legal one is there");

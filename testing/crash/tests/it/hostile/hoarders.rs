@@ -97,9 +97,9 @@ pub(crate) fn endless_message(run: &Run) {
     for _ in 0..2 * MAX_MESSAGE / (16 << 10) {
         peer.say(&next);
     }
-    let told = peer.until_any(&["detach", "end", "close"]);
-    assert_eq!((told.what, told.condition()), ("detach", "amqp:link:message-size-exceeded"));
-    let (_, sentence) = told.error.unwrap();
+    let reply = peer.until_any(&["detach", "end", "close"]);
+    assert_eq!((reply.what, reply.condition()), ("detach", "amqp:link:message-size-exceeded"));
+    let (_, sentence) = reply.error.unwrap();
     assert!(sentence.contains(&MAX_MESSAGE.to_string()), "the limit is named: {sentence}");
     // The session survives, and the partial message is discarded.
     peer.sender(1, "endless").until_credit();
@@ -150,8 +150,8 @@ pub(crate) fn aborted_floods(run: &Run) {
         peer.say(&bytes);
         // Aborted transfers use up credit, which the broker must renew.
         peer.transfer(0, id, &text());
-        let told = peer.until_any(&["disposition", "detach", "end", "close"]);
-        assert_eq!((told.what, told.delivery), ("disposition", Some(id)), "{told:?}");
+        let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
+        assert_eq!((reply.what, reply.delivery), ("disposition", Some(id)), "{reply:?}");
         id += 1;
     }
     assert_eq!(run.broker.queue("aborted")["ready"], 100);
@@ -170,8 +170,8 @@ pub(crate) fn aborted_floods(run: &Run) {
         peer.frame(0, |out| Transfer { handle: 0, aborted: true, ..Transfer::default() }.encode(out));
         id += 1;
         peer.transfer(0, id, &text());
-        let told = peer.until_any(&["disposition", "detach", "end", "close"]);
-        assert_eq!((told.what, told.delivery), ("disposition", Some(id)), "{told:?}");
+        let reply = peer.until_any(&["disposition", "detach", "end", "close"]);
+        assert_eq!((reply.what, reply.delivery), ("disposition", Some(id)), "{reply:?}");
         id += 1;
     }
     assert_eq!(run.broker.queue("aborted")["ready"], 120);

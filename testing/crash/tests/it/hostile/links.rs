@@ -1,6 +1,6 @@
 //! Sessions, links, flows, dispositions and transfers that exceed the negotiated limits, and floods of them.
 
-use super::{CREDIT, MOST_KIB, Run, fill, text};
+use super::{CREDIT, MAX_GROWTH_KIB, Run, fill, text};
 use packhorse_client_core::codec::{
     Attach, AttachTarget, Begin, DeliveryState, Detach, Disposition, End, Flow, FrameHeader, FrameKind, Role, Source,
     Symbols, Target, Transfer,
@@ -77,13 +77,13 @@ pub(crate) fn too_many_links(run: &Run) {
         }
     }
     assert!(run.broker.status()["links"].as_u64().unwrap() >= 65_536);
-    let grown = run.broker.resident_kib().saturating_sub(run.calm_kib);
+    let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
     println!("{grown} KiB more with all links attached");
-    assert!(grown <= MOST_KIB, "{grown} KiB more resident memory, at most {MOST_KIB} are allowed");
+    assert!(grown <= MAX_GROWTH_KIB, "{grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed");
     peer.begin(SESSIONS).until("begin");
     attach(&mut peer, SESSIONS, "one too many", 0);
-    let told = peer.until_any(&["detach", "end", "close"]);
-    assert_eq!(told.condition(), "amqp:resource-limit-exceeded", "{told:?}");
+    let reply = peer.until_any(&["detach", "end", "close"]);
+    assert_eq!(reply.condition(), "amqp:resource-limit-exceeded", "{reply:?}");
     run.pair.goes_on().unwrap();
     println!("{:.2} s to attach them", begin.elapsed().as_secs_f64());
     // Dropping the connection removes all links at once.
@@ -201,8 +201,8 @@ pub(crate) fn flow_storms(run: &Run) {
     peer.say(&bytes).frame(0, |out| end.encode(out)).until("end");
     // A flow for an unknown link ends the session, but not the connection.
     let mut peer = Peer::begun(run.to);
-    let told = peer.flow(9, 0, 1).until("end");
-    assert_eq!(told.condition(), "amqp:session:unattached-handle");
+    let reply = peer.flow(9, 0, 1).until("end");
+    assert_eq!(reply.condition(), "amqp:session:unattached-handle");
     peer.begin(1).until("begin");
 }
 
@@ -218,17 +218,17 @@ pub(crate) fn transfers_without_credit(run: &Run) {
             out.extend_from_slice(&text());
         });
     }
-    let told = peer.say(&bytes).until_any(&["detach", "end"]);
+    let reply = peer.say(&bytes).until_any(&["detach", "end"]);
     assert!(
-        ["amqp:link:transfer-limit-exceeded", "amqp:session:window-violation"].contains(&told.condition()),
-        "{told:?}"
+        ["amqp:link:transfer-limit-exceeded", "amqp:session:window-violation"].contains(&reply.condition()),
+        "{reply:?}"
     );
     // Attach a link that is refused, and send on a handle that was never attached.
     let mut peer = Peer::begun(run.to);
-    let told = peer.sender(0, &"n".repeat(256)).until("detach");
-    assert_eq!(told.condition(), "amqp:invalid-field", "{told:?}");
-    let told = peer.transfer(5, 0, &text()).until("end");
-    assert_eq!(told.condition(), "amqp:session:unattached-handle");
+    let reply = peer.sender(0, &"n".repeat(256)).until("detach");
+    assert_eq!(reply.condition(), "amqp:invalid-field", "{reply:?}");
+    let reply = peer.transfer(5, 0, &text()).until("end");
+    assert_eq!(reply.condition(), "amqp:session:unattached-handle");
 }
 
 /// Many connections of one container attach the same link. At most one may own it at a time, and finally exactly one

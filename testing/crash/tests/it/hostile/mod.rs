@@ -30,7 +30,7 @@ const MAX_MESSAGE: usize = 4 << 20;
 const CREDIT: u32 = 500;
 /// The most that resident memory may grow over its level with only the pair connected. It covers the memory for bodies,
 /// what a hostile connection may hold (output, unfinished frames and links), and the allocator's overhead.
-const MOST_KIB: u64 = (BODIES >> 10) + (160 << 10);
+const MAX_GROWTH_KIB: u64 = (BODIES >> 10) + (160 << 10);
 
 /// The broker under attack, and the well-behaved pair.
 struct Run {
@@ -38,7 +38,7 @@ struct Run {
     pair: Pair,
     to: SocketAddr,
     /// Resident memory with only the pair connected, in KiB.
-    calm_kib: u64,
+    baseline_kib: u64,
 }
 
 type Attack = (&'static str, fn(&Run));
@@ -68,7 +68,7 @@ const ATTACKS: &[Attack] = &[
 ];
 
 #[test]
-fn one_broker_survives_all_of_them_and_nobody_else_notices() {
+fn one_broker_survives_all_attacks_without_affecting_other_clients() {
     let dir = tempfile::tempdir().unwrap();
     let settings = [
         format!("limits.first_byte_timeout_ms={FIRST_BYTE_MS}"),
@@ -88,8 +88,8 @@ fn one_broker_survives_all_of_them_and_nobody_else_notices() {
     let to = broker.amqp();
     let pair = Pair::start(to);
     pair.goes_on().unwrap();
-    let mut run = Run { calm_kib: broker.resident_kib(), broker, pair, to };
-    let calm_descriptors = run.broker.descriptors();
+    let mut run = Run { baseline_kib: broker.resident_kib(), broker, pair, to };
+    let baseline_descriptors = run.broker.descriptors();
     let slow = Slow::start(to);
     let only = std::env::var("PACKHORSE_CRASH_ONLY").ok();
     for (name, attack) in ATTACKS.iter().filter(|(name, _)| only.as_deref().is_none_or(|only| only == *name)) {
@@ -97,16 +97,19 @@ fn one_broker_survives_all_of_them_and_nobody_else_notices() {
         attack(&run);
         run.pair.goes_on().unwrap_or_else(|why| panic!("after {name}: {why}\n{}", run.broker.log_tail()));
         assert!(run.broker.alive(), "the broker is dead after {name}:\n{}", run.broker.log_tail());
-        let grown = run.broker.resident_kib().saturating_sub(run.calm_kib);
+        let grown = run.broker.resident_kib().saturating_sub(run.baseline_kib);
         println!("{name:<32} {:>6.2} s  {grown:>7} KiB more", begin.elapsed().as_secs_f64());
-        assert!(grown <= MOST_KIB, "{name}: {grown} KiB more resident memory, at most {MOST_KIB} are allowed");
+        assert!(
+            grown <= MAX_GROWTH_KIB,
+            "{name}: {grown} KiB more resident memory, at most {MAX_GROWTH_KIB} are allowed"
+        );
     }
     slow.check();
 
     assert_eq!(run.broker.get("/healthz").0, 200);
     // Only the pair's connections and descriptors may remain.
     run.broker.until("connections go back to the pair's two", |broker| broker.status()["connections"] == 2);
-    run.broker.until("descriptors go back", |broker| broker.descriptors() <= calm_descriptors + 8);
+    run.broker.until("descriptors go back", |broker| broker.descriptors() <= baseline_descriptors + 8);
     let books = run.pair.finish().unwrap_or_else(|why| panic!("{why}\n{}", run.broker.log_tail()));
     assert_eq!(books.judge(), Vec::<String>::new());
     assert_eq!(books.confirmed(), books.received.len(), "nothing twice, nothing missing");
@@ -124,7 +127,7 @@ fn one_broker_survives_all_of_them_and_nobody_else_notices() {
 }
 
 #[test]
-fn a_peer_that_falls_silent_amid_a_frame_is_closed_and_one_that_only_lives_is_not() {
+fn a_peer_that_stalls_within_a_frame_is_closed_and_one_that_sends_heartbeats_is_not() {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::start(dir.path(), &["--set", "limits.idle_timeout_ms=1000"]);
     let mut quiet = Peer::begun(broker.amqp());

@@ -9,16 +9,16 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A buffered writer for one history file.
-pub(super) struct Diary {
+pub(super) struct HistoryWriter {
     writer: JsonlWriter<File>,
 }
 
-impl Diary {
+impl HistoryWriter {
     /// Creates the file. `process` is the name used in reports, and `run` is the id in all histories and bodies of the
     /// run.
-    pub(super) fn begin(path: &Path, process: &str, run: u64) -> Result<Diary, String> {
+    pub(super) fn begin(path: &Path, process: &str, run: u64) -> Result<HistoryWriter, String> {
         let file = File::create(path).map_err(|e| format!("cannot write the history {}: {e}", path.display()))?;
-        JsonlWriter::new(file, &header(process, run)).map(|writer| Diary { writer }).map_err(|e| lost(&e))
+        JsonlWriter::new(file, &header(process, run)).map(|writer| HistoryWriter { writer }).map_err(|e| lost(&e))
     }
 
     /// Buffers an event with the given time.
@@ -27,7 +27,7 @@ impl Diary {
     }
 
     /// Records an event with the current time, and flushes.
-    pub(super) fn tell(&mut self, event: &Event<'_>) -> Result<(), String> {
+    pub(super) fn record(&mut self, event: &Event<'_>) -> Result<(), String> {
         self.put(now_ns(), event)?;
         self.flush()
     }
