@@ -17,8 +17,6 @@ pub use rights::{Right, Rights, Role};
 pub use user::{Limits, PasswordHash, Token, User};
 pub use users::Users;
 
-use std::fmt;
-
 /// Why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -38,7 +36,8 @@ pub enum ErrorKind {
 }
 
 /// A refusal. Its text never contains a secret.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 #[non_exhaustive]
 pub struct Error {
     /// The kind of refusal.
@@ -53,14 +52,6 @@ impl ErrorKind {
         Error { kind: self, text: text.into() }
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Quotes a word of a suggested command, so that pasting the command into a shell runs nothing else.
 pub fn shell_word(text: &str) -> String {

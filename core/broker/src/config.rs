@@ -2,7 +2,6 @@
 
 use packhorse_model::{BrokerId, ShardId};
 use packhorse_queue::IdBounds;
-use std::fmt;
 
 /// Limits and defaults of a node (`docs/configuration.md`). All sizes in bytes, times in ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +141,8 @@ impl Default for Config {
 }
 
 /// A setting outside its bounds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{setting} = {value}: {rule}")]
 pub struct ConfigError {
     /// The setting's name in configuration files.
     pub setting: &'static str,
@@ -151,14 +151,6 @@ pub struct ConfigError {
     /// The rule it breaks.
     pub rule: String,
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} = {}: {}", self.setting, self.value, self.rule)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Checks every bound.

@@ -134,11 +134,13 @@ impl fmt::Display for Reason<'_> {
 }
 
 /// The connection cannot go on. Write what is left, then close the socket.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The peer broke a rule of the connection or was too slow.
+    #[error("{0}")]
     Fault(Fault),
     /// The broker offers no mechanism that fits the login.
+    #[error("the broker does not offer {wanted}; it offers {offered}")]
     NoMechanism {
         /// What is wanted.
         wanted: &'static str,
@@ -146,33 +148,21 @@ pub enum Failure {
         offered: String,
     },
     /// The broker refused the login.
+    #[error("the broker refused the login: {}", refusal_reason(*.code))]
     LoginRefused {
         /// Its code.
         code: SaslCode,
     },
     /// The client gave up a [`crate::Login::Negotiate`].
+    #[error("{0}")]
     Sasl(packhorse_sasl::ClientError),
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Fault(fault) => fault.fmt(f),
-            Failure::Sasl(error) => error.fmt(f),
-            Failure::NoMechanism { wanted, offered } => {
-                write!(f, "the broker does not offer {wanted}; it offers {offered}")
-            }
-            Failure::LoginRefused { code } => {
-                let why = match code {
-                    SaslCode::Auth => "authentication failed",
-                    SaslCode::SysTemp => "temporary system error; try again later",
-                    SaslCode::SysPerm => "permanent system error",
-                    SaslCode::Sys | SaslCode::Ok => "system error",
-                };
-                write!(f, "the broker refused the login: {why}")
-            }
-        }
+fn refusal_reason(code: SaslCode) -> &'static str {
+    match code {
+        SaslCode::Auth => "authentication failed",
+        SaslCode::SysTemp => "temporary system error; try again later",
+        SaslCode::SysPerm => "permanent system error",
+        SaslCode::Sys | SaslCode::Ok => "system error",
     }
 }
-
-impl core::error::Error for Failure {}

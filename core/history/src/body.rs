@@ -14,28 +14,15 @@ const SHORT_MAGIC: u8 = 0xb5;
 const SHORT_SEQUENCE_END: u64 = 1 << 40;
 
 /// Why a body cannot be generated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// The size is below [`LEAST_BYTES`].
+    #[error("a body must have at least {LEAST_BYTES} bytes to identify its message, got {0}")]
     TooShort(usize),
     /// A body below 40 bytes can only hold sequence numbers below 2^40.
+    #[error("sequence {0} does not fit a body of less than {LONG} bytes")]
     SequenceTooLarge(u64),
 }
-
-impl std::fmt::Display for BodyError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            BodyError::TooShort(size) => {
-                write!(f, "a body must have at least {LEAST_BYTES} bytes to identify its message, got {size}")
-            }
-            BodyError::SequenceTooLarge(sequence) => {
-                write!(f, "sequence {sequence} does not fit a body of less than {LONG} bytes")
-            }
-        }
-    }
-}
-
-impl std::error::Error for BodyError {}
 
 /// The result of checking a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,8 @@
 //! Errors in a history itself. They say nothing about the broker, because an unreadable history is not checked.
 
-use std::fmt;
-
 /// A history file is malformed or inconsistent.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{file}:{line}: {what}")]
 pub struct HistoryError {
     /// The name under which the file was passed to the checker.
     pub file: String,
@@ -18,11 +17,3 @@ impl HistoryError {
         HistoryError { file: file.to_owned(), line, what: what.into() }
     }
 }
-
-impl fmt::Display for HistoryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.file, self.line, self.what)
-    }
-}
-
-impl std::error::Error for HistoryError {}

@@ -15,16 +15,19 @@ pub const NAME_LIMIT_BYTES: usize = 255;
 pub struct QueueName(Arc<str>);
 
 /// Why a name or an address was refused. The text names the rule, the limit and the value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// No character at all.
+    #[error("the name is empty; a name must have 1 to {NAME_LIMIT_BYTES} bytes")]
     Empty,
     /// More bytes than [`NAME_LIMIT_BYTES`].
+    #[error("the name has {bytes} bytes; a name must have at most {NAME_LIMIT_BYTES} bytes of UTF-8")]
     TooLong {
         /// Bytes of the refused name.
         bytes: usize,
     },
     /// A control character at this byte.
+    #[error("the name has the control character U+{code:04X} at byte {at}, which is not allowed")]
     Control {
         /// Offset in bytes.
         at: usize,
@@ -32,11 +35,16 @@ pub enum AddressError {
         code: u32,
     },
     /// `%` without two hexadecimal digits, or digits that make no UTF-8.
+    #[error("the address has a broken percent escape at byte {at}; write %25 for a percent sign")]
     Escape {
         /// Offset in bytes.
         at: usize,
     },
     /// Other brokers give this address a meaning that Packhorse does not support.
+    #[error(
+        "\"{address}\" names {meaning}, which is not supported; use the name of a queue, or \"queue://{address}\" for \
+         a queue with exactly this name"
+    )]
     Unsupported {
         /// The refused address.
         address: String,
@@ -44,30 +52,6 @@ pub enum AddressError {
         meaning: &'static str,
     },
 }
-
-impl fmt::Display for AddressError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AddressError::Empty => write!(f, "the name is empty; a name must have 1 to {NAME_LIMIT_BYTES} bytes"),
-            AddressError::TooLong { bytes } => {
-                write!(f, "the name has {bytes} bytes; a name must have at most {NAME_LIMIT_BYTES} bytes of UTF-8")
-            }
-            AddressError::Control { at, code } => {
-                write!(f, "the name has the control character U+{code:04X} at byte {at}, which is not allowed")
-            }
-            AddressError::Escape { at } => {
-                write!(f, "the address has a broken percent escape at byte {at}; write %25 for a percent sign")
-            }
-            AddressError::Unsupported { address, meaning } => write!(
-                f,
-                "\"{address}\" names {meaning}, which is not supported; use the name of a queue, or \
-                 \"queue://{address}\" for a queue with exactly this name"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for AddressError {}
 
 impl QueueName {
     /// Checks `name` against the rules for names.

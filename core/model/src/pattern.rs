@@ -11,29 +11,19 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 pub struct Pattern(QueueName);
 
 /// Why a pattern was refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PatternError {
     /// The pattern breaks a rule for names.
+    #[error("invalid pattern: {0}")]
     Name(AddressError),
     /// This pattern has the wildcards of another syntax, and would silently match nothing.
+    #[error(
+        "invalid pattern \"{0}\": a wildcard must be a whole segment between dots, either * for one segment or # for \
+         any number, as in \"orders.*\", \"orders.#\" or \"#\""
+    )]
     Wildcard(String),
 }
-
-impl fmt::Display for PatternError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PatternError::Name(error) => write!(f, "invalid pattern: {error}"),
-            PatternError::Wildcard(text) => write!(
-                f,
-                "invalid pattern \"{text}\": a wildcard must be a whole segment between dots, either * for one segment \
-                 or # for any number, as in \"orders.*\", \"orders.#\" or \"#\""
-            ),
-        }
-    }
-}
-
-impl core::error::Error for PatternError {}
 
 impl Pattern {
     /// Parses a pattern.

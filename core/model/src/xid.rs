@@ -22,9 +22,10 @@ pub struct Xid {
 type Read = fn(&str) -> Option<Vec<u8>>;
 
 /// Why something is no xid: `XAER_INVAL`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XidError {
     /// A part is too long.
+    #[error("the {part} has {bytes} bytes; the limit is {PART_LIMIT_BYTES}")]
     TooLong {
         /// `global id` or `branch qualifier`.
         part: &'static str,
@@ -32,27 +33,15 @@ pub enum XidError {
         bytes: usize,
     },
     /// Format −1 is XA's word for no xid at all.
+    #[error("the format id must not be -1, which denotes a null xid")]
     Null,
     /// The text is in none of the notations.
+    #[error(
+        "not an xid: expected format:hex:hex, format_base64_base64 or X'hex',X'hex',format, with the global id before \
+         the branch qualifier"
+    )]
     Notation,
 }
-
-impl fmt::Display for XidError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            XidError::TooLong { part, bytes } => {
-                write!(f, "the {part} has {bytes} bytes; the limit is {PART_LIMIT_BYTES}")
-            }
-            XidError::Null => f.write_str("the format id must not be -1, which denotes a null xid"),
-            XidError::Notation => f.write_str(
-                "not an xid: expected format:hex:hex, format_base64_base64 or X'hex',X'hex',format, with the global \
-                 id before the branch qualifier",
-            ),
-        }
-    }
-}
-
-impl core::error::Error for XidError {}
 
 impl Xid {
     /// A name of these parts.

@@ -3,8 +3,6 @@
 //! Must not know: lists, counters, consumers. What a state carries (which delivery, which deadline) is kept beside the entry
 //! by those who need it, so that a waiting entry costs nothing. The graph in `docs/states/entry.md` is generated from here.
 
-use core::fmt;
-
 /// Why an entry is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
@@ -146,21 +144,14 @@ pub struct Transition {
 }
 
 /// An event that cannot happen in this state: the caller is wrong, or the event is late.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an entry in state {state:?} cannot take the event {event:?}")]
 pub struct Illegal {
     /// The state.
     pub state: State,
     /// The event.
     pub event: Event,
 }
-
-impl fmt::Display for Illegal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "an entry in state {:?} cannot take the event {:?}", self.state, self.event)
-    }
-}
-
-impl core::error::Error for Illegal {}
 
 impl State {
     /// All states, in the order of their numbers.

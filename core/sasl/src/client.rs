@@ -62,19 +62,27 @@ impl fmt::Debug for Credentials {
 }
 
 /// Why the client gave up a login.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
     /// The credentials suit none of the server's mechanisms.
+    #[error(
+        "the server requires a login with one of its SASL mechanisms ({}); give a user and password, or a client \
+         certificate",
+        .offered.escape_debug()
+    )]
     NoMechanism {
         /// The server's mechanisms, separated by commas.
         offered: String,
     },
     /// Only PLAIN would work, and [`Credentials::allow_plain`] forbids it.
+    #[error("the server requires SASL PLAIN, which would send the password unencrypted; use TLS")]
     PlainNotAllowed,
     /// A challenge is malformed or unexpected.
+    #[error("the server sent an invalid SASL challenge")]
     InvalidChallenge,
     /// The server's SCRAM iteration count is out of range.
+    #[error("the server's SCRAM iteration count must be {MIN_ITERATIONS} to {max}, got {asked}")]
     Iterations {
         /// The server's count.
         asked: u32,
@@ -82,31 +90,9 @@ pub enum ClientError {
         max: u32,
     },
     /// The server reported success without proving that it knows the password.
+    #[error("the server did not prove that it knows the password")]
     ServerNotAuthenticated,
 }
-
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ClientError::NoMechanism { offered } => write!(
-                f,
-                "the server requires a login with one of its SASL mechanisms ({}); give a user and password, or a \
-                 client certificate",
-                offered.escape_debug()
-            ),
-            ClientError::PlainNotAllowed => {
-                f.write_str("the server requires SASL PLAIN, which would send the password unencrypted; use TLS")
-            }
-            ClientError::InvalidChallenge => f.write_str("the server sent an invalid SASL challenge"),
-            ClientError::Iterations { asked, max } => {
-                write!(f, "the server's SCRAM iteration count must be {MIN_ITERATIONS} to {max}, got {asked}")
-            }
-            ClientError::ServerNotAuthenticated => f.write_str("the server did not prove that it knows the password"),
-        }
-    }
-}
-
-impl core::error::Error for ClientError {}
 
 enum State {
     AwaitsChallenge { prover: Prover, max_iterations: u32 },

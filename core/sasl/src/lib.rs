@@ -86,51 +86,36 @@ impl fmt::Debug for Claim {
 }
 
 /// A login that is not of its mechanism's form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// PLAIN is `authorization NUL user NUL password`.
+    #[error("a PLAIN response must have exactly 2 NUL bytes, got {nuls}")]
     Parts {
         /// NUL bytes found; there must be two.
         nuls: usize,
     },
     /// A part is not UTF-8.
+    #[error("a PLAIN response must be UTF-8")]
     NotUtf8,
     /// The user's name is empty.
+    #[error("the user name is empty")]
     NoUser,
     /// An authorization identity other than the user itself.
+    #[error("the authorization identity must be empty or equal the user name")]
     ActingForAnother,
     /// A part has more than [`PART_LIMIT_BYTES`].
+    #[error("a user name or password must have at most {PART_LIMIT_BYTES} bytes, got {bytes}")]
     TooLong {
         /// Bytes of the part.
         bytes: usize,
     },
     /// A SCRAM message breaks this rule.
+    #[error("SCRAM: {0}")]
     Scram(&'static str),
 }
 
 /// Longest user name or password, in bytes (RFC 4616 says 255 characters at least for each).
 pub const PART_LIMIT_BYTES: usize = 1024;
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Malformed::Parts { nuls } => {
-                write!(f, "a PLAIN response must have exactly 2 NUL bytes, got {nuls}")
-            }
-            Malformed::NotUtf8 => f.write_str("a PLAIN response must be UTF-8"),
-            Malformed::Scram(rule) => write!(f, "SCRAM: {rule}"),
-            Malformed::NoUser => f.write_str("the user name is empty"),
-            Malformed::ActingForAnother => {
-                f.write_str("the authorization identity must be empty or equal the user name")
-            }
-            Malformed::TooLong { bytes } => {
-                write!(f, "a user name or password must have at most {PART_LIMIT_BYTES} bytes, got {bytes}")
-            }
-        }
-    }
-}
-
-impl core::error::Error for Malformed {}
 
 /// Parses the first message of a client. An absent initial response of ANONYMOUS is an empty trace.
 pub fn parse(mechanism: Mechanism, response: &[u8]) -> Result<Claim, Malformed> {

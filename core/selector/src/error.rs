@@ -1,10 +1,10 @@
 //! Why a selector is refused.
 
 use alloc::string::String;
-use core::fmt;
 
 /// An invalid selector: what is wrong, and where.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid selector at position {position}: {reason}")]
 pub struct SyntaxError {
     position: usize,
     reason: String,
@@ -21,11 +21,3 @@ impl SyntaxError {
         self.position
     }
 }
-
-impl fmt::Display for SyntaxError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid selector at position {}: {}", self.position, self.reason)
-    }
-}
-
-impl core::error::Error for SyntaxError {}

@@ -3,21 +3,23 @@
 use crate::{Files, Lock, USERS_FILE};
 use packhorse_journal::repair::{begin_copy, finish_copy};
 use packhorse_journal::{Dir, FileName, JournalError};
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Why a backup or a salvage has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CopyError {
     /// The target is unsuitable, for this reason.
+    #[error("{0}")]
     Target(String),
     /// A disk has failed or is full, or the source is no usable store.
+    #[error("{}", journal_text(.0))]
     Journal(JournalError),
     /// The broker has ended the backup, or the connection to it has.
+    #[error("{0}")]
     Interrupted(String),
 }
 
@@ -27,19 +29,14 @@ impl From<JournalError> for CopyError {
     }
 }
 
-impl fmt::Display for CopyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CopyError::Target(text) | CopyError::Interrupted(text) => f.write_str(text),
-            CopyError::Journal(JournalError::NoSpace { path, .. }) => {
-                write!(f, "the target disk is full at {path}; free some space or choose another target")
-            }
-            CopyError::Journal(error) => error.fmt(f),
+fn journal_text(error: &JournalError) -> String {
+    match error {
+        JournalError::NoSpace { path, .. } => {
+            format!("the target disk is full at {path}; free some space or choose another target")
         }
+        error => error.to_string(),
     }
 }
-
-impl std::error::Error for CopyError {}
 
 /// A directory that no broker opens until it is finished. Dropped before that, it is removed again.
 pub struct Destination {

@@ -63,16 +63,9 @@ impl fmt::Display for Origin {
 }
 
 /// Why a configuration is refused: one sentence with the place, the thing, the rule and the value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", logging::one_line(.0))]
 pub struct Mistake(pub String);
-
-impl fmt::Display for Mistake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&logging::one_line(&self.0))
-    }
-}
-
-impl std::error::Error for Mistake {}
 
 /// What the command line says.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,7 @@
 //! Errors, classified by what the caller must do. No text contains a password.
 
 use std::error::Error as _;
-use std::{fmt, io};
+use std::io;
 
 /// What an error means for the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,8 @@ pub enum ErrorKind {
 }
 
 /// An error with one sentence for the operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 #[non_exhaustive]
 pub struct Error {
     /// What it means for the process.
@@ -96,11 +97,3 @@ impl From<io::Error> for Error {
         ErrorKind::Failed.error(format!("{error}; check the resource limits of this process (ulimit -a)"))
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for Error {}

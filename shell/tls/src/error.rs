@@ -5,7 +5,8 @@ use std::path::Path;
 use std::{fmt, io};
 
 /// A certificate, key or host name cannot be used. The message never contains key material.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Error(pub(crate) String);
 
 impl Error {
@@ -13,14 +14,6 @@ impl Error {
         Error(format!("{}: {problem}", path.display()))
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Describes an error of a TLS connection, with advice for the common causes. Other errors keep their text.
 pub fn explain(error: &io::Error) -> String {

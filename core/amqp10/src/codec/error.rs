@@ -133,14 +133,16 @@ impl fmt::Display for Fault {
 }
 
 /// Why bytes from a peer could not be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A frame size below the eight bytes of its header.
+    #[error("frame size must be at least 8 bytes, got {size}")]
     FrameTooSmall {
         /// The size as sent.
         size: u32,
     },
     /// A frame that exceeds our size limit.
+    #[error("frame size must be at most {limit} bytes, got {size}")]
     FrameTooLarge {
         /// The size as sent.
         size: u32,
@@ -148,6 +150,7 @@ pub enum DecodeError {
         limit: u32,
     },
     /// A data offset inside the frame header, or past the end of the frame.
+    #[error("data offset must be at least 2 and within the frame of {size} bytes, got {doff}")]
     BadDataOffset {
         /// The offset as sent, in units of four bytes.
         doff: u8,
@@ -155,6 +158,7 @@ pub enum DecodeError {
         size: u32,
     },
     /// A frame whose type is not allowed at this point.
+    #[error("expected frame type {expected}, got {kind}")]
     WrongFrameType {
         /// The type as sent.
         kind: u8,
@@ -162,8 +166,10 @@ pub enum DecodeError {
         expected: u8,
     },
     /// An empty frame where a performative is required.
+    #[error("frame must have a body")]
     EmptyBody,
     /// Bytes after a performative that takes no payload.
+    #[error("{composite} must not have a payload, got {bytes} bytes")]
     TrailingBytes {
         /// The performative.
         composite: &'static str,
@@ -171,11 +177,13 @@ pub enum DecodeError {
         bytes: u32,
     },
     /// A frame body that is not a performative of this layer.
+    #[error("{} is not a valid performative for this frame type", descriptor_text(*.code))]
     UnknownPerformative {
         /// The numeric descriptor; none if it was a symbol.
         code: Option<u64>,
     },
     /// A fault in a field of a composite type.
+    #[error("{composite}, field {field}: {fault}")]
     Field {
         /// The composite type.
         composite: &'static str,
@@ -185,6 +193,7 @@ pub enum DecodeError {
         fault: Fault,
     },
     /// An error in a value that is not a field.
+    #[error("{what}: {fault}")]
     Value {
         /// What the value is.
         what: &'static str,
@@ -192,11 +201,13 @@ pub enum DecodeError {
         fault: Fault,
     },
     /// A message section that the standard does not define.
+    #[error("{} is not a message section", descriptor_text(*.code))]
     UnknownSection {
         /// The numeric descriptor; none if it was a symbol.
         code: Option<u64>,
     },
     /// A message section that is out of order or repeated.
+    #[error("message section {section} must not follow {after}")]
     SectionOrder {
         /// The section.
         section: &'static str,
@@ -204,8 +215,10 @@ pub enum DecodeError {
         after: &'static str,
     },
     /// A message of zero bytes.
+    #[error("message has no sections")]
     EmptyMessage,
     /// The sections before the body exceed our size limit.
+    #[error("message sections before the body exceed {limit} bytes")]
     HeadTooLarge {
         /// The maximum size in bytes.
         limit: u32,
@@ -238,36 +251,9 @@ impl DecodeError {
     }
 }
 
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::FrameTooSmall { size } => write!(f, "frame size must be at least 8 bytes, got {size}"),
-            Self::FrameTooLarge { size, limit } => write!(f, "frame size must be at most {limit} bytes, got {size}"),
-            Self::BadDataOffset { doff, size } => {
-                write!(f, "data offset must be at least 2 and within the frame of {size} bytes, got {doff}")
-            }
-            Self::WrongFrameType { kind, expected } => {
-                write!(f, "expected frame type {expected}, got {kind}")
-            }
-            Self::EmptyBody => f.write_str("frame must have a body"),
-            Self::TrailingBytes { composite, bytes } => {
-                write!(f, "{composite} must not have a payload, got {bytes} bytes")
-            }
-            Self::UnknownPerformative { code: Some(code) } => {
-                write!(f, "descriptor 0x{code:x} is not a valid performative for this frame type")
-            }
-            Self::UnknownPerformative { code: None } => {
-                f.write_str("symbolic descriptor is not a valid performative for this frame type")
-            }
-            Self::Field { composite, field, fault } => write!(f, "{composite}, field {field}: {fault}"),
-            Self::Value { what, fault } => write!(f, "{what}: {fault}"),
-            Self::UnknownSection { code: Some(code) } => write!(f, "descriptor 0x{code:x} is not a message section"),
-            Self::UnknownSection { code: None } => f.write_str("symbolic descriptor is not a message section"),
-            Self::SectionOrder { section, after } => write!(f, "message section {section} must not follow {after}"),
-            Self::EmptyMessage => f.write_str("message has no sections"),
-            Self::HeadTooLarge { limit } => write!(f, "message sections before the body exceed {limit} bytes"),
-        }
-    }
+fn descriptor_text(code: Option<u64>) -> impl fmt::Display {
+    fmt::from_fn(move |f| match code {
+        Some(code) => write!(f, "descriptor 0x{code:x}"),
+        None => f.write_str("symbolic descriptor"),
+    })
 }
-
-impl core::error::Error for DecodeError {}

@@ -284,7 +284,8 @@ pub enum Decision {
 }
 
 /// A protocol violation by the peer: the standard's error condition and a description.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{condition}: {sentence}")]
 pub struct Fault {
     /// The standard's error condition.
     pub condition: &'static str,
@@ -317,14 +318,6 @@ impl Fault {
         Self { condition, sentence: sentence.into(), told }
     }
 }
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.condition, self.sentence)
-    }
-}
-
-impl core::error::Error for Fault {}
 
 /// Defines types that decode a peer's performative on demand. That keeps events small, and most callers decode once.
 macro_rules! frames {

@@ -1,7 +1,6 @@
 //! The engine's inputs: configuration, link replies and send parameters, and the error for an invalid command.
 
 use alloc::sync::Arc;
-use core::fmt;
 
 use bytes::Bytes;
 
@@ -170,55 +169,46 @@ pub struct Sent {
 }
 
 /// A command that is invalid in the current state. It has no effect, unless its variant says otherwise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Misuse {
     /// The connection is not open, or closing.
+    #[error("the connection is not open")]
     NotOpen,
     /// The session does not exist or no longer accepts this command.
+    #[error("no such session")]
     NoSession,
     /// The link does not exist or no longer accepts this command.
+    #[error("no such link")]
     NoLink,
     /// The command is for the other role, or the other side of SASL.
+    #[error("the operation is not valid for this role")]
     WrongRole,
     /// The command is out of order, such as accepting a link twice or beginning a delivery during another one.
+    #[error("the operation is not valid in the current state")]
     WrongState,
     /// No channel, handle or table slot is free.
+    #[error("the limit on sessions or links is reached")]
     Full,
     /// A link of this name and role exists.
+    #[error("the connection already has a link with this name and role")]
     NameInUse,
     /// No delivery can be sent on the link now, see [`super::Connection::sendable`].
+    #[error("the link is not ready to send")]
     NotSendable,
     /// The message exceeds the peer's `max-message-size`, or its state the peer's `max-frame-size`.
+    #[error("the message exceeds the peer's max-message-size")]
     TooLarge,
     /// The delivery is settled although the link's `snd-settle-mode` is `unsettled`, or the reverse (amqp10 2.7.5).
+    #[error("the settled flag conflicts with the link's snd-settle-mode")]
     SettleMode,
     /// A delivery-tag longer than 32 bytes, or empty.
+    #[error("a delivery-tag must have 1 to 32 bytes")]
     BadTag,
     /// The frame would exceed the peer's `max-frame-size`. For anything but `open`, the session has been ended with
     /// `amqp:session:frame-size-too-small`.
     ///
     //= amqp10 2.8.17
+    #[error("the frame exceeds the peer's max-frame-size")]
     FrameTooSmall,
 }
-
-impl fmt::Display for Misuse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotOpen => "the connection is not open",
-            Self::NoSession => "no such session",
-            Self::NoLink => "no such link",
-            Self::WrongRole => "the operation is not valid for this role",
-            Self::WrongState => "the operation is not valid in the current state",
-            Self::Full => "the limit on sessions or links is reached",
-            Self::NameInUse => "the connection already has a link with this name and role",
-            Self::NotSendable => "the link is not ready to send",
-            Self::SettleMode => "the settled flag conflicts with the link's snd-settle-mode",
-            Self::TooLarge => "the message exceeds the peer's max-message-size",
-            Self::BadTag => "a delivery-tag must have 1 to 32 bytes",
-            Self::FrameTooSmall => "the frame exceeds the peer's max-frame-size",
-        })
-    }
-}
-
-impl core::error::Error for Misuse {}

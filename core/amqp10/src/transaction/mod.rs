@@ -77,14 +77,16 @@ pub enum Request<'a> {
 }
 
 /// Why a message is not a valid request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRequest<'a> {
     /// The body is not one amqp-value section.
+    #[error("a coordinator request must {}", body_rule(*.found))]
     NotOneValue {
         /// The first section of the body; none if there is no body.
         found: Option<Section>,
     },
     /// A value without a descriptor, or with one that is unknown here.
+    #[error("{what}: {}", descriptor_problem(*.descriptor))]
     Unknown {
         /// Where: `request`, or `global-id of a declare`.
         what: &'static str,
@@ -92,6 +94,7 @@ pub enum BadRequest<'a> {
         descriptor: Option<Descriptor<'a>>,
     },
     /// The descriptor is known, but the value is malformed.
+    #[error("{0}")]
     Malformed(DecodeError),
 }
 
@@ -107,37 +110,26 @@ impl BadRequest<'_> {
     }
 }
 
-impl fmt::Display for BadRequest<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::NotOneValue { found: None } => f.write_str(
-                "a coordinator request must be a declare or discharge in an amqp-value section, got no body",
-            ),
-            Self::NotOneValue { found: Some(Section::Value) } => {
-                f.write_str("a coordinator request must have exactly one amqp-value section, got several body sections")
-            }
-            Self::NotOneValue { found: Some(section) } => {
-                let name = section.name();
-                write!(
-                    f,
-                    "a coordinator request must be a declare or discharge in an amqp-value section, got section {name}"
-                )
-            }
-            Self::Unknown { what, descriptor: None } => write!(f, "{what}: the value must have a descriptor"),
-            Self::Unknown { what, descriptor: Some(Descriptor::Code(code)) } => {
-                write!(f, "{what}: unknown descriptor 0x{code:x}")
-            }
-            Self::Unknown { what, descriptor: Some(Descriptor::Symbol(symbol)) } => {
-                let end = symbol.len().min(100);
-                // Symbols are ASCII.
-                write!(f, "{what}: unknown descriptor \"{}\"", symbol.get(..end).unwrap_or_default())
-            }
-            Self::Malformed(error) => error.fmt(f),
-        }
-    }
+fn body_rule(found: Option<Section>) -> impl fmt::Display {
+    const RULE: &str = "be a declare or discharge in an amqp-value section";
+    fmt::from_fn(move |f| match found {
+        None => write!(f, "{RULE}, got no body"),
+        Some(Section::Value) => f.write_str("have exactly one amqp-value section, got several body sections"),
+        Some(section) => write!(f, "{RULE}, got section {}", section.name()),
+    })
 }
 
-impl core::error::Error for BadRequest<'_> {}
+fn descriptor_problem(descriptor: Option<Descriptor<'_>>) -> impl fmt::Display {
+    fmt::from_fn(move |f| match descriptor {
+        None => f.write_str("the value must have a descriptor"),
+        Some(Descriptor::Code(code)) => write!(f, "unknown descriptor 0x{code:x}"),
+        Some(Descriptor::Symbol(symbol)) => {
+            let end = symbol.len().min(100);
+            // Symbols are ASCII.
+            write!(f, "unknown descriptor \"{}\"", symbol.get(..end).unwrap_or_default())
+        }
+    })
+}
 
 impl From<DecodeError> for BadRequest<'_> {
     fn from(error: DecodeError) -> Self {

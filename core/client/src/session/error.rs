@@ -56,7 +56,8 @@ pub enum ErrorKind {
 }
 
 /// Why a call failed. Cloning is cheap.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.text)]
 pub struct Error(Arc<Details>);
 
 #[derive(Clone, PartialEq, Eq)]
@@ -201,16 +202,8 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.text)
-    }
-}
-
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {self}", self.kind())
     }
 }
-
-impl core::error::Error for Error {}

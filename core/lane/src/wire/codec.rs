@@ -4,23 +4,15 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::fmt;
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName};
 
 /// Maximum elements of a list.
 const MAX_ELEMENTS: u32 = 65_536;
 
 /// Input that is truncated or has an invalid value of the named kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid or truncated {0}")]
 pub struct Malformed(pub &'static str);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid or truncated {}", self.0)
-    }
-}
-
-impl core::error::Error for Malformed {}
 
 /// A value with an encoding. A decoded value may borrow from its input.
 pub trait Wire<'a>: Sized {
