@@ -12,7 +12,7 @@ use crate::input::{Deliver, Effect, Turn};
 use crate::list::Seen;
 use crate::matching::Contents;
 use crate::options::ConsumerOptions;
-use crate::planted::told;
+use crate::planted;
 use crate::queue::Queue;
 use crate::slot::Slot;
 use alloc::boxed::Box;
@@ -111,7 +111,7 @@ impl Queue {
             id,
             Browser { limit: 0, given: 0, from: Box::new([0; 10]), quiet: false, options: ConsumerOptions::default() },
         );
-        self.errands = true;
+        self.has_pending_work = true;
     }
 
     /// False: it is no browser.
@@ -133,7 +133,7 @@ impl Queue {
     pub(crate) fn browser_leaves(&mut self, id: ConsumerId) -> bool {
         let was_browser = self.browsers.all.remove(&id).is_some();
         self.browsers.with_credit.remove(&id);
-        self.errands = self.has_errands();
+        self.has_pending_work = self.compute_pending_work();
         was_browser
     }
 
@@ -183,7 +183,7 @@ impl Queue {
             let browser = self.browsers.get_mut(id);
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| {
-                slot.packed.state() == State::Acquired && !self.rare.doomed.contains_key(&(level, slot.sequence))
+                slot.packed.state() == State::Acquired && !self.rare.relocating.contains_key(&(level, slot.sequence))
             };
             let (sequence, place) = match l.list.visible_with(from, below, steps, is_held) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
@@ -219,7 +219,7 @@ impl Queue {
             browser.given += 1;
             let deliveries = match slot.packed.history {
                 NONE => 0,
-                history => told(self.histories.get(history).deliveries),
+                history => planted::hide_redelivery(self.histories.get(history).deliveries),
             };
             // A number of its own, so that no word on it can be taken for one on a delivery.
             let epoch = self.epoch;

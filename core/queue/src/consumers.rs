@@ -62,7 +62,7 @@ pub(crate) struct Consumers {
     /// The part of `credit` that belongs to consumers with `refuses_all`.
     refusing_credit: u64,
     /// How many have `refused_below`.
-    choosy: usize,
+    with_refusals: usize,
 }
 
 impl Empty for Consumers {
@@ -74,7 +74,7 @@ impl Empty for Consumers {
         departed: Vec::new(),
         credit: 0,
         refusing_credit: 0,
-        choosy: 0,
+        with_refusals: 0,
     };
 }
 
@@ -210,7 +210,7 @@ impl Consumers {
     /// The first of those that left holds nothing any more.
     pub(crate) fn left(&mut self) {
         if let Some(index) = self.leaving.pop_front() {
-            self.choosy -= usize::from(self.get_mut(index).refused_below.take().is_some());
+            self.with_refusals -= usize::from(self.get_mut(index).refused_below.take().is_some());
             self.remove(index);
         }
     }
@@ -240,17 +240,17 @@ impl Consumers {
     }
 
     /// From now on something is kept from this consumer.
-    pub(crate) fn make_choosy(&mut self, index: u32) {
+    pub(crate) fn track_refusals(&mut self, index: u32) {
         let refused = &mut self.all[index as usize].refused_below;
         if refused.is_none() {
             *refused = Some(Box::new([0; 10]));
-            self.choosy += 1;
+            self.with_refusals += 1;
         }
     }
 
     /// A restricted entry became ready: those that may get it must look at it again.
     pub(crate) fn look_again(&mut self, level: u8, sequence: Sequence, excluded: impl Fn(ConsumerId) -> bool) {
-        if self.choosy == 0 {
+        if self.with_refusals == 0 {
             return;
         }
         for (_, consumer) in &mut self.all {

@@ -122,7 +122,7 @@ impl Queue {
     /// Removes an entry that nobody holds.
     pub(crate) fn discard(&mut self, level: u8, place: Place, reason: DiscardReason, turn: &mut Turn<'_>) {
         let event = if reason == DiscardReason::Expired { Event::Discard } else { Event::Purge };
-        self.must(level, place, event, turn);
+        self.transition_or_panic(level, place, event, turn);
         self.rare.discards.add(reason, 1);
     }
 

@@ -9,7 +9,7 @@ use crate::history::NONE;
 use crate::input::{Deliver, DeliveryKey, Effect, Turn};
 use crate::list::Place;
 use crate::matching::{Contents, NoContents};
-use crate::planted::told;
+use crate::planted;
 use crate::queue::Queue;
 use crate::slot::Flag;
 use alloc::vec::Vec;
@@ -33,19 +33,19 @@ pub(crate) enum Offer {
 
 /// How far operators' wishes came.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum Progress {
     /// As far as they can go, or there are none.
-    All,
+    Done,
     /// There is more, and it comes first.
-    Work,
+    OutOfBudget,
     /// There is more, when something is known that wakes the queue: that the next one is marked, or that what was offered elsewhere is taken.
-    Waits,
+    Blocked,
     /// There is more, after consumers have had their turn.
-    Next,
+    Yielded,
 }
 
 /// How far the other things came.
-enum Errands {
+enum PendingWork {
     Done,
     /// There is more, and consumers need not wait for it.
     More,
@@ -73,21 +73,21 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> bool {
         let mut work = budget;
-        self.perhaps_early(turn);
+        self.show_early(turn);
         if self.suspects.any() {
             self.before_suspects(turn, out);
         }
-        self.offer_again(turn, out);
-        if !self.take_back(&mut work, turn, out) {
+        self.retry_dead_letters(turn, out);
+        if !self.return_abandoned(&mut work, turn, out) {
             return true;
         }
         let mut more = false;
-        if self.errands || self.timers.next_deadline().is_some_and(|at_us| at_us <= turn.now.mono_us) {
-            match self.run_errands(&mut work, contents, turn, out) {
-                Errands::Done => {}
-                Errands::More => more = true,
-                Errands::First => return true,
-                Errands::Unknown { more } => return more,
+        if self.has_pending_work || self.timers.next_deadline().is_some_and(|at_us| at_us <= turn.now.mono_us) {
+            match self.run_pending_work(&mut work, contents, turn, out) {
+                PendingWork::Done => {}
+                PendingWork::More => more = true,
+                PendingWork::First => return true,
+                PendingWork::Unknown { more } => return more,
             }
         }
 
@@ -116,8 +116,8 @@ impl Queue {
                 if self.offer(index, turn, out) == Offer::Nothing {
                     break;
                 }
-                given += 1 + self.perhaps_again(index, out);
-                self.perhaps_to_another(index, out);
+                given += 1 + self.deliver_twice(index, out);
+                self.deliver_to_two(index, out);
             }
             if given == 0 && self.exclusions.is_empty() {
                 // All would get the same entry. Whose turn it is keeps it, also if that entry is being waited for.
@@ -151,36 +151,36 @@ impl Queue {
 
     /// What is to be done beside giving entries to consumers: ends of transactions, timers, what operators want, what overflows, what browsers see.
     #[cold]
-    fn run_errands(
+    fn run_pending_work(
         &mut self,
         work: &mut u32,
         contents: &mut dyn Contents,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
-    ) -> Errands {
+    ) -> PendingWork {
         if !self.end_parts(work, turn, out) || !self.run_timers(work, turn, out) {
-            return Errands::First;
+            return PendingWork::First;
         }
         match self.supersede(contents, turn, out) {
-            Taken::Work => return Errands::First,
-            Taken::Waits => return Errands::Unknown { more: false },
-            Taken::All | Taken::Next => {}
+            Progress::OutOfBudget => return PendingWork::First,
+            Progress::Blocked => return PendingWork::Unknown { more: false },
+            Progress::Done | Progress::Yielded => {}
         }
         let taken = match self.purge(work, turn, out) {
-            Taken::All => self.move_on(work, turn, out),
+            Progress::Done => self.run_moves(work, turn, out),
             waits => waits,
         };
-        if taken == Taken::Work || !self.overflow(work, turn, out) {
-            return Errands::First;
+        if taken == Progress::OutOfBudget || !self.overflow(work, turn, out) {
+            return PendingWork::First;
         }
-        self.errands = self.has_errands();
+        self.has_pending_work = self.compute_pending_work();
         let more = self.show_browsers(contents, turn, out);
         if self.move_is_open() {
-            Errands::Unknown { more }
-        } else if more || taken == Taken::Next {
-            Errands::More
+            PendingWork::Unknown { more }
+        } else if more || taken == Progress::Yielded {
+            PendingWork::More
         } else {
-            Errands::Done
+            PendingWork::Done
         }
     }
 
@@ -194,7 +194,7 @@ impl Queue {
                 self.pager().want(level, barrier);
                 return Offer::Nothing;
             };
-            let (sequence, place) = self.perhaps_swapped(level, sequence, place);
+            let (sequence, place) = self.swap_messages(level, sequence, place);
             return self.offer_entry(index, level, sequence, place, turn, out);
         }
         self.consumers.found_nothing(index);
@@ -216,7 +216,7 @@ impl Queue {
         let (held, persistent) = (slot.packed.has(Flag::Held), slot.packed.persistent());
         let (resident, history) = (slot.packed.resident(turn.oldest_resident), slot.packed.history);
         let suspect = self.suspected(sequence, history);
-        if self.suspects.wait() && self.others_first(level, sequence, suspect, turn) {
+        if self.suspects.wait() && self.waits_for_probation(level, sequence, suspect, turn) {
             return Offer::Nothing;
         }
         if held {
@@ -230,7 +230,7 @@ impl Queue {
         }
         let marked = if suspect {
             // Only when nothing else keeps it: its mark is to tell when it went.
-            resident && self.vouch(level, sequence, history, turn)
+            resident && self.try_release_suspect(level, sequence, history, turn)
         } else {
             let marked = !persistent || self.marks.cover(sequence);
             if !marked && let Some(is_ready) = self.mark_single(index, level, sequence, resident, turn) {
@@ -250,7 +250,7 @@ impl Queue {
         }
         let settles = self.give(index, level, place, turn, out);
         if suspect && settles {
-            self.gave_suspect(level, sequence, history, turn);
+            self.begin_probation(level, sequence, history, turn);
         }
         self.load_ahead(level, sequence, turn.oldest_resident, out);
         if persistent
@@ -288,7 +288,7 @@ impl Queue {
         let consumer = self.consumers.get(index);
         let (id, pre_settled) = (consumer.id, consumer.pre_settled);
         self.consumers.took(index);
-        self.must(level, place, Event::Dispatch, turn);
+        self.transition_or_panic(level, place, Event::Dispatch, turn);
         let epoch = self.epoch;
         self.epoch = epoch.wrapping_add(1);
         let slot = *self.list(level).slot(place);
@@ -314,7 +314,7 @@ impl Queue {
                 deliveries,
                 packed: slot.packed,
             }));
-            self.must(level, place, Event::Acknowledge, turn);
+            self.transition_or_panic(level, place, Event::Acknowledge, turn);
             return false;
         }
         if history == NONE {
@@ -323,7 +323,7 @@ impl Queue {
         }
         let past = self.histories.get_mut(history);
         (past.epoch, past.consumer, past.acquired_ms) = (epoch, index, turn.broker_ms);
-        let deliveries = told(past.deliveries);
+        let deliveries = planted::hide_redelivery(past.deliveries);
         self.histories.link(&mut self.consumers.get_mut(index).chain, history);
         out.push(Effect::Deliver(Deliver {
             consumer: id,
@@ -414,7 +414,7 @@ impl Queue {
 
     pub(crate) fn set_aside(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let sequence = self.list(level).slot(place).sequence;
-        self.must(level, place, Event::Damage, turn);
+        self.transition_or_panic(level, place, Event::Damage, turn);
         self.rare.damaged.insert((level, sequence));
         out.push(Effect::Damaged { level, sequence });
     }

@@ -99,7 +99,7 @@ impl Queue {
         let (adds, prepared) = (part.adds.len(), part.prepared);
         match part.adds.get(ending.done) {
             Some(add) if ending.commit && !(adds > 1 && planted(Planted::HalveCommit)) => {
-                self.bring(add, ending.number(add), part, turn)
+                self.commit_add(add, ending.number(add), part, turn)
             }
             Some(add) => {
                 let mut slot = Slot { sequence: 0, packed: add.packed };
@@ -115,7 +115,7 @@ impl Queue {
     }
 
     /// A message that was added is in the queue from now on.
-    fn bring(&mut self, add: &Add, sequence: Sequence, part: &Part, turn: &mut Turn<'_>) {
+    fn commit_add(&mut self, add: &Add, sequence: Sequence, part: &Part, turn: &mut Turn<'_>) {
         let mut packed = add.packed;
         let level = packed.level();
         match packed.content() {
@@ -153,7 +153,7 @@ impl Queue {
         let place = self.find(level, sequence).expect("what is being removed is in its list");
         let history = self.list(level).slot(place).packed.history;
         if !commit && !prepared && self.transactions.is_stopping {
-            self.must(level, place, Event::ReturnLost, turn);
+            self.transition_or_panic(level, place, Event::ReturnLost, turn);
             return;
         }
         if !commit && self.is_exhausted(history) {
@@ -161,8 +161,8 @@ impl Queue {
             self.divert(level, sequence, place, cause, turn, out);
             return;
         }
-        if let Some(then) = remove.then.as_deref().filter(|_| commit) {
-            self.carry_out(level, sequence, place, then.clone(), turn, out);
+        if let Some(on_commit) = remove.on_commit.as_deref().filter(|_| commit) {
+            self.commit_outcome(level, sequence, place, on_commit.clone(), turn, out);
             return;
         }
         let event = match (commit, prepared) {
@@ -170,7 +170,7 @@ impl Queue {
             (false, true) => Event::DecideRollback,
             (false, false) => Event::Rollback,
         };
-        self.must(level, place, event, turn);
+        self.transition_or_panic(level, place, event, turn);
     }
 
     /// [`Queue::spill`] of a message that was committed and is not in its list yet.

@@ -65,7 +65,7 @@ impl Queue {
                 && let Some((_, sequence)) = lists.staged.pop_front_if(|(ticket, _)| *ticket < turn.ticket)
             {
                 let place = lists.list.find(sequence).expect("a staged entry is in its list");
-                self.must(level, place, Event::Durable, turn);
+                self.transition_or_panic(level, place, Event::Durable, turn);
             }
         }
     }
@@ -85,7 +85,7 @@ impl Queue {
     /// Removes the entry that [`Queue::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
     pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
         let place = self.find(level, sequence).expect("a ready entry is in its list");
-        self.must(level, place, Event::Purge, turn);
+        self.transition_or_panic(level, place, Event::Purge, turn);
         // The message lives on in its copies. The caller reports one that has none.
         self.counts.unreported -= 1;
     }
@@ -94,7 +94,7 @@ impl Queue {
     pub fn has_work_in_progress(&self) -> bool {
         self.counts.of(State::Removing) > 0
             || self.transactions().next().is_some()
-            || !self.rare.doomed.is_empty()
+            || !self.rare.relocating.is_empty()
             || !self.rare.purges.is_empty()
             || !self.rare.moves.is_empty()
     }

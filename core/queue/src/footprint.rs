@@ -4,7 +4,7 @@ use crate::discard::Discards;
 use crate::moves::Mover;
 use crate::purge::Purge;
 use crate::queue::{Level, Queue};
-use crate::relocate::Doomed;
+use crate::relocate::PendingRelocation;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -89,9 +89,9 @@ pub(crate) struct Rare {
     /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
     pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
     /// Entries on their way to other queues.
-    pub(crate) doomed: BTreeMap<(u8, Sequence), Doomed>,
+    pub(crate) relocating: BTreeMap<(u8, Sequence), PendingRelocation>,
     /// Their bytes.
-    pub(crate) doomed_bytes: u64,
+    pub(crate) relocating_bytes: u64,
     pub(crate) damaged: BTreeSet<(u8, Sequence)>,
     pub(crate) purges: VecDeque<Purge>,
     pub(crate) moves: VecDeque<Mover>,
@@ -103,8 +103,8 @@ impl Empty for Rare {
     const EMPTY: &'static Rare = &Rare {
         claims: BTreeMap::new(),
         held: VecDeque::new(),
-        doomed: BTreeMap::new(),
-        doomed_bytes: 0,
+        relocating: BTreeMap::new(),
+        relocating_bytes: 0,
         damaged: BTreeSet::new(),
         purges: VecDeque::new(),
         moves: VecDeque::new(),
@@ -114,8 +114,8 @@ impl Empty for Rare {
 
 impl Rare {
     fn is_empty(&self) -> bool {
-        let Rare { claims, held, doomed, doomed_bytes: _, damaged, purges, moves, discards } = self;
-        claims.len() + held.len() + doomed.len() + damaged.len() + purges.len() + moves.len() == 0
+        let Rare { claims, held, relocating, relocating_bytes: _, damaged, purges, moves, discards } = self;
+        claims.len() + held.len() + relocating.len() + damaged.len() + purges.len() + moves.len() == 0
             && discards.total() == 0
     }
 }

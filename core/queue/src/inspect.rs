@@ -96,7 +96,7 @@ impl Queue {
 
     /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.
     pub fn leaves_for(&self, entry: &EntryView<'_>) -> Option<Reason> {
-        self.rare.doomed.get(&(entry.head.level(), entry.sequence))?.reason()
+        self.rare.relocating.get(&(entry.head.level(), entry.sequence))?.reason()
     }
 
     /// Returns the attached consumers, without browsers.

@@ -71,7 +71,7 @@ impl Queue {
                 for number in run.keys().filter(|_| run.tag == Handover::Moving) {
                     self.end_delay(run.value_of(number), turn);
                     let (level, place, _) = self.find_live(run.value_of(number)).expect("a moving entry is recovered");
-                    self.must(level, place, Event::Leave, turn);
+                    self.transition_or_panic(level, place, Event::Leave, turn);
                 }
             }
         }

@@ -100,17 +100,21 @@ impl Queue {
     /// Finds out which limits are in force, after something changed that they depend on.
     #[cold]
     pub(crate) fn set_limits(&mut self) {
-        let mut told = self.settings().limits;
-        if self.fans_out && told.on_full == OnFull::DropOldest {
-            (told.max_messages, told.max_bytes) = (None, None);
+        let mut configured = self.settings().limits;
+        if self.fans_out && configured.on_full == OnFull::DropOldest {
+            (configured.max_messages, configured.max_bytes) = (None, None);
         }
         self.limits = Limits {
-            messages: told.max_messages.filter(|_| !self.dead_letters).unwrap_or(u64::MAX),
-            bytes: told.max_bytes.unwrap_or(u64::MAX),
+            messages: configured.max_messages.filter(|_| !self.dead_letters).unwrap_or(u64::MAX),
+            bytes: configured.max_bytes.unwrap_or(u64::MAX),
             // There is nowhere further to drop to.
-            on_full: if self.dead_letters && told.on_full == OnFull::DropOldest { OnFull::Block } else { told.on_full },
+            on_full: if self.dead_letters && configured.on_full == OnFull::DropOldest {
+                OnFull::Block
+            } else {
+                configured.on_full
+            },
         };
-        self.errands = self.has_errands();
+        self.has_pending_work = self.compute_pending_work();
     }
 
     /// Whether it has limits: producers ask for their credit.
@@ -209,7 +213,7 @@ impl Queue {
         match self.limits.on_full {
             OnFull::Reject => return Some(u64::MAX),
             // What it drops cannot go.
-            OnFull::DropOldest if self.stuck() && self.full().is_some() => return None,
+            OnFull::DropOldest if self.is_target_full() && self.full().is_some() => return None,
             OnFull::DropOldest => return Some(u64::MAX),
             OnFull::Block => {}
         }
@@ -222,27 +226,27 @@ impl Queue {
 
     /// Whether its dead-letter queue had no room the last time it was asked.
     pub fn jammed(&self) -> bool {
-        self.jammed
+        self.dead_letter_queue_full
     }
 
     /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
     pub fn is_doomed(&self, sequence: Sequence) -> bool {
-        (0..10).any(|level| self.rare.doomed.contains_key(&(level, sequence)))
+        (0..10).any(|level| self.rare.relocating.contains_key(&(level, sequence)))
     }
 
     /// How many entries wait because their dead-letter queue cannot take them.
     pub fn waiting_for_room(&self) -> u64 {
-        if self.jammed { self.retries.waiting() as u64 } else { 0 }
+        if self.dead_letter_queue_full { self.retries.waiting() as u64 } else { 0 }
     }
 
     /// Whether the dead-letter queue cannot take what is dropped, or the expiry queue what has expired.
-    fn stuck(&self) -> bool {
-        (self.jammed && !self.rare.doomed.is_empty()) || self.waiting_for_expiry_queue() > 0
+    fn is_target_full(&self) -> bool {
+        (self.dead_letter_queue_full && !self.rare.relocating.is_empty()) || self.waiting_for_expiry_queue() > 0
     }
 
     /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
     pub(crate) fn overflow(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        while self.limits.drops() && !self.stuck() && self.overflows() {
+        while self.limits.drops() && !self.is_target_full() && self.overflows() {
             let Some((level, sequence, place)) = self.oldest_ready() else { break };
             if !self.may_leave(level, sequence, place, 0, turn) {
                 break;
@@ -260,7 +264,7 @@ impl Queue {
     /// Whether it holds too much, without what is on its way to other queues.
     fn overflows(&self) -> bool {
         let (messages, bytes) = self.counts.live();
-        let messages = messages - self.rare.doomed.len() as u64;
-        messages > self.limits.messages || bytes - self.rare.doomed_bytes > self.limits.bytes
+        let messages = messages - self.rare.relocating.len() as u64;
+        messages > self.limits.messages || bytes - self.rare.relocating_bytes > self.limits.bytes
     }
 }

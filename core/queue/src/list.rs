@@ -104,7 +104,7 @@ impl List {
             let chunk = self.chunks.len() - 1;
             return Place { chunk, slot: self.chunks[chunk].slots.len() - 1 };
         }
-        let place = self.room_for(slot.sequence);
+        let place = self.place_for(slot.sequence);
         if slot.packed.state() == State::Available {
             self.add_ready(slot.sequence, false);
         }
@@ -138,7 +138,7 @@ impl List {
         if self.find(slot.sequence).is_some() {
             self.reinsert(slot);
         } else {
-            let place = self.room_for(slot.sequence);
+            let place = self.place_for(slot.sequence);
             self.chunks[place.chunk].slots.insert(place.slot, slot);
             self.last = self.last.max(Some(slot.sequence));
         }
@@ -159,7 +159,7 @@ impl List {
     }
 
     /// The place for a number that is below others, in a chunk with room.
-    fn room_for(&mut self, sequence: Sequence) -> Place {
+    fn place_for(&mut self, sequence: Sequence) -> Place {
         let Some(chunk) = self.chunk_of(sequence) else {
             // Below all.
             if self.chunks.front().is_none_or(|c| c.slots.len() >= CHUNK) {
@@ -191,7 +191,7 @@ impl List {
         // Neither fits to the other, but a small one may fit to the neighbor on its other side.
         self.join(chunk + 1, lives);
         self.join(chunk, at);
-        self.room_for(sequence)
+        self.place_for(sequence)
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {

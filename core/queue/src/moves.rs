@@ -4,7 +4,7 @@
 //! known what is taken, consumers get nothing, for what comes back must not find that later ones went before it. They have their turn
 //! between one window and the next.
 
-use crate::dispatch::Taken;
+use crate::dispatch::Progress;
 use crate::entry::State;
 use crate::input::{Effect, Turn};
 use crate::queue::Queue;
@@ -60,7 +60,7 @@ impl Queue {
             moved: 0,
             kind: MoveKind::Plain { strip_ttl },
         });
-        self.errands = true;
+        self.has_pending_work = true;
     }
 
     /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
@@ -73,7 +73,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) {
         self.rare.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
-        self.errands = true;
+        self.has_pending_work = true;
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = self.find_live(sequence) {
                 self.mover(token).under_way += 1;
@@ -83,16 +83,16 @@ impl Queue {
     }
 
     /// Goes on with moves as far as `work` goes.
-    pub(crate) fn move_on(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Taken {
+    pub(crate) fn run_moves(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Progress {
         while let Some(&Mover { token, below, left, window, under_way, moved, .. }) = self.rare.moves.front() {
             let oldest = self.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
                 if left > 0 && self.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
-                    return Taken::Waits;
+                    return Progress::Blocked;
                 }
                 if under_way > 0 {
                     self.mover(token).end();
-                    return Taken::Waits;
+                    return Progress::Blocked;
                 }
                 self.rare.moves.pop_front();
                 out.push(Effect::Moved { token, count: moved });
@@ -100,23 +100,23 @@ impl Queue {
             };
             if window == 0 {
                 if under_way > 0 {
-                    return Taken::Waits;
+                    return Progress::Blocked;
                 }
                 self.mover(token).window = left.min(WINDOW);
-                return Taken::Next;
+                return Progress::Yielded;
             }
             if !self.may_leave(level, sequence, place, left.min(below - sequence), turn) {
-                return Taken::Waits;
+                return Progress::Blocked;
             }
             if *work == 0 {
-                return Taken::Work;
+                return Progress::OutOfBudget;
             }
             *work -= 1;
             let mover = self.mover(token);
             (mover.left, mover.window, mover.under_way) = (left - 1, window - 1, under_way + 1);
             self.divert(level, sequence, place, Cause::Move { token }, turn, out);
         }
-        Taken::All
+        Progress::Done
     }
 
     /// Whether something was offered that may still come back.

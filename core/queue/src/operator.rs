@@ -44,11 +44,11 @@ impl Queue {
         else {
             return false;
         };
-        if self.rare.doomed.get(&(level, sequence)).is_some_and(|doomed| doomed.reason().is_none()) {
+        if self.rare.relocating.get(&(level, sequence)).is_some_and(|pending| pending.reason().is_none()) {
             return false;
         }
         self.rare.damaged.remove(&(level, sequence));
-        self.undoom(level, sequence, place);
+        self.end_relocation(level, sequence, place);
         self.discard(level, place, DiscardReason::MessageDeleted, turn);
         true
     }

@@ -21,7 +21,7 @@ const AHEAD_BYTES: u64 = 1 << 20;
 /// The same while memory is short.
 const AHEAD_SHORT_BYTES: u64 = 16 << 10;
 /// A new part has room for so many adds, and removes, at most: an empty one is to stay small.
-const ROOM_MAX: usize = 128;
+const PREALLOCATED_OPS: usize = 128;
 /// What an operation weighs beside its body.
 const OP_BYTES: u64 = 64;
 
@@ -39,33 +39,33 @@ pub(crate) struct Remove {
     pub(crate) level: u8,
     pub(crate) sequence: Sequence,
     /// What a commit makes of it; `None`: it is gone.
-    pub(crate) then: Option<Box<Then>>,
+    pub(crate) on_commit: Option<Box<OnCommit>>,
     /// The consumer that gets it back after a rollback.
     pub(crate) holder: Option<ConsumerId>,
 }
 
 /// What a commit makes of an entry that was not acknowledged.
 #[derive(Clone, Debug)]
-pub(crate) struct Then {
-    pub(crate) way: Way,
+pub(crate) struct OnCommit {
+    pub(crate) destination: Destination,
     /// Its whole overlay, if that changes.
     pub(crate) overlay: Option<Box<Overlay>>,
     /// Who does not get it any more.
-    pub(crate) not_to: Option<ConsumerId>,
+    pub(crate) refused_by: Option<ConsumerId>,
 }
 
-/// See [`Then`].
+/// Where the entry of an [`OnCommit`] goes.
 #[derive(Clone, Debug)]
-pub(crate) enum Way {
+pub(crate) enum Destination {
     /// It is ready again.
     Back(Event),
     /// It goes to the dead-letter queue.
     Letter { reason: Reason, detail: String },
 }
 
-impl Then {
+impl OnCommit {
     /// As a record says it, of an entry of this queue that has these numbers, and this overlay.
-    pub(crate) fn told(
+    pub(crate) fn to_record(
         &self,
         address: &QueueName,
         sequence: Sequence,
@@ -73,12 +73,12 @@ impl Then {
         before: Option<&Overlay>,
     ) -> Redelivery {
         let overlay = self.overlay.clone();
-        match &self.way {
-            Way::Back(Event::CommitSeen) => {
+        match &self.destination {
+            Destination::Back(Event::CommitSeen) => {
                 Redelivery { deliveries: deliveries.saturating_add(1), attempts: attempts.saturating_add(1), overlay }
             }
-            Way::Back(_) => Redelivery { deliveries, attempts, overlay },
-            Way::Letter { reason, detail } => {
+            Destination::Back(_) => Redelivery { deliveries, attempts, overlay },
+            Destination::Letter { reason, detail } => {
                 let mut overlay = overlay.unwrap_or_else(|| Box::new(before.cloned().unwrap_or_default()));
                 overlay.dead_letter = Some(Box::new(DeadLetter {
                     reason: *reason,
@@ -93,15 +93,15 @@ impl Then {
         }
     }
 
-    /// The way back. `deliveries`: earlier ones, before that which has ended.
-    pub(crate) fn recovered(told: &Redelivery, deliveries: u32) -> Then {
-        let mut overlay = told.overlay.clone();
-        let way = match overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take()) {
-            Some(letter) => Way::Letter { reason: letter.reason, detail: letter.detail },
-            None if told.deliveries > deliveries => Way::Back(Event::CommitSeen),
-            None => Way::Back(Event::CommitUnseen),
+    /// Reverses [`OnCommit::to_record`]. `deliveries` excludes the delivery that ended in the transaction.
+    pub(crate) fn recovered(record: &Redelivery, deliveries: u32) -> OnCommit {
+        let mut overlay = record.overlay.clone();
+        let destination = match overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take()) {
+            Some(letter) => Destination::Letter { reason: letter.reason, detail: letter.detail },
+            None if record.deliveries > deliveries => Destination::Back(Event::CommitSeen),
+            None => Destination::Back(Event::CommitUnseen),
         };
-        Then { way, overlay: overlay.filter(|overlay| **overlay != Overlay::default()), not_to: None }
+        OnCommit { destination, overlay: overlay.filter(|overlay| **overlay != Overlay::default()), refused_by: None }
     }
 }
 
@@ -119,7 +119,7 @@ pub(crate) struct Part {
     pub(crate) added_bytes: u64,
     pub(crate) removes: Vec<Remove>,
     /// Operations that have come, refused and stale ones too.
-    pub(crate) came: u64,
+    pub(crate) received: u64,
     /// All have come.
     pub(crate) closed: bool,
     /// The branch is in doubt.
@@ -156,8 +156,8 @@ pub(crate) struct Part {
 
 impl Part {
     /// An empty part, with room for so many operations, of few.
-    pub(crate) fn with_room(adds: usize, removes: usize) -> Part {
-        let (adds, removes) = (adds.min(ROOM_MAX), removes.min(ROOM_MAX));
+    pub(crate) fn with_capacity(adds: usize, removes: usize) -> Part {
+        let (adds, removes) = (adds.min(PREALLOCATED_OPS), removes.min(PREALLOCATED_OPS));
         Part {
             adds: Vec::with_capacity(adds),
             removes: Vec::with_capacity(removes),
@@ -282,7 +282,7 @@ impl Part {
     }
 
     /// What the record is told.
-    pub(crate) fn told(&mut self, purpose: Purpose) -> TxnPart {
+    pub(crate) fn to_record(&mut self, purpose: Purpose) -> TxnPart {
         match purpose {
             Purpose::Decide => TxnPart { numbers: self.numbers, ..TxnPart::default() },
             Purpose::Commit | Purpose::Prepare => {

@@ -12,14 +12,14 @@ use packhorse_store::Ticket;
 
 /// Earlier deliveries as the consumer is told.
 #[inline]
-pub(crate) fn told(deliveries: u32) -> u32 {
+pub(crate) fn hide_redelivery(deliveries: u32) -> u32 {
     if deliveries > 0 && planted(Planted::RedeliverUnflagged) { 0 } else { deliveries }
 }
 
 impl Queue {
     /// What was handed to the store before this turn counts as durable.
     #[inline]
-    pub(crate) fn perhaps_early(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn show_early(&mut self, turn: &mut Turn<'_>) {
         if planted(Planted::ShowEarly) {
             self.on_durable(Ticket(turn.ticket.0 - 1), turn);
         }
@@ -27,7 +27,7 @@ impl Queue {
 
     /// The entry to hand out, or its neighbor, if that may go to anyone and somebody is there for both.
     #[inline]
-    pub(crate) fn perhaps_swapped(&self, level: u8, sequence: Sequence, place: Place) -> (Sequence, Place) {
+    pub(crate) fn swap_messages(&self, level: u8, sequence: Sequence, place: Place) -> (Sequence, Place) {
         if planted(Planted::SwapMessages)
             && self.consumers.credit() > 1
             && let Some(next) = self.list(level).after(sequence)
@@ -42,7 +42,7 @@ impl Queue {
 
     /// The last delivery once more, if its consumer has credit for it: how often.
     #[inline]
-    pub(crate) fn perhaps_again(&mut self, index: u32, out: &mut Vec<Effect>) -> u64 {
+    pub(crate) fn deliver_twice(&mut self, index: u32, out: &mut Vec<Effect>) -> u64 {
         if planted(Planted::DeliverTwice)
             && self.consumers.get(index).credit() > 0
             && let Some(last) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_))).cloned()
@@ -56,7 +56,7 @@ impl Queue {
 
     /// The last delivery to somebody else as well, if anybody else has credit.
     #[inline]
-    pub(crate) fn perhaps_to_another(&mut self, index: u32, out: &mut Vec<Effect>) {
+    pub(crate) fn deliver_to_two(&mut self, index: u32, out: &mut Vec<Effect>) {
         if planted(Planted::DeliverToTwo)
             && let Some(other) = self.consumers.other(index)
             && let Some(Effect::Deliver(last)) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_)))

@@ -111,8 +111,8 @@ impl Producers {
         producer
     }
 
-    fn recovered(&mut self, told: RecoveredProducer) {
-        let RecoveredProducer { producer, floor, runs, used_ms, .. } = told;
+    fn recovered(&mut self, recovered: RecoveredProducer) {
+        let RecoveredProducer { producer, floor, runs, used_ms, .. } = recovered;
         self.by_use.insert((used_ms, producer));
         self.known.insert(producer, Producer { floor, runs, used_ms, taken: Ticket(0) });
         self.bound();
@@ -233,7 +233,7 @@ impl Queue {
         let at_ms = turn.broker_ms;
         match identity {
             Identity::Number(numbered) => {
-                self.know(numbered, turn);
+                self.ensure_known(numbered, turn);
                 let Numbered { producer, number, .. } = *numbered;
                 let Some(floor) = self.producers.take(numbered, at_ms).filter(|_| persistent) else { return };
                 if let Some(known) = self.producers.known.get_mut(&producer) {
@@ -254,7 +254,7 @@ impl Queue {
     /// A message in a transaction has this identity, which is new. As it is to be written.
     pub(crate) fn claim(&mut self, mut identity: Identity, txn: TxnId, turn: &mut Turn<'_>) -> Identity {
         if let Identity::Number(numbered) = &mut identity {
-            self.know(numbered, turn);
+            self.ensure_known(numbered, turn);
             numbered.lowest = self.producers.floor(numbered);
         }
         self.rare.claims.insert(identity.key(), txn);
@@ -288,15 +288,15 @@ impl Queue {
     }
 
     /// A new number: if its producer was forgotten meanwhile, this is the highest that it has sent.
-    fn know(&mut self, numbered: &Numbered, turn: &mut Turn<'_>) {
+    fn ensure_known(&mut self, numbered: &Numbered, turn: &mut Turn<'_>) {
         if !self.producers.known.contains_key(&numbered.producer) {
             self.open_producer(numbered.producer, numbered.lowest, numbered.number, turn);
         }
     }
 
     #[cold]
-    pub(crate) fn recovered_producer(&mut self, told: RecoveredProducer) {
-        self.producers.recovered(told);
+    pub(crate) fn recovered_producer(&mut self, recovered: RecoveredProducer) {
+        self.producers.recovered(recovered);
     }
 }
 

@@ -3,7 +3,7 @@
 //! Must not know: who asked. Entries that come after the question stay.
 
 use crate::discard::DiscardReason;
-use crate::dispatch::Taken;
+use crate::dispatch::Progress;
 use crate::entry::State;
 use crate::input::{Effect, Turn};
 use crate::queue::Queue;
@@ -26,7 +26,7 @@ impl Queue {
     #[cold]
     pub(crate) fn begin_purge(&mut self, token: u64) {
         self.rare.purges.push_back(Purge { token, below: self.next, count: 0, delayed: Timer::default() });
-        self.errands = true;
+        self.has_pending_work = true;
     }
 
     /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
@@ -44,30 +44,30 @@ impl Queue {
     }
 
     /// Goes on with purges as far as `work` goes.
-    pub(crate) fn purge(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Taken {
+    pub(crate) fn purge(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Progress {
         while let Some(&purge) = self.rare.purges.front() {
             while let Some((level, sequence)) = self.purgeable(purge.below) {
                 let place = self.find(level, sequence).expect("what is ready or set aside is in its list");
                 let ready = self.list(level).slot(place).packed.state() == State::Available;
                 if ready && !self.may_leave(level, sequence, place, purge.below - sequence, turn) {
-                    return Taken::Waits;
+                    return Progress::Blocked;
                 }
                 if *work == 0 {
-                    return Taken::Work;
+                    return Progress::OutOfBudget;
                 }
                 *work -= 1;
                 self.rare.damaged.remove(&(level, sequence));
-                self.undoom(level, sequence, place);
+                self.end_relocation(level, sequence, place);
                 self.discard(level, place, DiscardReason::Purged, turn);
                 self.rare.purges.front_mut().expect("it is under way").count += 1;
             }
             if self.want_page_below(purge.below) {
-                return Taken::Waits;
+                return Progress::Blocked;
             }
             let done = self.rare.purges.pop_front().expect("it is under way");
             out.push(Effect::Purged { token: done.token, count: done.count });
         }
-        Taken::All
+        Progress::Done
     }
 
     /// Follows the loading of entries whose timers a purge may have passed.

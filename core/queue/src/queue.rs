@@ -84,7 +84,7 @@ pub struct Queue {
     pub(crate) retries: Lazy<Retries>,
     pub(crate) timers: Lazy<Timers>,
     /// The dead-letter queue had no room the last time it was asked.
-    pub(crate) jammed: bool,
+    pub(crate) dead_letter_queue_full: bool,
     pub(crate) browsers: Lazy<Browsers>,
     pub(crate) lanes: Lazy<Lanes>,
     pub(crate) limits: Limits,
@@ -92,7 +92,7 @@ pub struct Queue {
     pub(crate) fans_out: bool,
     pub(crate) downstream: (u64, u64),
     /// There is something to do in a dispatch beside giving entries to consumers: one look for all of it.
-    pub(crate) errands: bool,
+    pub(crate) has_pending_work: bool,
     pub(crate) epoch: u32,
     /// Whether the store knows the queue. A transient one is unknown until it stores a body.
     pub(crate) registered: bool,
@@ -139,13 +139,13 @@ impl Queue {
             rare: Lazy::default(),
             retries: Lazy::default(),
             timers: Lazy::default(),
-            jammed: false,
+            dead_letter_queue_full: false,
             browsers: Lazy::default(),
             lanes: Lazy::default(),
             limits: Limits::default(),
             fans_out: false,
             downstream: (0, 0),
-            errands: false,
+            has_pending_work: false,
             epoch: 0,
             registered: !id.is_transient(),
             volatile: Ticket(0),
@@ -254,7 +254,7 @@ impl Queue {
             Input::Look { identity, txn } => return Answer::Known(self.look_for(&identity, txn, turn)),
             Input::Identify { identity, persistent } => self.identify(&identity, persistent, turn),
             Input::RecoveredId(id, at_ms) => self.ids.take(id, at_ms),
-            Input::RecoveredProducer(told) => self.recovered_producer(*told),
+            Input::RecoveredProducer(producer) => self.recovered_producer(*producer),
             Input::RecoveredOp(op) => self.recovered_op(*op, turn),
             Input::Delete => {
                 self.discard_files(out);
@@ -521,8 +521,8 @@ impl Queue {
         turn: &mut Turn<'_>,
     ) -> bool {
         let packed = &self.list(level).slot(place).packed;
-        let told = packed.history != NONE && self.histories.get(packed.history).deliveries > 0;
-        if told || !packed.persistent() || self.marks.cover(sequence) {
+        let was_delivered = packed.history != NONE && self.histories.get(packed.history).deliveries > 0;
+        if was_delivered || !packed.persistent() || self.marks.cover(sequence) {
             return true;
         }
         if self.mark_many(sequence, soon, turn) {
@@ -544,12 +544,12 @@ impl Queue {
         let level = head.level();
         let mut packed = Packed::new(head, content, State::birth(true));
         packed.set(Flag::Stored, stored);
-        let told = *overlay != Overlay::default();
-        packed.set(Flag::Overlay, told);
-        if told || deliveries > 0 {
+        let has_overlay = *overlay != Overlay::default();
+        packed.set(Flag::Overlay, has_overlay);
+        if has_overlay || deliveries > 0 {
             packed.history = self.histories.add(level, sequence);
             let history = self.histories.get_mut(packed.history);
-            (history.deliveries, history.overlay) = (deliveries, told.then_some(overlay));
+            (history.deliveries, history.overlay) = (deliveries, has_overlay.then_some(overlay));
         }
         self.counts.born(State::Staged, packed.length());
         self.level_mut(level).list.push(Slot { sequence, packed });
@@ -561,7 +561,7 @@ impl Queue {
         if let Some(place) = self.find(level, sequence)
             && self.list(level).slot(place).packed.state() == State::Staged
         {
-            self.must(level, place, event, turn);
+            self.transition_or_panic(level, place, event, turn);
         }
     }
 
@@ -586,7 +586,7 @@ impl Queue {
             {
                 l.staged.pop_front();
                 let place = l.list.find(sequence).expect("a staged entry is in its list");
-                self.must(level, place, Event::Durable, turn);
+                self.transition_or_panic(level, place, Event::Durable, turn);
             }
         }
         while let Some(&(ticket, level, sequence)) = self.rare.held.front()
@@ -598,7 +598,7 @@ impl Queue {
                 self.list_mut(level).slot_mut(place).packed.set(Flag::Held, false);
                 // It came home over a lane.
                 if self.list(level).slot(place).packed.state() == State::Staged {
-                    self.must(level, place, Event::Durable, turn);
+                    self.transition_or_panic(level, place, Event::Durable, turn);
                 }
                 if sequence < self.suspects.below {
                     self.mark_durable(place, level, turn);
@@ -641,7 +641,7 @@ impl Queue {
         self.level_mut(level).list.push(Slot { sequence, packed });
         self.on_ready(level, sequence, head.flags);
         if let Some(letter) = letter {
-            self.leave_again(level, sequence, *letter, turn);
+            self.resume_dead_letter(level, sequence, *letter, turn);
         } else if packed.is_timed() {
             self.start_timers(level, sequence, turn);
         }
@@ -741,7 +741,13 @@ impl Queue {
     }
 
     /// [`Queue::change`] where the caller has seen that the event fits the state.
-    pub(crate) fn must(&mut self, level: u8, place: Place, event: Event, turn: &mut Turn<'_>) -> Transition {
+    pub(crate) fn transition_or_panic(
+        &mut self,
+        level: u8,
+        place: Place,
+        event: Event,
+        turn: &mut Turn<'_>,
+    ) -> Transition {
         match self.change(level, place, event, turn) {
             Ok(transition) => transition,
             Err(illegal) => panic!("queue {}: {illegal}", self.name),
@@ -755,8 +761,8 @@ impl Queue {
         self.rare.held.push_back((turn.ticket, level, sequence));
     }
 
-    /// What [`Queue::errands`] must say.
-    pub(crate) fn has_errands(&self) -> bool {
+    /// What [`Queue::has_pending_work`] must say.
+    pub(crate) fn compute_pending_work(&self) -> bool {
         let ending = !self.transactions.ending.is_empty();
         ending
             || self.limits.drops()
@@ -809,12 +815,12 @@ impl Queue {
         if bytes != self.counts.stats().bytes {
             return Err("the bytes are miscounted");
         }
-        if self.errands != self.has_errands() {
+        if self.has_pending_work != self.compute_pending_work() {
             return Err("what is to be done in a dispatch is not known");
         }
-        let doomed =
-            self.rare.doomed.keys().filter_map(|(level, s)| Some(self.list(*level).slot(self.find(*level, *s)?)));
-        if self.rare.doomed_bytes != doomed.map(|slot| slot.packed.length()).sum::<u64>() {
+        let pending =
+            self.rare.relocating.keys().filter_map(|(level, s)| Some(self.list(*level).slot(self.find(*level, *s)?)));
+        if self.rare.relocating_bytes != pending.map(|slot| slot.packed.length()).sum::<u64>() {
             return Err("the bytes on their way to other queues are miscounted");
         }
         if histories != self.histories.len() {

@@ -23,7 +23,7 @@ use packhorse_store::Op;
 pub const RETRY_US: u64 = 1_000_000;
 
 /// The words of a dead letter whose reason is `broker-crash`.
-pub(crate) const BROKEN: &str = "the broker crashed right after delivering the message, three times in a row";
+pub(crate) const CRASH_DETAIL: &str = "the broker crashed right after delivering the message, three times in a row";
 
 /// Why an entry leaves for another queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,12 +36,12 @@ pub(crate) enum Cause {
 
 /// An entry on its way to another queue.
 #[derive(Debug)]
-pub(crate) struct Doomed {
+pub(crate) struct PendingRelocation {
     epoch: u32,
     cause: Cause,
 }
 
-impl Doomed {
+impl PendingRelocation {
     /// Returns `None` for an operator's move.
     pub(crate) fn reason(&self) -> Option<Reason> {
         if let Cause::Letter { reason, .. } = self.cause { Some(reason) } else { None }
@@ -59,15 +59,21 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        self.must(level, place, Event::Divert, turn);
+        self.transition_or_panic(level, place, Event::Divert, turn);
         let key = DeliveryKey { sequence, epoch: self.epoch, level };
         self.epoch = self.epoch.wrapping_add(1);
-        self.doom(key, place, cause, out);
+        self.begin_relocation(key, place, cause, out);
     }
 
     /// A start found an entry that was on its way to the dead-letter queue: the way begins again with the first dispatch.
     #[cold]
-    pub(crate) fn leave_again(&mut self, level: u8, sequence: Sequence, letter: DeadLetter, turn: &mut Turn<'_>) {
+    pub(crate) fn resume_dead_letter(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        letter: DeadLetter,
+        turn: &mut Turn<'_>,
+    ) {
         let place = self.find(level, sequence).expect("it was just put in");
         self.list_mut(level).slot_mut(place).packed.set_delayed(false);
         self.divert_later(level, place, letter.reason, letter.detail, turn);
@@ -83,33 +89,33 @@ impl Queue {
         detail: String,
         turn: &mut Turn<'_>,
     ) {
-        self.must(level, place, Event::Divert, turn);
+        self.transition_or_panic(level, place, Event::Divert, turn);
         let sequence = self.list(level).slot(place).sequence;
-        let doomed = Doomed { epoch: self.epoch, cause: Cause::Letter { reason, detail } };
+        let pending = PendingRelocation { epoch: self.epoch, cause: Cause::Letter { reason, detail } };
         self.epoch = self.epoch.wrapping_add(1);
-        self.rare.doomed_bytes += self.list(level).slot(place).packed.length();
-        self.rare.doomed.insert((level, sequence), doomed);
+        self.rare.relocating_bytes += self.list(level).slot(place).packed.length();
+        self.rare.relocating.insert((level, sequence), pending);
     }
 
     /// Begins the way to another queue of an entry that nobody holds.
-    pub(crate) fn doom(&mut self, key: DeliveryKey, place: Place, cause: Cause, out: &mut Vec<Effect>) {
-        let doomed = Doomed { epoch: key.epoch, cause };
-        let relocation = self.relocation(key, place, &doomed);
-        self.rare.doomed.insert((key.level, key.sequence), doomed);
-        self.rare.doomed_bytes += relocation.content.length();
+    pub(crate) fn begin_relocation(&mut self, key: DeliveryKey, place: Place, cause: Cause, out: &mut Vec<Effect>) {
+        let pending = PendingRelocation { epoch: key.epoch, cause };
+        let relocation = self.relocation(key, place, &pending);
+        self.rare.relocating.insert((key.level, key.sequence), pending);
+        self.rare.relocating_bytes += relocation.content.length();
         out.push(Effect::Relocate(Box::new(relocation)));
     }
 
     /// It is no longer on its way, if it was.
-    pub(crate) fn undoom(&mut self, level: u8, sequence: Sequence, place: Place) -> Option<Doomed> {
-        let doomed = self.rare.doomed.remove(&(level, sequence))?;
+    pub(crate) fn end_relocation(&mut self, level: u8, sequence: Sequence, place: Place) -> Option<PendingRelocation> {
+        let pending = self.rare.relocating.remove(&(level, sequence))?;
         self.retries.remove((sequence, level));
         self.timers.expired.remove((sequence, level));
-        self.rare.doomed_bytes -= self.list(level).slot(place).packed.length();
-        Some(doomed)
+        self.rare.relocating_bytes -= self.list(level).slot(place).packed.length();
+        Some(pending)
     }
 
-    fn relocation(&self, key: DeliveryKey, place: Place, doomed: &Doomed) -> Relocation {
+    fn relocation(&self, key: DeliveryKey, place: Place, pending: &PendingRelocation) -> Relocation {
         let packed = &self.list(key.level).slot(place).packed;
         // One that was never delivered has none.
         let history = (packed.history != NONE).then(|| self.histories.get(packed.history));
@@ -117,7 +123,7 @@ impl Queue {
         let mut deliveries = history.map_or(0, |h| h.deliveries);
         let mut head = packed.head();
         let mut token = None;
-        match &doomed.cause {
+        match &pending.cause {
             Cause::Letter { reason, detail } => {
                 // The delivery that ended here counts; those that ended in a crash are counted, and who overflows had none.
                 let ended =
@@ -153,18 +159,18 @@ impl Queue {
         }
     }
 
-    fn doomed_place(&self, key: DeliveryKey) -> Option<Place> {
-        let doomed = self.rare.doomed.get(&(key.level, key.sequence))?;
-        if doomed.epoch != key.epoch {
+    fn pending_place(&self, key: DeliveryKey) -> Option<Place> {
+        let pending = self.rare.relocating.get(&(key.level, key.sequence))?;
+        if pending.epoch != key.epoch {
             return None;
         }
         self.find(key.level, key.sequence)
     }
 
     pub(crate) fn relocate(&mut self, key: DeliveryKey, to: EntryKey, stored: bool, turn: &mut Turn<'_>) -> bool {
-        let Some(place) = self.doomed_place(key) else { return false };
-        let doomed = self.undoom(key.level, key.sequence, place).expect("it was just found");
-        let relocation = self.relocation(key, place, &doomed);
+        let Some(place) = self.pending_place(key) else { return false };
+        let pending = self.end_relocation(key.level, key.sequence, place).expect("it was just found");
+        let relocation = self.relocation(key, place, &pending);
         if relocation.stored && (!stored || planted(Planted::ForgetDeadLetterHalf)) {
             // It was spilled while it was under way, and its body went along without the store: the copy there is of no use.
             turn.batch.acknowledge(self.id, key.sequence);
@@ -178,49 +184,49 @@ impl Queue {
                 overlay: relocation.overlay,
             });
         }
-        match doomed.cause {
+        match pending.cause {
             Cause::Letter { reason: Reason::Expired, .. } => {
                 self.timers.expiry_queue_full = false;
-                self.must(key.level, place, Event::Expire, turn);
+                self.transition_or_panic(key.level, place, Event::Expire, turn);
             }
             Cause::Letter { .. } => {
-                self.jammed = false;
+                self.dead_letter_queue_full = false;
                 let held = self.list(key.level).slot(place).packed.state() == State::Acquired;
                 let event = if held && planted(Planted::KeepSource) { Event::ReturnSeen } else { Event::DeadLetter };
-                self.must(key.level, place, event, turn);
+                self.transition_or_panic(key.level, place, event, turn);
             }
             Cause::Move { token } => {
                 self.move_answered(token, true);
-                self.must(key.level, place, Event::Move, turn);
+                self.transition_or_panic(key.level, place, Event::Move, turn);
             }
         }
         true
     }
 
     pub(crate) fn postpone(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
-        let Some(place) = self.doomed_place(key) else { return };
-        if let Cause::Move { token } = self.rare.doomed[&(key.level, key.sequence)].cause {
-            self.undoom(key.level, key.sequence, place);
+        let Some(place) = self.pending_place(key) else { return };
+        if let Cause::Move { token } = self.rare.relocating[&(key.level, key.sequence)].cause {
+            self.end_relocation(key.level, key.sequence, place);
             self.move_answered(token, false);
-            self.must(key.level, place, Event::Stay, turn);
+            self.transition_or_panic(key.level, place, Event::Stay, turn);
             return;
         }
         if self.list(key.level).slot(place).packed.state() == State::Acquired {
-            self.must(key.level, place, Event::Postpone, turn);
+            self.transition_or_panic(key.level, place, Event::Postpone, turn);
         }
-        let (retries, is_full) = match self.rare.doomed[&(key.level, key.sequence)].cause {
+        let (retries, is_full) = match self.rare.relocating[&(key.level, key.sequence)].cause {
             Cause::Letter { reason: Reason::Expired, .. } => {
                 let timers = &mut *self.timers;
                 (&mut timers.expired, &mut timers.expiry_queue_full)
             }
-            _ => (&mut *self.retries, &mut self.jammed),
+            _ => (&mut *self.retries, &mut self.dead_letter_queue_full),
         };
         retries.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
         *is_full = true;
     }
 
     /// Offers again what had no room, when its time has come.
-    pub(crate) fn offer_again(&mut self, turn: &Turn<'_>, out: &mut Vec<Effect>) {
+    pub(crate) fn retry_dead_letters(&mut self, turn: &Turn<'_>, out: &mut Vec<Effect>) {
         while let Some((sequence, level)) =
             self.retries.allocated().and_then(|retries| retries.pop_due(turn.now.mono_us))
         {
@@ -229,9 +235,9 @@ impl Queue {
     }
 
     pub(crate) fn offer_relocation(&self, level: u8, sequence: Sequence, out: &mut Vec<Effect>) {
-        let doomed = &self.rare.doomed[&(level, sequence)];
-        let key = DeliveryKey { sequence, epoch: doomed.epoch, level };
+        let pending = &self.rare.relocating[&(level, sequence)];
+        let key = DeliveryKey { sequence, epoch: pending.epoch, level };
         let place = self.find(level, sequence).expect("a postponed entry is in its list");
-        out.push(Effect::Relocate(Box::new(self.relocation(key, place, doomed))));
+        out.push(Effect::Relocate(Box::new(self.relocation(key, place, pending))));
     }
 }

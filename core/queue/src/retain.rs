@@ -54,7 +54,7 @@ impl Queue {
             let Some(consumer) = holder.and_then(|id| self.consumers.index(id)) else { return true };
             let place = self.find(level, sequence).expect("an entry that is being removed is in its list");
             let history = self.list(level).slot(place).packed.history;
-            self.must(level, place, event, turn);
+            self.transition_or_panic(level, place, event, turn);
             self.histories.get_mut(history).consumer = consumer;
             self.histories.link(&mut self.consumers.get_mut(consumer).chain, history);
             false
@@ -64,7 +64,7 @@ impl Queue {
     #[cold]
     pub(crate) fn count_redelivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
         if let Some(place) = self.delivery(key) {
-            self.must(key.level, place, Event::Retain, turn);
+            self.transition_or_panic(key.level, place, Event::Retain, turn);
         }
     }
 

@@ -6,7 +6,7 @@ use crate::entry::{Event, State};
 use crate::history::{NOBODY, NONE};
 use crate::input::{DeliveryKey, Effect, Turn};
 use crate::list::Place;
-use crate::part::{Then, Way};
+use crate::part::{Destination, OnCommit};
 use crate::queue::Queue;
 use crate::relocate::Cause;
 use crate::slot::Flag;
@@ -50,13 +50,13 @@ impl Queue {
         let Some(place) = self.delivery(key) else { return false };
         match self.verdict(outcome) {
             Verdict::Acknowledged => {
-                self.let_go(key.level, place);
-                self.must(key.level, place, Event::Acknowledge, turn);
+                self.release_delivery(key.level, place);
+                self.transition_or_panic(key.level, place, Event::Acknowledge, turn);
             }
-            Verdict::Back(back) => self.put_back(key, place, back, turn, out),
+            Verdict::Back(back) => self.return_delivery(key, place, back, turn, out),
             Verdict::Rejected(detail) => {
-                self.let_go(key.level, place);
-                self.doom(key, place, Cause::Letter { reason: Reason::Rejected, detail }, out);
+                self.release_delivery(key.level, place);
+                self.begin_relocation(key, place, Cause::Letter { reason: Reason::Rejected, detail }, out);
             }
         }
         true
@@ -89,10 +89,14 @@ impl Queue {
     }
 
     /// What the commit of a transaction makes of a delivery that has ended in it; `None`: it is acknowledged, and gone.
-    pub(crate) fn intent(&self, key: DeliveryKey, place: Place, outcome: Outcome) -> Option<Box<Then>> {
+    pub(crate) fn on_commit(&self, key: DeliveryKey, place: Place, outcome: Outcome) -> Option<Box<OnCommit>> {
         let index = self.list(key.level).slot(place).packed.history;
         let history = self.histories.get(index);
-        let letter = |reason, detail, overlay| Then { way: Way::Letter { reason, detail }, overlay, not_to: None };
+        let letter = |reason, detail, overlay| OnCommit {
+            destination: Destination::Letter { reason, detail },
+            overlay,
+            refused_by: None,
+        };
         Some(Box::new(match self.verdict(outcome) {
             Verdict::Acknowledged => return None,
             Verdict::Rejected(detail) => letter(Reason::Rejected, detail, None),
@@ -103,13 +107,13 @@ impl Queue {
                 });
                 match event {
                     Event::ReturnUnseen | Event::ReturnModified => {
-                        let not_to = undeliverable_here.then(|| self.consumers.get(history.consumer).id);
-                        Then { way: Way::Back(Event::CommitUnseen), overlay, not_to }
+                        let refused_by = undeliverable_here.then(|| self.consumers.get(history.consumer).id);
+                        OnCommit { destination: Destination::Back(Event::CommitUnseen), overlay, refused_by }
                     }
                     _ if self.is_exhausted(index) => letter(Reason::DeliveryLimit, detail, overlay),
                     _ => {
-                        let not_to = undeliverable_here.then(|| self.consumers.get(history.consumer).id);
-                        Then { way: Way::Back(Event::CommitSeen), overlay, not_to }
+                        let refused_by = undeliverable_here.then(|| self.consumers.get(history.consumer).id);
+                        OnCommit { destination: Destination::Back(Event::CommitSeen), overlay, refused_by }
                     }
                 }
             }
@@ -117,35 +121,35 @@ impl Queue {
     }
 
     /// A transaction is committed in which this delivery ended otherwise than acknowledged.
-    pub(crate) fn carry_out(
+    pub(crate) fn commit_outcome(
         &mut self,
         level: u8,
         sequence: Sequence,
         place: Place,
-        then: Then,
+        on_commit: OnCommit,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        let Then { way, overlay, not_to } = then;
+        let OnCommit { destination, overlay, refused_by } = on_commit;
         let index = self.list(level).slot(place).packed.history;
         if overlay.is_some() {
             self.histories.get_mut(index).overlay = overlay;
             self.list_mut(level).slot_mut(place).packed.set(Flag::Overlay, true);
         }
-        let event = match way {
-            Way::Letter { reason, detail } => {
+        let event = match destination {
+            Destination::Letter { reason, detail } => {
                 self.divert(level, sequence, place, Cause::Letter { reason, detail }, turn, out);
                 return;
             }
-            Way::Back(event) => event,
+            Destination::Back(event) => event,
         };
         // A consumer that has left does not come again.
-        if let Some((id, consumer)) = not_to.and_then(|id| Some((id, self.consumers.index(id)?))) {
+        if let Some((id, consumer)) = refused_by.and_then(|id| Some((id, self.consumers.index(id)?))) {
             self.exclusions.add(id, level, sequence);
-            self.consumers.make_choosy(consumer);
+            self.consumers.track_refusals(consumer);
             self.list_mut(level).slot_mut(place).packed.set(Flag::Restricted, true);
         }
-        self.must(level, place, event, turn);
+        self.transition_or_panic(level, place, event, turn);
         if !self.histories.get(index).matters() {
             self.list_mut(level).slot_mut(place).packed.history = NONE;
             self.histories.remove(index);
@@ -155,7 +159,7 @@ impl Queue {
     /// Sets an entry aside whose consumer could not be sent all of it.
     pub(crate) fn unreadable(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
         let Some(place) = self.delivery(key) else { return false };
-        self.let_go(key.level, place);
+        self.release_delivery(key.level, place);
         self.set_aside(key.level, place, turn, out);
         true
     }
@@ -174,7 +178,7 @@ impl Queue {
 
     /// Takes an entry out of its consumer's hands.
     #[inline]
-    pub(crate) fn let_go(&mut self, level: u8, place: Place) {
+    pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
         let slot = self.list(level).slot(place);
         let (index, sequence) = (slot.packed.history, slot.sequence);
         let history = self.histories.get_mut(index);
@@ -185,11 +189,18 @@ impl Queue {
         }
     }
 
-    fn put_back(&mut self, key: DeliveryKey, place: Place, back: Return, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    fn return_delivery(
+        &mut self,
+        key: DeliveryKey,
+        place: Place,
+        back: Return,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
         let level = key.level;
         let index = self.list(level).slot(place).packed.history;
         let consumer = self.histories.get(index).consumer;
-        self.let_go(level, place);
+        self.release_delivery(level, place);
         let changed = !back.annotations.is_empty();
         if changed {
             let overlay = self.histories.get_mut(index).overlay.get_or_insert_default();
@@ -197,13 +208,13 @@ impl Queue {
         }
         if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: back.detail };
-            self.doom(key, place, cause, out);
+            self.begin_relocation(key, place, cause, out);
             return;
         }
         if back.undeliverable_here {
             let id = self.consumers.get(consumer).id;
             self.exclusions.add(id, level, key.sequence);
-            self.consumers.make_choosy(consumer);
+            self.consumers.track_refusals(consumer);
         }
         let matters = back.event != Event::ReturnUnseen || self.histories.get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
@@ -222,7 +233,7 @@ impl Queue {
             slot.packed.history = NONE;
             self.histories.remove(index);
         }
-        self.must(level, place, event, turn);
+        self.transition_or_panic(level, place, event, turn);
     }
 
     /// Whether one more attempt is one too many.
@@ -233,7 +244,7 @@ impl Queue {
 
     /// Takes back what consumers that left still hold, oldest first, as far as `work` goes; true when nothing is left. The
     /// oldest delivery of a lost consumer is the one its application was working on.
-    pub(crate) fn take_back(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+    pub(crate) fn return_abandoned(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
         while let Some(index) = self.consumers.leaving() {
             loop {
                 let consumer = self.consumers.get(index);
@@ -260,7 +271,7 @@ impl Queue {
                     (true, true) => Event::ReturnLost,
                 };
                 let place = self.delivery(key).expect("what a consumer holds is acquired");
-                self.put_back(key, place, Return::plain(event), turn, out);
+                self.return_delivery(key, place, Return::plain(event), turn, out);
                 self.consumers.get_mut(index).leaving =
                     Some(crate::consumers::Leaving { oldest_is_back: true, ..leaving });
             }

@@ -25,7 +25,7 @@ impl Queue {
         copy: &mut dyn FnMut(Resident) -> Resident,
     ) -> bool {
         let Some(place) = self.find(level, sequence) else { return self.transactions.ending.is_empty() };
-        if self.rare.doomed.contains_key(&(level, sequence)) {
+        if self.rare.relocating.contains_key(&(level, sequence)) {
             return false;
         }
         let packed = &mut self.list_mut(level).slot_mut(place).packed;

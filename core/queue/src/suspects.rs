@@ -12,7 +12,7 @@ use crate::history::NONE;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
 use crate::queue::Queue;
-use crate::relocate::{BROKEN, Cause};
+use crate::relocate::{CRASH_DETAIL, Cause};
 use crate::slot::Flag;
 use alloc::vec::Vec;
 use packhorse_model::{Reason, Sequence};
@@ -64,7 +64,7 @@ pub(crate) struct Suspects {
     /// None has this number or a higher one.
     pub(crate) below: Sequence,
     /// Those that go to the dead-letter queue, until the queue is dispatched for the first time.
-    condemned: Vec<(u8, Sequence)>,
+    to_quarantine: Vec<(u8, Sequence)>,
     /// Those that were blamed before and were marked last, together.
     group: Vec<(u8, Sequence)>,
     /// Of these, those that are with consumers and have not passed: level, number, when they were given in broker time, ms.
@@ -77,7 +77,7 @@ pub(crate) struct Suspects {
 
 impl Empty for Suspects {
     const EMPTY: &'static Suspects =
-        &Suspects { below: 0, condemned: Vec::new(), group: Vec::new(), out: Vec::new(), until_us: 0, over: false };
+        &Suspects { below: 0, to_quarantine: Vec::new(), group: Vec::new(), out: Vec::new(), until_us: 0, over: false };
 }
 
 impl Suspects {
@@ -117,7 +117,7 @@ impl Queue {
         h.passed = blame.passed().min(u32::from(u8::MAX)) as u8;
         self.suspects.below = self.suspects.below.max(sequence + 1);
         if blame.crashes() >= CRASHES {
-            self.suspects.condemned.push((level, sequence));
+            self.suspects.to_quarantine.push((level, sequence));
         }
     }
 
@@ -140,7 +140,13 @@ impl Queue {
 
     /// Whether one that is next must wait because others are on probation. If their time is over, they pass now.
     #[cold]
-    pub(crate) fn others_first(&mut self, level: u8, sequence: Sequence, suspect: bool, turn: &mut Turn<'_>) -> bool {
+    pub(crate) fn waits_for_probation(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        suspect: bool,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         if suspect && self.suspects.belongs(level, sequence) {
             return false;
         }
@@ -165,7 +171,13 @@ impl Queue {
 
     /// Whether a suspect that is next may go now. If not, it and all suspects that present credit could take are being marked.
     #[cold]
-    pub(crate) fn vouch(&mut self, level: u8, sequence: Sequence, history: u32, turn: &mut Turn<'_>) -> bool {
+    pub(crate) fn try_release_suspect(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        history: u32,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         let h = self.histories.get(history);
         let fresh = h.doubt == Doubt::Marked && seconds(turn).wrapping_sub(h.marked_s) <= FRESH_S;
         if fresh && (h.crashes == 0 || self.suspects.belongs(level, sequence)) {
@@ -257,7 +269,7 @@ impl Queue {
 
     /// A suspect was given to a consumer that has to settle it.
     #[cold]
-    pub(crate) fn gave_suspect(&mut self, level: u8, sequence: Sequence, history: u32, turn: &Turn<'_>) {
+    pub(crate) fn begin_probation(&mut self, level: u8, sequence: Sequence, history: u32, turn: &Turn<'_>) {
         let h = self.histories.get(history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
@@ -271,12 +283,12 @@ impl Queue {
     /// Sends on what has killed the process too often. In a dead-letter queue it stays: there is nowhere further to go, and who
     /// reads that queue does it knowingly.
     fn quarantine(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        for (level, sequence) in core::mem::take(&mut self.suspects.condemned) {
+        for (level, sequence) in core::mem::take(&mut self.suspects.to_quarantine) {
             let Some(place) = self.find(level, sequence) else { continue };
             if self.dead_letters || self.list(level).slot(place).packed.state() != State::Available {
                 continue;
             }
-            let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: BROKEN.into() };
+            let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };
             self.divert(level, sequence, place, cause, turn, out);
         }
     }

@@ -167,7 +167,7 @@ impl Queue {
 
     fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
         self.list_mut(level).slot_mut(place).packed.set_delayed(true);
-        self.must(level, place, Event::Delay, turn);
+        self.transition_or_panic(level, place, Event::Delay, turn);
         self.timers.set_time(turn);
         self.timers.delayed.insert(timer);
     }
@@ -177,7 +177,7 @@ impl Queue {
         if let Some((level, place, _)) = self.find_live(sequence)
             && self.due_ms(level, sequence).is_some()
         {
-            self.must(level, place, Event::Due, turn);
+            self.transition_or_panic(level, place, Event::Due, turn);
         }
     }
 
@@ -191,7 +191,7 @@ impl Queue {
             *work -= 1;
             if let Some(&(_, sequence, level)) = self.timers.delayed.first().filter(|timer| timer.0 <= turn.broker_ms) {
                 let place = self.find(level, sequence).expect("a scheduled entry is in its list");
-                self.must(level, place, Event::Due, turn);
+                self.transition_or_panic(level, place, Event::Due, turn);
             } else if let Some(&(_, last, level)) = self.timers.pages.first().filter(|timer| timer.0 <= turn.broker_ms)
             {
                 self.on_page_timer(level, last, turn);
@@ -226,7 +226,7 @@ impl Queue {
         let is_scheduled =
             |&&(level, sequence): &&_| slot(level, sequence).is_some_and(|s| s.state() == State::Scheduled);
         if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(level, sequence) != Some(at_ms))
-            || (delayed.len() + self.rare.doomed.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
+            || (delayed.len() + self.rare.relocating.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
                 != self.counts.of(State::Scheduled)
             || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count()
                 != backoffs.keys().filter(|sequence| !self.is_paged(**sequence)).count()

@@ -9,7 +9,7 @@ use crate::footprint::Empty;
 use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Gathered, Turn};
 use crate::list::Place;
-use crate::part::{Part, Question, Remove, Then};
+use crate::part::{OnCommit, Part, Question, Remove};
 use crate::queue::Queue;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,7 +42,7 @@ pub enum PartItem {
 }
 
 /// So many parts at once are given room for as many operations as the last one had.
-const ROOMY_PARTS: usize = 16;
+const PREALLOCATED_PARTS: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
@@ -52,7 +52,7 @@ pub(crate) struct Transactions {
     pub(crate) ending: VecDeque<Ending>,
     /// Operations that rollbacks and refusals named, less those of them that came. So many are to be dropped when they come; below zero,
     /// they came before they were named. A transaction that is here has no part, or a closed one: nothing else comes of it.
-    dead: BTreeMap<TxnId, i64>,
+    to_drop: BTreeMap<TxnId, i64>,
     /// What parts wait for.
     waits: BTreeSet<(Ticket, TxnId)>,
     /// First numbers drawn for parts that have not been carried out.
@@ -67,7 +67,7 @@ impl Empty for Transactions {
     const EMPTY: &'static Transactions = &Transactions {
         parts: Recent::new(),
         ending: VecDeque::new(),
-        dead: BTreeMap::new(),
+        to_drop: BTreeMap::new(),
         waits: BTreeSet::new(),
         drawn: BTreeSet::new(),
         usual: (0, 0),
@@ -77,7 +77,7 @@ impl Empty for Transactions {
 
 impl Transactions {
     pub(crate) fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.ending.is_empty() && self.dead.is_empty()
+        self.parts.is_empty() && self.ending.is_empty() && self.to_drop.is_empty()
     }
 
     /// The lowest ticket waited for.
@@ -90,18 +90,18 @@ impl Transactions {
     #[inline]
     fn open(&mut self, txn: TxnId, operations: u64) -> Option<&mut Part> {
         let closed = match self.parts.get_mut(&txn) {
-            // One that is open is not among the dead.
+            // One that is open has no operations to drop.
             Some(part) => part.closed,
-            None => self.dead.contains_key(&txn),
+            None => self.to_drop.contains_key(&txn),
         };
         if closed {
-            owe(&mut self.dead, txn, -(operations as i64));
+            expect_drops(&mut self.to_drop, txn, -(operations as i64));
             return None;
         }
         // Not where many are open, for most of them may be small.
-        let (adds, removes) = if self.parts.len() < ROOMY_PARTS { self.usual } else { (0, 0) };
-        let part = self.parts.get_or_insert_with(txn, || Part::with_room(adds, removes));
-        part.came += operations;
+        let (adds, removes) = if self.parts.len() < PREALLOCATED_PARTS { self.usual } else { (0, 0) };
+        let part = self.parts.get_or_insert_with(txn, || Part::with_capacity(adds, removes));
+        part.received += operations;
         Some(part)
     }
 
@@ -111,8 +111,8 @@ impl Transactions {
     }
 
     /// So many more are to be dropped when they come.
-    fn owe(&mut self, txn: TxnId, operations: i64) {
-        owe(&mut self.dead, txn, operations);
+    fn expect_drops(&mut self, txn: TxnId, operations: i64) {
+        expect_drops(&mut self.to_drop, txn, operations);
     }
 
     /// A part's answer waits for this ticket, if not for a later one.
@@ -151,7 +151,7 @@ impl Queue {
             part_of(&mut self.transactions, txn).identify(identity, head.persistent());
         }
         if due || identity.is_some() {
-            self.has_come(txn, turn, out);
+            self.advance_part(txn, turn, out);
         }
         true
     }
@@ -167,8 +167,8 @@ impl Queue {
         if self.transactions.open(txn, 1).is_none() {
             return false;
         }
-        let was_held = self.retire(txn, key, outcome, turn);
-        self.perhaps_due(txn, turn, out);
+        let was_held = self.stage_delivery(txn, key, outcome, turn);
+        self.advance_if_due(txn, turn, out);
         was_held
     }
 
@@ -185,22 +185,22 @@ impl Queue {
         }
         let mut held = true;
         for key in keys {
-            held &= self.retire(txn, *key, Outcome::Acknowledge, turn);
+            held &= self.stage_delivery(txn, *key, Outcome::Acknowledge, turn);
         }
-        self.perhaps_due(txn, turn, out);
+        self.advance_if_due(txn, turn, out);
         held
     }
 
     /// A delivery ends in an open part; false: there is none such.
     #[inline]
-    fn retire(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
+    fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
         let ended = self.delivery(key).map(|place| {
-            let then = self.intent(key, place, outcome);
+            let on_commit = self.on_commit(key, place, outcome);
             let consumer =
                 self.consumers.get(self.histories.get(self.list(key.level).slot(place).packed.history).consumer);
             let holder = consumer.retains.then_some(consumer.id);
-            self.let_go(key.level, place);
-            self.must(key.level, place, Event::Remove, turn);
+            self.release_delivery(key.level, place);
+            self.transition_or_panic(key.level, place, Event::Remove, turn);
             let DeliveryKey { sequence, level, .. } = key;
             let packed = self.list(level).slot(place).packed;
             let history = self.histories.get(packed.history);
@@ -212,14 +212,16 @@ impl Queue {
             {
                 self.transactions.wait(txn, ticket);
             }
-            let told = |then: &Then| Arc::new(then.told(&self.name, sequence, numbers, history.overlay.as_deref()));
+            let to_record = |on_commit: &OnCommit| {
+                Arc::new(on_commit.to_record(&self.name, sequence, numbers, history.overlay.as_deref()))
+            };
             let op = packed.persistent().then(|| TxnOp::Acknowledge {
                 sequence,
                 deliveries: numbers.0.saturating_add(1),
                 attempts: numbers.1.saturating_add(1),
-                redelivery: then.as_deref().map(told),
+                redelivery: on_commit.as_deref().map(to_record),
             });
-            (Remove { level, sequence, then, holder }, op)
+            (Remove { level, sequence, on_commit, holder }, op)
         });
         let Some((remove, op)) = ended else { return false };
         self.transactions.parts.get_mut(&txn).expect("it was opened").remove(remove, op);
@@ -227,16 +229,16 @@ impl Queue {
     }
 
     #[inline]
-    fn perhaps_due(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    fn advance_if_due(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         if self.transactions.parts.get_mut(&txn).is_some_and(|part| part.is_due(turn.short)) {
-            self.has_come(txn, turn, out);
+            self.advance_part(txn, turn, out);
         }
     }
 
     #[cold]
     pub(crate) fn stage_refused(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         if self.transactions.open(txn, 1).is_some() {
-            self.has_come(txn, turn, out);
+            self.advance_part(txn, turn, out);
         }
     }
 
@@ -257,12 +259,12 @@ impl Queue {
         if safe > self.durable {
             self.transactions.wait(txn, safe);
         }
-        self.has_come(txn, turn, out);
+        self.advance_part(txn, turn, out);
     }
 
     /// An operation has come, and the part is due: perhaps some go ahead, perhaps it was the last.
     #[cold]
-    fn has_come(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    fn advance_part(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
         if let Some(ahead) = part.take_ahead(txn, self.id, turn.short) {
             out.push(Effect::Ahead(ahead));
@@ -282,7 +284,7 @@ impl Queue {
     ) {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {
             // Nothing of it survived.
-            let part = Part::default().told(purpose);
+            let part = Part::default().to_record(purpose);
             out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
             return;
         }
@@ -295,7 +297,7 @@ impl Queue {
     fn answer(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let Some(part) = self.transactions.parts.get_mut(&txn) else { return };
         let Some(Question { operations, purpose }) = part.question else { return };
-        if !part.closed && part.came < operations {
+        if !part.closed && part.received < operations {
             return;
         }
         part.closed = true;
@@ -314,7 +316,7 @@ impl Queue {
         let Some(part) = self.transactions.parts.get_mut(&txn).filter(|part| part.until.is_none()) else { return };
         part.question = None;
         let (persistent, volatile) = (part.persistent, part.volatile);
-        let part = part.told(purpose);
+        let part = part.to_record(purpose);
         out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent, volatile })));
     }
 
@@ -350,7 +352,7 @@ impl Queue {
                     one.prepared = true;
                     one.removes.extend(part.removes.pop());
                     transactions.ending.push_back(Ending::new(one, false));
-                    self.errands = true;
+                    self.has_pending_work = true;
                 }
             }
             return;
@@ -358,8 +360,8 @@ impl Queue {
         let part = transactions.parts.remove(&txn);
         if resolution == Resolution::Rollback {
             // What is prepared is whole; of one from before this start nothing came.
-            let came = part.as_ref().map_or(0, |part| if part.prepared { operations } else { part.came });
-            transactions.owe(txn, operations as i64 - came as i64);
+            let received = part.as_ref().map_or(0, |part| if part.prepared { operations } else { part.received });
+            transactions.expect_drops(txn, operations as i64 - received as i64);
         }
         let Some(mut part) = part else { return };
         transactions.usual = (part.adds.len(), part.removes.len());
@@ -383,14 +385,14 @@ impl Queue {
             part.commit(buffers);
         }
         transactions.ending.push_back(Ending::new(part, resolution == Resolution::Commit));
-        self.errands = true;
+        self.has_pending_work = true;
     }
 
     /// Whether a part was rolled back.
     #[cold]
     pub(crate) fn drop_refused(&mut self, txn: TxnId, operations: u64, turn: &mut Turn<'_>) -> bool {
         if self.transactions.is_closed(txn) {
-            self.transactions.owe(txn, operations as i64);
+            self.transactions.expect_drops(txn, operations as i64);
             return false;
         }
         let was_there = self.transactions.parts.contains_key(&txn);
@@ -421,10 +423,10 @@ impl Queue {
             RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {
                 self.end_delay(sequence, turn);
                 // One that is not there did not survive, and the branch has nothing to do with it.
-                let Some((level, place)) = self.anywhere(sequence) else { return };
+                let Some((level, place)) = self.find_ready(sequence) else { return };
                 let before = deliveries.saturating_sub(1);
-                let then = redelivery.map(|told| Box::new(Then::recovered(&told, before)));
-                part_of(&mut self.transactions, txn).removes.push(Remove { level, sequence, then, holder: None });
+                let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
+                part_of(&mut self.transactions, txn).removes.push(Remove { level, sequence, on_commit, holder: None });
                 let mut index = self.list(level).slot(place).packed.history;
                 if index == NONE {
                     index = self.histories.add(level, sequence);
@@ -433,13 +435,13 @@ impl Queue {
                 // They rise again when it comes back.
                 let history = self.histories.get_mut(index);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
-                self.must(level, place, Event::Remove, turn);
+                self.transition_or_panic(level, place, Event::Remove, turn);
             }
         }
     }
 
     /// A ready entry of this number, whatever its level.
-    fn anywhere(&self, sequence: Sequence) -> Option<(u8, Place)> {
+    fn find_ready(&self, sequence: Sequence) -> Option<(u8, Place)> {
         let found = (0..10).find_map(|level| Some((level, self.find(level, sequence)?)));
         found.filter(|(level, place)| self.list(*level).slot(*place).packed.state() == State::Available)
     }
@@ -451,7 +453,7 @@ impl Queue {
 
     /// Returns whether the transaction was rolled back before all of its operations arrived.
     pub fn is_rolled_back(&self, txn: TxnId) -> bool {
-        self.transactions.dead.contains_key(&txn)
+        self.transactions.to_drop.contains_key(&txn)
     }
 
     /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
@@ -531,11 +533,11 @@ impl Queue {
 }
 
 #[cold]
-fn owe(dead: &mut BTreeMap<TxnId, i64>, txn: TxnId, operations: i64) {
-    let owed = dead.entry(txn).or_default();
+fn expect_drops(to_drop: &mut BTreeMap<TxnId, i64>, txn: TxnId, operations: i64) {
+    let owed = to_drop.entry(txn).or_default();
     *owed += operations;
     if *owed == 0 {
-        dead.remove(&txn);
+        to_drop.remove(&txn);
     }
 }
 

@@ -102,7 +102,7 @@ impl Queue {
                 self.load(level, slot.sequence, out);
                 break Backlog::Ready;
             }
-            self.must(level, place, Event::Leave, turn);
+            self.transition_or_panic(level, place, Event::Leave, turn);
             previous = Some((level, slot.sequence));
             self.load_ahead(level, slot.sequence, turn.oldest_resident, out);
             departed.push(self.departed(number, &slot));

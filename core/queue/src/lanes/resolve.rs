@@ -50,7 +50,7 @@ impl Queue {
                 let (level, place) = match (run.tag, self.find_live(sequence)) {
                     (Handover::Moving, _) => self.find_moving(sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
-                        self.must(level, place, Event::Leave, turn);
+                        self.transition_or_panic(level, place, Event::Leave, turn);
                         (level, place)
                     }
                     (Handover::InDoubt, _) => {
@@ -60,7 +60,7 @@ impl Queue {
                 };
                 resolved.count += 1;
                 resolved.bytes += self.list(level).slot(place).packed.length();
-                self.must(level, place, Event::Left, turn);
+                self.transition_or_panic(level, place, Event::Left, turn);
             }
         }
         resolved
@@ -105,10 +105,10 @@ impl Queue {
             if slot.packed.history == NONE {
                 self.list_mut(level).slot_mut(place).packed.history = self.histories.add(level, slot.sequence);
             }
-            self.must(level, place, Event::ReclaimInDoubt, turn);
+            self.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
             return;
         }
-        self.must(level, place, Event::Reclaim, turn);
+        self.transition_or_panic(level, place, Event::Reclaim, turn);
         match how {
             Reclaim::Refused(detail) if !self.dead_letters => {
                 let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };

@@ -5,7 +5,7 @@ use super::index::Index;
 use super::scan::{Contents, Pause, SCAN_STEPS};
 use super::{Digest, Matcher};
 use crate::discard::DiscardReason;
-use crate::dispatch::Taken;
+use crate::dispatch::Progress;
 use crate::input::{Effect, Turn};
 use crate::queue::Queue;
 use alloc::string::String;
@@ -52,7 +52,7 @@ impl Queue {
             let mut index = Index::default();
             index.invalidate();
             self.require_matcher().last_values = key.map(|key| LastValues { key, index });
-            self.errands = self.has_errands();
+            self.has_pending_work = self.compute_pending_work();
         }
     }
 
@@ -64,7 +64,7 @@ impl Queue {
         contents: &mut dyn Contents,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
-    ) -> Taken {
+    ) -> Progress {
         let (mut steps, seed) = (SCAN_STEPS, self.seed);
         while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, .. }), mut scan) =
             self.scan(contents, turn.oldest_resident, &mut steps)
@@ -73,14 +73,14 @@ impl Queue {
             let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, out) {
                 Ok(Some(added)) => added,
                 Ok(None) => break,
-                Err(Pause::Yield) => return Taken::Work,
-                Err(_) => return Taken::Waits,
+                Err(Pause::Yield) => return Progress::OutOfBudget,
+                Err(_) => return Progress::Blocked,
             };
             let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
             let older = if other.sequence() < added.sequence() { other } else { added };
             self.discard(older.level(), self.place_of(older), DiscardReason::Superseded, turn);
             self.counts.superseded += 1;
         }
-        Taken::All
+        Progress::Done
     }
 }

@@ -102,7 +102,7 @@ impl Queue {
         let is_waiting = match packed.state() {
             State::Available => true,
             State::Scheduled => {
-                !self.rare.doomed.contains_key(&(packed.level(), sequence)) && !self.timers.backs_off(sequence)
+                !self.rare.relocating.contains_key(&(packed.level(), sequence)) && !self.timers.backs_off(sequence)
             }
             _ => false,
         };

@@ -35,7 +35,7 @@ impl Queue {
             if self.policy.discard_expired {
                 // The setting changed while the entry waited.
                 let place = self.find(level, sequence).expect("an expired entry is in its list");
-                self.undoom(level, sequence, place);
+                self.end_relocation(level, sequence, place);
                 self.discard(level, place, DiscardReason::Expired, turn);
             } else {
                 self.offer_relocation(level, sequence, out);
