@@ -1,8 +1,8 @@
 //! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
 
 use crate::discard::Discards;
-use crate::moves::Mover;
-use crate::purge::Purge;
+use crate::operator::Mover;
+use crate::operator::Purge;
 use crate::queue::{Level, Queue};
 use crate::relocate::PendingRelocation;
 use crate::slot::Slot;

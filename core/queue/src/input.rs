@@ -3,7 +3,7 @@
 //! Must not know: how they are handled. An [`Effect`] is at most 64 bytes; the caller reuses its vector.
 
 use crate::ConsumerId;
-use crate::producers::Known;
+use crate::duplicates::Known;
 use crate::slot::{Flag, Packed};
 use alloc::boxed::Box;
 use packhorse_model::{

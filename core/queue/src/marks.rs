@@ -4,6 +4,10 @@
 //! through the current one, so that a steady flow waits for no flush of its own. A fast flow uses several ranges
 //! during one flush, so it marks further ahead.
 
+mod single;
+
+pub(crate) use single::SingleMarks;
+
 use crate::footprint::Empty;
 use alloc::collections::{BTreeMap, VecDeque};
 use packhorse_model::{Planted, QueueId, Sequence, planted};

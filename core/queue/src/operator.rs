@@ -1,5 +1,12 @@
 //! Changes that only operators make: pausing, deleting single entries, and restoring the history of imported ones.
 
+mod moves;
+mod purge;
+
+pub use moves::MoveKind;
+pub(crate) use moves::Mover;
+pub(crate) use purge::Purge;
+
 use crate::discard::DiscardReason;
 use crate::entry::State;
 use crate::history::NONE;

@@ -6,11 +6,15 @@
 //! Nothing of this way is durable before that record: after a crash the entry is ready here again, and nothing is lost. But what a
 //! committed transaction has rejected is on its way again after a start, for the commit's record says so.
 
+mod retries;
+
+pub(crate) use retries::Retries;
+
 use crate::entry::{Event, State};
 use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
 use crate::list::Place;
-use crate::moves::MoveKind;
+use crate::operator::MoveKind;
 use crate::queue::Queue;
 use crate::slot::Flag;
 use alloc::boxed::Box;

@@ -2,14 +2,18 @@
 //!
 //! Must not know: protocols. A word is keyed by delivery, so that a late or repeated one does nothing (invariant 2).
 
+mod retain;
+
+pub use retain::Past;
+
 use crate::entry::{Event, State};
 use crate::history::{NOBODY, NONE};
 use crate::input::{DeliveryKey, Effect, Turn};
 use crate::list::Place;
-use crate::part::{Destination, OnCommit};
 use crate::queue::Queue;
 use crate::relocate::Cause;
 use crate::slot::Flag;
+use crate::transactions::{Destination, OnCommit};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -15,7 +15,7 @@ use crate::footprint::Empty;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
 use crate::queue::Queue;
-use crate::retries::Retries;
+use crate::relocate::Retries;
 use crate::slot::Slot;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -3,22 +3,27 @@
 //! Must not know: homes, records, branches' names. A message that is added is counted as staged from the start, and stands in its
 //! level's list from the end on; an entry that is removed stays where it is. How a part ends is in `ending`.
 
-use crate::ending::Ending;
+mod ending;
+mod part;
+
+pub(crate) use part::{Destination, OnCommit, Part, Remove};
+
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
 use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Gathered, Turn};
 use crate::list::Place;
-use crate::part::{OnCommit, Part, Question, Remove};
 use crate::queue::Queue;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use ending::Ending;
 use packhorse_model::{
     Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence, TxnId, planted,
 };
 use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Ticket, TxnOp};
+use part::Question;
 
 /// A message in a transaction's part, as operators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

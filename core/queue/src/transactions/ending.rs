@@ -2,9 +2,9 @@
 //!
 //! Must not know: who decided. While an end is under way nothing else is done in a dispatch, so that nobody sees half of it.
 
+use super::part::{Add, Part, Remove};
 use crate::entry::Event;
 use crate::input::{Effect, Turn};
-use crate::part::{Add, Part, Remove};
 use crate::queue::Queue;
 use crate::relocate::Cause;
 use crate::slot::{Flag, Slot};

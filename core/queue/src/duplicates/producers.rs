@@ -3,8 +3,8 @@
 //!
 //! Must not know: links, bodies. What is not known any more is never taken for new: its producer is told that it is lost.
 
+use crate::duplicates::IdBounds;
 use crate::footprint::Empty;
-use crate::ids::IdBounds;
 use crate::input::Turn;
 use crate::queue::Queue;
 use alloc::collections::{BTreeMap, BTreeSet};
