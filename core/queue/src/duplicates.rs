@@ -1,9 +1,163 @@
 //! Recognizes a message that is sent twice, by its producer's number or by its duplicate id.
+//!
+//! Must not know: entries. An undecided transaction *claims* the identities of its messages until it ends.
 
 mod ids;
 mod producers;
 
 pub use ids::IdBounds;
-pub(crate) use ids::Ids;
 pub use producers::Known;
-pub(crate) use producers::Producers;
+
+use crate::footprint::Empty;
+use crate::input::Turn;
+use alloc::collections::BTreeMap;
+use ids::Ids;
+use packhorse_model::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId, QueueId, TxnId};
+use packhorse_store::{Op, RecoveredProducer, Ticket};
+use producers::Producers;
+
+#[derive(Debug, Default)]
+pub(crate) struct Duplicates {
+    producers: Producers,
+    ids: Ids,
+    /// The ticket of the batch that stores the latest duplicate id.
+    ids_stored_by: Ticket,
+    /// The undecided transaction that holds each duplicate id or producer number.
+    claims: BTreeMap<IdentityKey, TxnId>,
+}
+
+impl Empty for Duplicates {
+    const EMPTY: &'static Duplicates =
+        &Duplicates { producers: Producers::NONE, ids: Ids::NONE, ids_stored_by: Ticket(0), claims: BTreeMap::new() };
+}
+
+impl Duplicates {
+    pub(crate) fn id_bounds(&self) -> IdBounds {
+        self.ids.bounds()
+    }
+
+    pub(crate) fn set_id_bounds(&mut self, bounds: IdBounds) {
+        self.ids.set_bounds(bounds);
+    }
+
+    pub(crate) fn ids_known(&mut self, now_ms: u64) -> usize {
+        self.ids.known(now_ms)
+    }
+
+    pub(crate) fn forget_half_of_ids(&mut self) {
+        self.ids.forget_half();
+    }
+
+    pub(crate) fn recover_id(&mut self, id: DuplicateId, at_ms: u64) {
+        self.ids.take(id, at_ms);
+    }
+
+    pub(crate) fn recover_producer(&mut self, producer: RecoveredProducer) {
+        self.producers.recovered(producer);
+    }
+
+    pub(crate) fn recover_claim(&mut self, identity: &Identity, txn: TxnId) {
+        self.claims.insert(identity.key(), txn);
+    }
+
+    /// Handles [`crate::Input::OpenProducer`]. Returns the producer's floor.
+    #[cold]
+    pub(crate) fn open_producer(
+        &mut self,
+        queue: QueueId,
+        producer: ProducerId,
+        lowest: u64,
+        next: u64,
+        turn: &mut Turn<'_>,
+    ) -> u64 {
+        let at_ms = turn.broker_ms;
+        let (floor, new) = self.producers.open(producer, lowest, next, at_ms);
+        if new {
+            turn.batch.push(Op::Producer { queue, producer, floor, stored: None, at_ms });
+        }
+        floor
+    }
+
+    #[cold]
+    pub(crate) fn look_up(&mut self, identity: &Identity, txn: Option<TxnId>, now_ms: u64) -> Known {
+        match (self.claims.get(&identity.key()), identity) {
+            // Both messages commit or roll back together.
+            (Some(claimed), _) if txn == Some(*claimed) => Known::Stored,
+            (Some(claimed), _) => Known::Undecided(*claimed),
+            (None, Identity::Number(numbered)) => self.producers.look(numbered, now_ms),
+            (None, Identity::Id(id)) if self.ids.is_known(*id, now_ms) => Known::Stored,
+            (None, Identity::Id(_)) => Known::New,
+        }
+    }
+
+    /// Records the new identity of the message that was enqueued last.
+    #[cold]
+    pub(crate) fn identify(&mut self, queue: QueueId, identity: &Identity, persistent: bool, turn: &mut Turn<'_>) {
+        let at_ms = turn.broker_ms;
+        match identity {
+            Identity::Number(numbered) => {
+                self.ensure_known(queue, numbered, turn);
+                let Numbered { producer, number, .. } = *numbered;
+                let Some(floor) = self.producers.take(numbered, at_ms).filter(|_| persistent) else { return };
+                self.producers.set_taken(producer, turn.ticket);
+                turn.batch.push(Op::Producer { queue, producer, floor, stored: Some(number), at_ms });
+            }
+            Identity::Id(id) => {
+                self.ids.take(*id, at_ms);
+                if persistent && self.ids.bounds().max > 0 {
+                    self.ids_stored_by = turn.ticket;
+                    turn.batch.push(Op::DuplicateId { queue, id: *id, at_ms });
+                }
+            }
+        }
+    }
+
+    /// Claims a new identity for a transaction. Returns the identity as the transaction's record must have it.
+    pub(crate) fn claim(
+        &mut self,
+        queue: QueueId,
+        mut identity: Identity,
+        txn: TxnId,
+        turn: &mut Turn<'_>,
+    ) -> Identity {
+        if let Identity::Number(numbered) = &mut identity {
+            self.ensure_known(queue, numbered, turn);
+            numbered.lowest = self.producers.floor(numbered);
+        }
+        self.claims.insert(identity.key(), txn);
+        identity
+    }
+
+    /// Ends a claim, because its transaction is committed or rolled back.
+    pub(crate) fn end_claim(&mut self, identity: &Identity, commit: bool, at_ms: u64) {
+        self.claims.remove(&identity.key());
+        match identity {
+            Identity::Number(numbered) if commit => {
+                self.producers.expire(at_ms);
+                self.producers.take(numbered, at_ms);
+            }
+            Identity::Id(id) if commit => self.ids.take(*id, at_ms),
+            _ => {}
+        }
+    }
+
+    /// Returns the ticket after which the message with this identity is durable.
+    pub(crate) fn safe_after(&self, identity: &Identity) -> Ticket {
+        match identity {
+            Identity::Number(numbered) => self.producers.taken(numbered.producer),
+            Identity::Id(_) => self.ids_stored_by,
+        }
+    }
+
+    /// Returns whether these are exactly the claims.
+    pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
+        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == self.claims
+    }
+
+    /// Reopens a producer that was forgotten. Its new number is the highest that it has sent.
+    fn ensure_known(&mut self, queue: QueueId, numbered: &Numbered, turn: &mut Turn<'_>) {
+        if !self.producers.knows(numbered.producer) {
+            self.open_producer(queue, numbered.producer, numbered.lowest, numbered.number, turn);
+        }
+    }
+}

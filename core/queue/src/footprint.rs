@@ -9,7 +9,7 @@ use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::ops::{Deref, DerefMut};
-use packhorse_model::{IdentityKey, Sequence, TxnId};
+use packhorse_model::Sequence;
 use packhorse_store::Ticket;
 
 /// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
@@ -84,8 +84,6 @@ impl Empty for [Option<Box<Level>>; 10] {
 /// The collections of a queue that are empty while messages simply flow. They share one allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
-    /// The undecided transaction that holds each duplicate id or producer number.
-    pub(crate) claims: BTreeMap<IdentityKey, TxnId>,
     /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
     pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
     /// Entries on their way to other queues.
@@ -101,7 +99,6 @@ pub(crate) struct Rare {
 
 impl Empty for Rare {
     const EMPTY: &'static Rare = &Rare {
-        claims: BTreeMap::new(),
         held: VecDeque::new(),
         relocating: BTreeMap::new(),
         relocating_bytes: 0,
@@ -114,9 +111,8 @@ impl Empty for Rare {
 
 impl Rare {
     fn is_empty(&self) -> bool {
-        let Rare { claims, held, relocating, relocating_bytes: _, damaged, purges, moves, discards } = self;
-        claims.len() + held.len() + relocating.len() + damaged.len() + purges.len() + moves.len() == 0
-            && discards.total() == 0
+        let Rare { held, relocating, relocating_bytes: _, damaged, purges, moves, discards } = self;
+        held.len() + relocating.len() + damaged.len() + purges.len() + moves.len() == 0 && discards.total() == 0
     }
 }
 

@@ -6,8 +6,7 @@
 use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::{PackedCounts, Stats};
-use crate::duplicates::Ids;
-use crate::duplicates::Producers;
+use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entry::{Event, Illegal, Record, State, Transition};
 use crate::exclusions::Exclusions;
 use crate::footprint::{Lazy, Rare};
@@ -78,8 +77,7 @@ pub struct Queue {
     pub(crate) single_marks: Option<Box<SingleMarks>>,
     pub(crate) suspects: Lazy<Suspects>,
     pub(crate) transactions: Lazy<Transactions>,
-    pub(crate) producers: Lazy<Producers>,
-    pub(crate) ids: Lazy<Ids>,
+    pub(crate) duplicates: Lazy<Duplicates>,
     pub(crate) rare: Lazy<Rare>,
     pub(crate) retries: Lazy<Retries>,
     pub(crate) timers: Lazy<Timers>,
@@ -134,8 +132,7 @@ impl Queue {
             single_marks: None,
             suspects: Lazy::default(),
             transactions: Lazy::default(),
-            producers: Lazy::default(),
-            ids: Lazy::default(),
+            duplicates: Lazy::default(),
             rare: Lazy::default(),
             retries: Lazy::default(),
             timers: Lazy::default(),
@@ -249,12 +246,19 @@ impl Queue {
                 return Answer::Settled(self.drop_refused(txn, operations, turn));
             }
             Input::OpenProducer { producer, lowest, next } => {
-                return Answer::Floor(self.open_producer(producer, lowest, next, turn));
+                return Answer::Floor(self.duplicates.open_producer(self.id, producer, lowest, next, turn));
             }
-            Input::Look { identity, txn } => return Answer::Known(self.look_for(&identity, txn, turn)),
-            Input::Identify { identity, persistent } => self.identify(&identity, persistent, turn),
-            Input::RecoveredId(id, at_ms) => self.ids.take(id, at_ms),
-            Input::RecoveredProducer(producer) => self.recovered_producer(*producer),
+            Input::Look { identity, txn } => {
+                let known = self.duplicates.look_up(&identity, txn, turn.broker_ms);
+                // A duplicate in a transaction counts at the commit.
+                if known == Known::Stored && txn.is_none() {
+                    self.counts.duplicates += 1;
+                }
+                return Answer::Known(known);
+            }
+            Input::Identify { identity, persistent } => self.duplicates.identify(self.id, &identity, persistent, turn),
+            Input::RecoveredId(id, at_ms) => self.duplicates.recover_id(id, at_ms),
+            Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
             Input::RecoveredOp(op) => self.recovered_op(*op, turn),
             Input::Delete => {
                 self.discard_files(out);
@@ -835,5 +839,22 @@ impl Queue {
         self.audit_lanes()?;
         self.audit_timers()?;
         self.consumers.audit()
+    }
+
+    /// Sets how many duplicate ids the queue remembers, and for how long.
+    pub fn remember_ids(&mut self, bounds: IdBounds) {
+        if bounds != self.duplicates.id_bounds() {
+            self.duplicates.set_id_bounds(bounds);
+        }
+    }
+
+    /// Returns how many duplicate ids are known at this broker time, in milliseconds.
+    pub fn ids_known(&mut self, now_ms: u64) -> usize {
+        self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids_known(now_ms))
+    }
+
+    /// Forgets the older half of the duplicate ids.
+    pub fn forget_half_of_ids(&mut self) {
+        self.duplicates.allocated().into_iter().for_each(Duplicates::forget_half_of_ids);
     }
 }

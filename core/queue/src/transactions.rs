@@ -152,7 +152,7 @@ impl Queue {
         let due = part.is_due(turn.short);
         self.counts.born(State::birth(true), content.length());
         if let Some(identity) = identity {
-            let identity = self.claim(*identity, txn, turn);
+            let identity = self.duplicates.claim(self.id, *identity, txn, turn);
             part_of(&mut self.transactions, txn).identify(identity, head.persistent());
         }
         if due || identity.is_some() {
@@ -260,7 +260,7 @@ impl Queue {
         part.duplicates.adds += 1;
         part.duplicates.bytes += bytes;
         // Its record is in another shard's batch, and says that the message is there.
-        let safe = self.safe_after(identity);
+        let safe = self.duplicates.safe_after(identity);
         if safe > self.durable {
             self.transactions.wait(txn, safe);
         }
@@ -377,7 +377,7 @@ impl Queue {
             self.restore_retained(&mut part, turn);
         }
         for identity in core::mem::take(&mut part.identities) {
-            self.decide_identity(&identity, commit, turn.broker_ms);
+            self.duplicates.end_claim(&identity, commit, turn.broker_ms);
         }
         let transactions = &mut self.transactions;
         if resolution == Resolution::Rollback && part.leaves_ahead() {
@@ -418,11 +418,11 @@ impl Queue {
             }
             RecoveredWork::Number { producer, number, floor } => {
                 let identity = Identity::Number(Numbered { producer, number, lowest: floor, fresh: false });
-                self.rare.claims.insert(identity.key(), txn);
+                self.duplicates.recover_claim(&identity, txn);
                 part.identities.push(identity);
             }
             RecoveredWork::DuplicateId(id) => {
-                self.rare.claims.insert(Identity::Id(id).key(), txn);
+                self.duplicates.recover_claim(&Identity::Id(id), txn);
                 part.identities.push(Identity::Id(id));
             }
             RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {
@@ -527,7 +527,7 @@ impl Queue {
             return Err("an entry is being removed by no transaction, or by two");
         }
         let names = self.transactions.parts.iter().flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));
-        if !self.are_claimed(names) {
+        if !self.duplicates.are_claimed(names) {
             return Err("what transactions claim is not what their messages are");
         }
         if firsts != self.transactions.drawn {

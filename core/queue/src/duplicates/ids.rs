@@ -3,10 +3,8 @@
 //!
 //! Must not know: messages, where ids come from. What is not known any more is taken for new.
 
-use crate::footprint::Empty;
 use alloc::collections::BTreeMap;
 use packhorse_model::DuplicateId;
-use packhorse_store::Ticket;
 
 /// How many are known, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,38 +28,31 @@ impl Default for IdBounds {
 /// first.
 type Age = (u64, u64);
 
-/// See the file's head.
-#[derive(Debug)]
-pub(crate) struct Ids {
-    pub(crate) bounds: IdBounds,
+/// The duplicate ids that a queue remembers.
+#[derive(Debug, Default)]
+pub(super) struct Ids {
+    bounds: IdBounds,
     known: BTreeMap<DuplicateId, Age>,
     by_age: BTreeMap<Age, DuplicateId>,
     /// Ids that were taken so far.
     count: u64,
-    /// The ticket of the last message that was taken.
-    pub(crate) taken: Ticket,
-}
-
-impl Empty for Ids {
-    const EMPTY: &'static Ids =
-        &Ids { bounds: DEFAULT_BOUNDS, known: BTreeMap::new(), by_age: BTreeMap::new(), count: 0, taken: Ticket(0) };
-}
-
-impl Default for Ids {
-    fn default() -> Ids {
-        let (known, by_age) = (BTreeMap::new(), BTreeMap::new());
-        Ids { bounds: IdBounds::default(), known, by_age, count: 0, taken: Ticket(0) }
-    }
 }
 
 impl Ids {
-    pub(crate) fn is_known(&mut self, id: DuplicateId, now_ms: u64) -> bool {
+    pub(super) const NONE: Ids =
+        Ids { bounds: DEFAULT_BOUNDS, known: BTreeMap::new(), by_age: BTreeMap::new(), count: 0 };
+
+    pub(super) fn bounds(&self) -> IdBounds {
+        self.bounds
+    }
+
+    pub(super) fn is_known(&mut self, id: DuplicateId, now_ms: u64) -> bool {
         self.expire(now_ms);
         self.known.contains_key(&id)
     }
 
     /// A message with this id was taken at this broker time, ms.
-    pub(crate) fn take(&mut self, id: DuplicateId, at_ms: u64) {
+    pub(super) fn take(&mut self, id: DuplicateId, at_ms: u64) {
         if self.bounds.max == 0 {
             return;
         }
@@ -75,19 +66,19 @@ impl Ids {
     }
 
     /// How many are known at this time, ms.
-    pub(crate) fn known(&mut self, now_ms: u64) -> usize {
+    pub(super) fn known(&mut self, now_ms: u64) -> usize {
         self.expire(now_ms);
         self.known.len()
     }
 
     /// The older half is not known any more.
-    pub(crate) fn forget_half(&mut self) {
+    pub(super) fn forget_half(&mut self) {
         let left = self.known.len() / 2;
         self.keep(left);
     }
 
     /// Others are known for longer, or shorter, from now on.
-    pub(crate) fn set_bounds(&mut self, bounds: IdBounds) {
+    pub(super) fn set_bounds(&mut self, bounds: IdBounds) {
         self.bounds = bounds;
         self.bound();
     }

@@ -3,14 +3,10 @@
 //!
 //! Must not know: links, bodies. What is not known any more is never taken for new: its producer is told that it is lost.
 
-use crate::duplicates::IdBounds;
-use crate::footprint::Empty;
-use crate::input::Turn;
-use crate::queue::Queue;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use packhorse_model::{Identity, IdentityKey, Numbered, ProducerId, TxnId};
-use packhorse_store::{Op, RecoveredProducer, Ticket};
+use packhorse_model::{Numbered, ProducerId, TxnId};
+use packhorse_store::{RecoveredProducer, Ticket};
 
 /// A producer that was not used for so long is forgotten, ms.
 const KEPT_MS: u64 = 600_000;
@@ -43,21 +39,28 @@ struct Producer {
     taken: Ticket,
 }
 
-/// See the file's head.
+/// The numbered producers that a queue remembers.
 #[derive(Debug, Default)]
-pub(crate) struct Producers {
+pub(super) struct Producers {
     known: BTreeMap<ProducerId, Producer>,
     by_use: BTreeSet<(u64, ProducerId)>,
 }
 
-impl Empty for Producers {
-    const EMPTY: &'static Producers = &Producers { known: BTreeMap::new(), by_use: BTreeSet::new() };
-}
-
 impl Producers {
+    pub(super) const NONE: Producers = Producers { known: BTreeMap::new(), by_use: BTreeSet::new() };
+
+    pub(super) fn knows(&self, producer: ProducerId) -> bool {
+        self.known.contains_key(&producer)
+    }
+
+    /// Notes the ticket of the batch that stores a producer's latest message.
+    pub(super) fn set_taken(&mut self, producer: ProducerId, ticket: Ticket) {
+        self.known.entry(producer).and_modify(|known| known.taken = ticket);
+    }
+
     /// A producer comes, with its lowest number that is not confirmed, and the next one that was never sent. Its floor, and whether it
     /// was not known.
-    fn open(&mut self, id: ProducerId, lowest: u64, next: u64, now_ms: u64) -> (u64, bool) {
+    pub(super) fn open(&mut self, id: ProducerId, lowest: u64, next: u64, now_ms: u64) -> (u64, bool) {
         self.expire(now_ms);
         let known = self.known.contains_key(&id);
         let producer = self.used(id, next, now_ms);
@@ -67,7 +70,7 @@ impl Producers {
         (floor, !known)
     }
 
-    fn look(&mut self, numbered: &Numbered, now_ms: u64) -> Known {
+    pub(super) fn look(&mut self, numbered: &Numbered, now_ms: u64) -> Known {
         self.expire(now_ms);
         match self.known.get(&numbered.producer) {
             None if numbered.fresh => Known::New,
@@ -79,7 +82,7 @@ impl Producers {
     }
 
     /// A message of this number was taken. The producer's floor, if it is known: else any of its numbers may have been forgotten.
-    fn take(&mut self, numbered: &Numbered, now_ms: u64) -> Option<u64> {
+    pub(super) fn take(&mut self, numbered: &Numbered, now_ms: u64) -> Option<u64> {
         if !self.known.contains_key(&numbered.producer) {
             return None;
         }
@@ -90,12 +93,12 @@ impl Producers {
     }
 
     /// The producer's floor.
-    fn floor(&self, numbered: &Numbered) -> u64 {
+    pub(super) fn floor(&self, numbered: &Numbered) -> u64 {
         self.known.get(&numbered.producer).map_or(numbered.lowest, |known| known.floor.max(numbered.lowest))
     }
 
     /// The ticket after which all messages of a producer that were taken are safe.
-    fn taken(&self, producer: ProducerId) -> Ticket {
+    pub(super) fn taken(&self, producer: ProducerId) -> Ticket {
         self.known.get(&producer).map_or(Ticket(0), |known| known.taken)
     }
 
@@ -111,7 +114,7 @@ impl Producers {
         producer
     }
 
-    fn recovered(&mut self, recovered: RecoveredProducer) {
+    pub(super) fn recovered(&mut self, recovered: RecoveredProducer) {
         let RecoveredProducer { producer, floor, runs, used_ms, .. } = recovered;
         self.by_use.insert((used_ms, producer));
         self.known.insert(producer, Producer { floor, runs, used_ms, taken: Ticket(0) });
@@ -125,7 +128,7 @@ impl Producers {
         }
     }
 
-    fn expire(&mut self, now_ms: u64) {
+    pub(super) fn expire(&mut self, now_ms: u64) {
         while let Some(&(used_ms, id)) = self.by_use.first()
             && used_ms.saturating_add(KEPT_MS) <= now_ms
         {
@@ -176,127 +179,6 @@ impl Producer {
             let (_, last) = self.runs.remove(0);
             self.floor = self.floor.max(last.saturating_add(1));
         }
-    }
-}
-
-impl Queue {
-    #[cold]
-    pub(crate) fn open_producer(&mut self, producer: ProducerId, lowest: u64, next: u64, turn: &mut Turn<'_>) -> u64 {
-        let at_ms = turn.broker_ms;
-        let (floor, new) = self.producers.open(producer, lowest, next, at_ms);
-        if new {
-            turn.batch.push(Op::Producer { queue: self.id, producer, floor, stored: None, at_ms });
-        }
-        floor
-    }
-
-    /// So many duplicate ids are known from now on.
-    pub fn remember_ids(&mut self, bounds: IdBounds) {
-        if bounds != self.ids.bounds {
-            self.ids.set_bounds(bounds);
-        }
-    }
-
-    /// How many duplicate ids are known at this broker time, ms.
-    pub fn ids_known(&mut self, now_ms: u64) -> usize {
-        self.ids.known(now_ms)
-    }
-
-    /// The older half of the duplicate ids is not known any more.
-    pub fn forget_half_of_ids(&mut self) {
-        self.ids.forget_half();
-    }
-
-    #[cold]
-    pub(crate) fn look_for(&mut self, identity: &Identity, txn: Option<TxnId>, turn: &Turn<'_>) -> Known {
-        match self.rare.claims.get(&identity.key()) {
-            // What becomes of the transaction becomes of both.
-            Some(claimed) if txn == Some(*claimed) => return Known::Stored,
-            Some(claimed) => return Known::Undecided(*claimed),
-            None => {}
-        }
-        let known = match identity {
-            Identity::Number(numbered) => self.producers.look(numbered, turn.broker_ms),
-            Identity::Id(id) if self.ids.is_known(*id, turn.broker_ms) => Known::Stored,
-            Identity::Id(_) => Known::New,
-        };
-        // One in a transaction counts with it.
-        if known == Known::Stored && txn.is_none() {
-            self.counts.duplicates += 1;
-        }
-        known
-    }
-
-    /// What was enqueued last has this identity, which is new.
-    #[cold]
-    pub(crate) fn identify(&mut self, identity: &Identity, persistent: bool, turn: &mut Turn<'_>) {
-        let at_ms = turn.broker_ms;
-        match identity {
-            Identity::Number(numbered) => {
-                self.ensure_known(numbered, turn);
-                let Numbered { producer, number, .. } = *numbered;
-                let Some(floor) = self.producers.take(numbered, at_ms).filter(|_| persistent) else { return };
-                if let Some(known) = self.producers.known.get_mut(&producer) {
-                    known.taken = turn.ticket;
-                }
-                turn.batch.push(Op::Producer { queue: self.id, producer, floor, stored: Some(number), at_ms });
-            }
-            Identity::Id(id) => {
-                self.ids.take(*id, at_ms);
-                if persistent && self.ids.bounds.max > 0 {
-                    self.ids.taken = turn.ticket;
-                    turn.batch.push(Op::DuplicateId { queue: self.id, id: *id, at_ms });
-                }
-            }
-        }
-    }
-
-    /// A message in a transaction has this identity, which is new. As it is to be written.
-    pub(crate) fn claim(&mut self, mut identity: Identity, txn: TxnId, turn: &mut Turn<'_>) -> Identity {
-        if let Identity::Number(numbered) = &mut identity {
-            self.ensure_known(numbered, turn);
-            numbered.lowest = self.producers.floor(numbered);
-        }
-        self.rare.claims.insert(identity.key(), txn);
-        identity
-    }
-
-    /// The transaction that has this one is committed, or rolled back.
-    pub(crate) fn decide_identity(&mut self, identity: &Identity, commit: bool, at_ms: u64) {
-        self.rare.claims.remove(&identity.key());
-        match identity {
-            Identity::Number(numbered) if commit => {
-                self.producers.expire(at_ms);
-                self.producers.take(numbered, at_ms);
-            }
-            Identity::Id(id) if commit => self.ids.take(*id, at_ms),
-            _ => {}
-        }
-    }
-
-    /// The ticket after which the message that has this identity is safe.
-    pub(crate) fn safe_after(&self, identity: &Identity) -> Ticket {
-        match identity {
-            Identity::Number(numbered) => self.producers.taken(numbered.producer),
-            Identity::Id(_) => self.ids.taken,
-        }
-    }
-
-    /// Whether these are claimed for these transactions, and no others for any.
-    pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
-        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == self.rare.claims
-    }
-
-    /// A new number: if its producer was forgotten meanwhile, this is the highest that it has sent.
-    fn ensure_known(&mut self, numbered: &Numbered, turn: &mut Turn<'_>) {
-        if !self.producers.known.contains_key(&numbered.producer) {
-            self.open_producer(numbered.producer, numbered.lowest, numbered.number, turn);
-        }
-    }
-
-    #[cold]
-    pub(crate) fn recovered_producer(&mut self, recovered: RecoveredProducer) {
-        self.producers.recovered(recovered);
     }
 }
 
