@@ -7,7 +7,6 @@
 use crate::consumers::ConsumerId;
 use crate::entry::State;
 use crate::footprint::Empty;
-use crate::history::NONE;
 use crate::input::{Deliver, Effect, Turn};
 use crate::list::Seen;
 use crate::matching::Contents;
@@ -179,13 +178,13 @@ impl Queue {
         // What a transaction adds is seen in its place, as soon as it is there.
         let below = self.transactions.drawn.first().copied().unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
-            let Some(l) = &self.levels[usize::from(level)] else { continue };
+            let Some(list) = self.entries.reader().list(level) else { continue };
             let browser = self.browsers.get_mut(id);
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| {
                 slot.packed.state() == State::Acquired && !self.rare.relocating.contains_key(&(level, slot.sequence))
             };
-            let (sequence, place) = match l.list.visible_with(from, below, steps, is_held) {
+            let (sequence, place) = match list.visible_with(from, below, steps, is_held) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
                 // Others of its level may not be seen before it is; lower levels may.
                 Some(Seen::Waits | Seen::End) => continue,
@@ -200,7 +199,7 @@ impl Queue {
                 return Next::Enough;
             }
             *steps -= 1;
-            let slot = *l.list.slot(place);
+            let slot = *list.slot(place);
             if !slot.packed.resident(turn.oldest_resident) {
                 self.load(level, sequence, out);
                 return Next::Nothing { quiet: false };
@@ -217,13 +216,10 @@ impl Queue {
                 return Next::Passed;
             }
             browser.given += 1;
-            let deliveries = match slot.packed.history {
-                NONE => 0,
-                history => planted::hide_redelivery(self.histories.get(history).deliveries),
-            };
+            let deliveries =
+                planted::hide_redelivery(self.entries.history_of(&slot).map_or(0, |history| history.deliveries));
             // A number of its own, so that no word on it can be taken for one on a delivery.
-            let epoch = self.epoch;
-            self.epoch = epoch.wrapping_add(1);
+            let epoch = self.entries.next_epoch();
             out.push(Effect::Deliver(Deliver { consumer: id, sequence, epoch, deliveries, packed: slot.packed }));
             return Next::Passed;
         }

@@ -122,21 +122,8 @@ impl Queue {
     /// Removes an entry that nobody holds.
     pub(crate) fn discard(&mut self, level: u8, place: Place, reason: DiscardReason, turn: &mut Turn<'_>) {
         let event = if reason == DiscardReason::Expired { Event::Discard } else { Event::Purge };
+        let sequence = self.entries.slot(level, place).sequence;
         self.transition_or_panic(level, place, event, turn);
-        self.rare.discards.add(reason, 1);
-    }
-
-    /// Returns whether [`Queue::take_discards`] has anything to report.
-    #[inline]
-    pub fn has_discards(&self) -> bool {
-        self.counts.unreported > 0
-    }
-
-    /// Returns what was discarded since the last call.
-    pub fn take_discards(&mut self) -> Discards {
-        let discards = self.rare.allocated().map(|rare| core::mem::take(&mut rare.discards)).unwrap_or_default();
-        let removed = core::mem::take(&mut self.counts.unreported);
-        assert_eq!(removed, discards.total(), "queue {}: every discarded message has a reason", self.name);
-        discards
+        self.entries.on_discarded(level, sequence, reason);
     }
 }

@@ -7,7 +7,7 @@
 use crate::entry::{Event, State};
 use crate::history::NONE;
 use crate::input::{Deliver, DeliveryKey, Effect, Turn};
-use crate::list::Place;
+use crate::list::{List, Place};
 use crate::matching::{Contents, NoContents};
 use crate::planted;
 use crate::queue::Queue;
@@ -105,7 +105,7 @@ impl Queue {
         let (mut idle, mut delivered) = (0, false);
         while idle < self.consumers.waiting() && self.has_deliverable() {
             let Some(index) = self.consumers.turn() else { break };
-            let plenty = self.counts.of(State::Available) > self.consumers.credit();
+            let plenty = self.entries.counts().of(State::Available) > self.consumers.credit();
             let run = if plenty { self.consumers.get(index).credit().min(RUN) } else { 1 };
             let mut given = 0;
             while given < run {
@@ -136,7 +136,7 @@ impl Queue {
     /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
     pub fn unwanted(&self) -> u64 {
         if self.is_selective() || self.consumers.credit() > 0 && !self.has_deliverable() {
-            self.counts.of(State::Available)
+            self.entries.counts().of(State::Available)
         } else {
             0
         }
@@ -145,8 +145,8 @@ impl Queue {
     /// Returns whether an entry is ready that some consumer with credit is not known to have refused.
     #[inline]
     fn has_deliverable(&self) -> bool {
-        self.counts.of(State::Available) > 0
-            && (!self.consumers.all_refuse() || self.used_levels().any(|level| level.list.unrestricted_ready()))
+        self.entries.counts().of(State::Available) > 0
+            && (!self.consumers.all_refuse() || self.entries.lists().any(List::unrestricted_ready))
     }
 
     /// What is to be done beside giving entries to consumers: ends of transactions, timers, what operators want, what overflows, what browsers see.
@@ -185,12 +185,12 @@ impl Queue {
     }
 
     fn offer(&mut self, index: u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Offer {
-        let mut rest = self.used;
+        let mut rest = self.entries.level_bits();
         while rest != 0 {
             let level = rest.ilog2() as u8;
             rest &= !(1 << level);
             let Some((sequence, place)) = self.candidate(index, level) else {
-                let Some(barrier) = self.list(level).pages.barrier() else { continue };
+                let Some(barrier) = self.entries.list(level).pages.barrier() else { continue };
                 self.pager().want(level, barrier);
                 return Offer::Nothing;
             };
@@ -212,7 +212,7 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Offer {
-        let slot = self.list(level).slot(place);
+        let slot = self.entries.slot(level, place);
         let (held, persistent) = (slot.packed.has(Flag::Held), slot.packed.persistent());
         let (resident, history) = (slot.packed.resident(turn.oldest_resident), slot.packed.history);
         let suspect = self.suspected(sequence, history);
@@ -220,7 +220,7 @@ impl Queue {
             return Offer::Nothing;
         }
         if held {
-            if self.held_by(turn) {
+            if self.entries.held_by(turn) {
                 turn.batch.require_flush();
             }
             return Offer::Nothing;
@@ -256,11 +256,11 @@ impl Queue {
         if persistent
             && !suspect
             && self.marks.passes_middle(sequence)
-            && let (next, soon) = self.marks.look_ahead(sequence, self.next, turn.now.mono_us)
-            && self.counts.of(State::Available) > 0
+            && let (next, soon) = self.marks.look_ahead(sequence, self.entries.next_sequence(), turn.now.mono_us)
+            && self.entries.counts().of(State::Available) > 0
             && !self.marks.cover(next)
             && self.mark_many(next, soon.max(self.consumers.credit()), turn)
-            && self.counts.of(State::Available) >= next - sequence
+            && self.entries.counts().of(State::Available) >= next - sequence
         {
             // The backlog reaches into that range, and there may be no producer whose flush would carry the mark.
             turn.batch.require_flush();
@@ -270,7 +270,7 @@ impl Queue {
 
     /// The first ready entry of a level that a consumer may get.
     fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
-        let list = &mut self.levels[usize::from(level)].as_mut()?.list;
+        let list = self.entries.try_list_mut(level)?;
         if list.ready() == 0 {
             return None;
         }
@@ -289,9 +289,8 @@ impl Queue {
         let (id, pre_settled) = (consumer.id, consumer.pre_settled);
         self.consumers.took(index);
         self.transition_or_panic(level, place, Event::Dispatch, turn);
-        let epoch = self.epoch;
-        self.epoch = epoch.wrapping_add(1);
-        let slot = *self.list(level).slot(place);
+        let epoch = self.entries.next_epoch();
+        let slot = *self.entries.slot(level, place);
         let mut history = slot.packed.history;
         // The file of a large one goes with the entry, so it stays until all of it is sent. An OpenWire message
         // stays until it is converted.
@@ -301,7 +300,7 @@ impl Queue {
         {
             let mut deliveries = 0;
             if history != NONE {
-                let past = self.histories.get_mut(history);
+                let past = self.entries.histories_mut().get_mut(history);
                 deliveries = past.deliveries;
                 if let Some(overlay) = past.overlay.take() {
                     out.push(Effect::Overlay(overlay));
@@ -318,13 +317,13 @@ impl Queue {
             return false;
         }
         if history == NONE {
-            history = self.histories.add(level, slot.sequence);
-            self.list_mut(level).slot_mut(place).packed.history = history;
+            history = self.entries.histories_mut().add(level, slot.sequence);
+            self.entries.slot_mut(level, place).packed.history = history;
         }
-        let past = self.histories.get_mut(history);
+        let past = self.entries.histories_mut().get_mut(history);
         (past.epoch, past.consumer, past.acquired_ms) = (epoch, index, turn.broker_ms);
         let deliveries = planted::hide_redelivery(past.deliveries);
-        self.histories.link(&mut self.consumers.get_mut(index).chain, history);
+        self.entries.histories_mut().link(&mut self.consumers.get_mut(index).chain, history);
         out.push(Effect::Deliver(Deliver {
             consumer: id,
             sequence: slot.sequence,
@@ -337,12 +336,12 @@ impl Queue {
 
     /// Asks for the bodies from a ready or acquired entry on, or first for its page.
     pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
-        if self.level_mut(level).loading.is_none()
+        if !self.entries.is_loading(level)
             && let Some(count) = self.resident_run(level, from, LOAD_COUNT)
         {
             let count = self.useful_load(level, from, count);
-            let load = Load { queue: self.id, level, from, count, bytes: LOAD_BYTES };
-            self.level_mut(level).loading = Some(load);
+            let load = Load { queue: self.entries.id(), level, from, count, bytes: LOAD_BYTES };
+            self.entries.begin_load(load);
             out.push(Effect::Load(load));
         }
     }
@@ -350,39 +349,24 @@ impl Queue {
     /// Asks for the bodies behind those that came last, once half of these are given.
     #[inline(always)]
     pub(crate) fn load_ahead(&mut self, level: u8, given: Sequence, oldest_resident: u64, out: &mut Vec<Effect>) {
-        let l = self.level_mut(level);
-        let Some((middle, last)) = l.ahead else { return };
-        if given < middle || l.loading.is_some() {
-            return;
-        }
-        l.ahead = None;
-        if let Some(slot) = l.list.after(last)
-            && slot.packed.state() == State::Available
-            && !slot.packed.resident(oldest_resident)
-            && l.list.pages.barrier_from(last).is_none_or(|barrier| barrier > slot.sequence)
-        {
-            let from = slot.sequence;
+        if let Some(from) = self.entries.take_read_ahead(level, given, oldest_resident) {
             self.load(level, from, out);
         }
     }
 
     pub(crate) fn on_loaded(&mut self, buffer: u64, loaded: &Loaded, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let (level, from) = (loaded.load.level, loaded.load.from);
-        if self.level_mut(level).loading == Some(loaded.load) {
-            self.level_mut(level).loading = None;
-        }
+        self.entries.end_load(loaded);
         if let Some(matcher) = &mut self.matcher {
             matcher.on_loaded(Some(loaded.load));
         }
         self.read_ahead(level, from);
-        let middle = loaded.bodies.get(loaded.bodies.len() / 2);
-        self.level_mut(level).ahead = middle.zip(loaded.bodies.last()).map(|(m, last)| (m.sequence, last.sequence));
         for body in &loaded.bodies {
             // Some have gone meanwhile.
-            let Some(place) = self.find(level, body.sequence) else { continue };
+            let Some(place) = self.entries.find(level, body.sequence) else { continue };
             match body.range {
                 Some((offset, length)) => {
-                    let packed = &mut self.list_mut(level).slot_mut(place).packed;
+                    let packed = &mut self.entries.slot_mut(level, place).packed;
                     if !packed.resident(turn.oldest_resident) {
                         packed.place(buffer, offset, length);
                     }
@@ -391,9 +375,9 @@ impl Queue {
             }
         }
         if loaded.bodies.first().is_none_or(|b| b.sequence != from)
-            && let Some(place) = self.find(level, from)
-            && !self.list(level).slot(place).packed.resident(turn.oldest_resident)
-            && !self.volatile_pending()
+            && let Some(place) = self.entries.find(level, from)
+            && !self.entries.slot(level, place).packed.resident(turn.oldest_resident)
+            && !self.entries.volatile_pending()
         {
             // The store knows nothing of an entry that is here.
             self.damage(level, place, turn, out);
@@ -402,7 +386,7 @@ impl Queue {
 
     /// Sets an entry aside whose body cannot be read. One that a consumer holds has been read before, and stays with it.
     fn damage(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let slot = self.list(level).slot(place);
+        let slot = self.entries.slot(level, place);
         let sequence = slot.sequence;
         match slot.packed.state() {
             _ if slot.packed.resident(turn.oldest_resident) => {}
@@ -413,9 +397,9 @@ impl Queue {
     }
 
     pub(crate) fn set_aside(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let sequence = self.list(level).slot(place).sequence;
+        let sequence = self.entries.slot(level, place).sequence;
         self.transition_or_panic(level, place, Event::Damage, turn);
-        self.rare.damaged.insert((level, sequence));
+        self.entries.on_damaged(level, sequence);
         out.push(Effect::Damaged { level, sequence });
     }
 }

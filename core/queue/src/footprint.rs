@@ -1,16 +1,14 @@
 //! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
 
-use crate::discard::Discards;
 use crate::operator::Mover;
 use crate::operator::Purge;
-use crate::queue::{Level, Queue};
+use crate::queue::Queue;
 use crate::relocate::PendingRelocation;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::ops::{Deref, DerefMut};
 use packhorse_model::Sequence;
-use packhorse_store::Ticket;
 
 /// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
 const HISTORY_BYTES: u64 = 192;
@@ -77,42 +75,26 @@ impl<T: Empty> DerefMut for Lazy<T> {
     }
 }
 
-impl Empty for [Option<Box<Level>>; 10] {
-    const EMPTY: &'static Self = &[const { None }; 10];
-}
-
 /// The collections of a queue that are empty while messages simply flow. They share one allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
-    /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
-    pub(crate) held: VecDeque<(Ticket, u8, Sequence)>,
     /// Entries on their way to other queues.
     pub(crate) relocating: BTreeMap<(u8, Sequence), PendingRelocation>,
     /// Their bytes.
     pub(crate) relocating_bytes: u64,
-    pub(crate) damaged: BTreeSet<(u8, Sequence)>,
     pub(crate) purges: VecDeque<Purge>,
     pub(crate) moves: VecDeque<Mover>,
-    /// Discards that the owner has not taken yet.
-    pub(crate) discards: Discards,
 }
 
 impl Empty for Rare {
-    const EMPTY: &'static Rare = &Rare {
-        held: VecDeque::new(),
-        relocating: BTreeMap::new(),
-        relocating_bytes: 0,
-        damaged: BTreeSet::new(),
-        purges: VecDeque::new(),
-        moves: VecDeque::new(),
-        discards: Discards::NONE,
-    };
+    const EMPTY: &'static Rare =
+        &Rare { relocating: BTreeMap::new(), relocating_bytes: 0, purges: VecDeque::new(), moves: VecDeque::new() };
 }
 
 impl Rare {
     fn is_empty(&self) -> bool {
-        let Rare { held, relocating, relocating_bytes: _, damaged, purges, moves, discards } = self;
-        held.len() + relocating.len() + damaged.len() + purges.len() + moves.len() == 0 && discards.total() == 0
+        let Rare { relocating, relocating_bytes: _, purges, moves } = self;
+        relocating.len() + purges.len() + moves.len() == 0
     }
 }
 
@@ -124,26 +106,16 @@ impl Queue {
     pub fn index_bytes(&self) -> u64 {
         let each = size_of::<Slot>() as u64 + if self.matcher.is_some() { MATCHER_BYTES } else { 0 };
         let paged = self.paged().0;
-        (self.counts.live().0 - paged) * each
+        (self.entries.counts().live().0 - paged) * each
             + paged / 2
-            + self.histories.len() as u64 * HISTORY_BYTES
+            + self.entries.histories().len() as u64 * HISTORY_BYTES
             + self.timers.len() as u64 * TIMER_BYTES
     }
 
     /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
     pub fn shrink_to_fit(&mut self) {
-        let is_empty = self.counts.live().0 == 0 && self.pager.is_none();
-        for (level, lists) in self.levels.allocated().into_iter().flatten().enumerate() {
-            if lists.take_if(|lists| is_empty && lists.loading.is_none() && !lists.list.returns.has_cursors()).is_some()
-            {
-                self.used &= !(1 << level);
-            } else if let Some(lists) = lists {
-                lists.list.shrink_to_fit();
-                lists.staged.shrink_to_fit();
-            }
-        }
-        self.counts.pack();
-        self.histories.release_if(|histories| histories.len() == 0);
+        let is_empty = self.entries.counts().live().0 == 0 && self.pager.is_none();
+        self.entries.release_memory(is_empty);
         self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
         self.browsers.release_if(|browsers| browsers.len() == 0);
         self.exclusions.release_if(|exclusions| exclusions.is_empty());
@@ -154,6 +126,5 @@ impl Queue {
         self.retries.release_if(|_| is_empty);
         self.suspects.release_if(|_| is_empty);
         self.rare.release_if(Rare::is_empty);
-        self.levels.release_if(|_| self.used == 0);
     }
 }

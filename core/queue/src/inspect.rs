@@ -31,17 +31,10 @@ pub struct EntryView<'a> {
 }
 
 impl Queue {
-    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to do.
-    #[inline]
-    pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
-        self.counts.totals_during_backlog()
-    }
-
     /// Returns the resident entries of all priorities in sequence order, beginning at `from`.
     pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
         let is_live = |slot: &&Slot| slot.packed.state() != State::Gone;
-        let mut levels: Vec<_> =
-            self.used_levels().map(|level| level.list.from(from).filter(is_live).peekable()).collect();
+        let mut levels: Vec<_> = self.entries.lists().map(|list| list.from(from).filter(is_live).peekable()).collect();
         core::iter::from_fn(move || {
             let fronts = levels.iter_mut().filter_map(|slots| Some((slots.peek()?.sequence, slots)));
             fronts.min_by_key(|(sequence, _)| *sequence)?.1.next().map(|slot| self.view(slot))
@@ -50,11 +43,11 @@ impl Queue {
 
     /// Returns the entry with this sequence number, unless it is gone or paged.
     pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
-        self.find_live(sequence).map(|(level, place, _)| self.view(self.list(level).slot(place)))
+        self.entries.find_live(sequence).map(|(level, place, _)| self.view(self.entries.slot(level, place)))
     }
 
-    fn view(&self, Slot { sequence, packed }: &Slot) -> EntryView<'_> {
-        let history = (packed.history != NONE).then(|| self.histories.get(packed.history));
+    fn view(&self, slot @ Slot { sequence, packed }: &Slot) -> EntryView<'_> {
+        let history = self.entries.history_of(slot);
         EntryView {
             sequence: *sequence,
             state: packed.state(),
@@ -86,12 +79,9 @@ impl Queue {
 
     fn oldest_delivery(&self) -> Option<&History> {
         let firsts = self.consumers.attached().map(|consumer| consumer.chain.first).filter(|first| *first != NONE);
-        firsts.map(|first| self.histories.get(first)).min_by_key(|history| (history.acquired_ms, history.sequence))
-    }
-
-    /// Returns one of the entries that are set aside as unreadable.
-    pub fn any_damaged(&self) -> Option<Sequence> {
-        self.rare.damaged.first().map(|(_, sequence)| *sequence)
+        firsts
+            .map(|first| self.entries.histories().get(first))
+            .min_by_key(|history| (history.acquired_ms, history.sequence))
     }
 
     /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.

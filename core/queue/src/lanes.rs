@@ -16,39 +16,24 @@ pub use resolve::{Reclaim, Resolved};
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
 use crate::input::Turn;
-use crate::list::Place;
 use crate::queue::Queue;
 use alloc::collections::BTreeMap;
-use bytes::Bytes;
-use packhorse_model::{LaneId, Origin, Sequence};
+use packhorse_model::{LaneId, Sequence};
 use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     /// Unanswered handovers by lane and epoch. No value is empty.
     handovers: BTreeMap<(LaneId, u64), Runs<Handover>>,
-    /// Origins of the live entries that arrived over a lane.
-    origins: Runs<Bytes>,
 }
 
 impl Empty for Lanes {
-    const EMPTY: &'static Lanes = &Lanes { handovers: BTreeMap::new(), origins: Runs::new() };
+    const EMPTY: &'static Lanes = &Lanes { handovers: BTreeMap::new() };
 }
 
 impl Lanes {
     pub(crate) fn is_empty(&self) -> bool {
-        self.handovers.is_empty() && self.origins.is_empty()
-    }
-
-    #[inline]
-    pub(crate) fn remove_origin(&mut self, sequence: Sequence) {
-        if !self.origins.is_empty() {
-            self.origins.remove(sequence..sequence + 1);
-        }
-    }
-
-    pub(crate) fn origin(&self, sequence: Sequence) -> Option<Origin> {
-        self.origins.get(sequence).map(|(sequence, route)| Origin { route: route.clone(), sequence })
+        self.handovers.is_empty()
     }
 
     fn add_handover(&mut self, lane: LaneId, epoch: u64, run: HandoverRun) {
@@ -57,11 +42,6 @@ impl Lanes {
 }
 
 impl Queue {
-    /// Restores the origins of recovered entries.
-    pub fn recover_origins(&mut self, run: OriginRun) {
-        self.lanes.origins.insert(run);
-    }
-
     /// Restores the handovers of a lane of this queue, after all entries.
     pub fn recover_lane(&mut self, lane: &RecoveredLane, turn: &mut Turn<'_>) {
         for open in &lane.open {
@@ -70,7 +50,8 @@ impl Queue {
                 run.keys().for_each(|number| self.need(run.value_of(number)));
                 for number in run.keys().filter(|_| run.tag == Handover::Moving) {
                     self.end_delay(run.value_of(number), turn);
-                    let (level, place, _) = self.find_live(run.value_of(number)).expect("a moving entry is recovered");
+                    let (level, place, _) =
+                        self.entries.find_live(run.value_of(number)).expect("a moving entry is recovered");
                     self.transition_or_panic(level, place, Event::Leave, turn);
                 }
             }
@@ -95,33 +76,27 @@ impl Queue {
         self.handovers(lane).filter(|(_, run)| run.tag == Handover::Moving).map(|(_, run)| run.count).sum()
     }
 
-    /// Returns the level, place and state of the entry with this sequence number, unless it is gone.
-    pub(crate) fn find_live(&self, sequence: Sequence) -> Option<(u8, Place, State)> {
-        (0..10).filter(|level| self.used & (1 << level) != 0).find_map(|level| {
-            let place = self.find(level, sequence)?;
-            let state = self.list(level).slot(place).packed.state();
-            (state != State::Gone).then_some((level, place, state))
-        })
-    }
-
     pub(crate) fn audit_lanes(&self) -> Result<(), &'static str> {
         let runs = self.lanes.handovers.values().flat_map(|runs| runs.iter_from(0));
         let mut moving = 0;
         for run in runs.filter(|run| run.tag == Handover::Moving) {
             moving += run.count;
-            if !run.keys().all(|number| matches!(self.find_live(run.value_of(number)), Some((.., State::Moving)))) {
+            if !run
+                .keys()
+                .all(|number| matches!(self.entries.find_live(run.value_of(number)), Some((.., State::Moving))))
+            {
                 return Err("a handover names an entry that is not moving");
             }
         }
-        if moving != self.counts.of(State::Moving) {
+        if moving != self.entries.counts().of(State::Moving) {
             return Err("moving entries and handovers differ in number");
         }
         if self
-            .lanes
-            .origins
+            .entries
+            .origins()
             .iter_from(0)
             .flat_map(OriginRun::keys)
-            .any(|sequence| self.find_live(sequence).is_none() && !self.is_paged(sequence))
+            .any(|sequence| self.entries.find_live(sequence).is_none() && !self.is_paged(sequence))
         {
             return Err("an origin has no entry");
         }

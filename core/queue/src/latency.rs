@@ -76,13 +76,6 @@ impl Latency {
     }
 }
 
-impl crate::Queue {
-    /// Returns the queue's latency histograms.
-    pub fn latency(&self) -> Latency {
-        self.counts.with_totals().latency
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,19 +4,21 @@
 //! Must not know: links. Limits count what lives, staged or not. In a dead-letter queue only bytes count, and nothing is
 //! dropped. Nothing here is asked for each message of a queue without limits.
 
+use crate::counts::PackedCounts;
 use crate::input::{Effect, Turn};
+use crate::latency::Latency;
 use crate::queue::Queue;
 use crate::relocate::Cause;
 use alloc::string::String;
 use alloc::vec::Vec;
-use packhorse_model::{OnFull, Reason, Sequence, TxnId};
+use packhorse_model::{OnFull, QueueLimits, Reason, Sequence, TxnId};
 
 /// A limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// [`packhorse_model::QueueLimits::max_messages`].
+    /// [`QueueLimits::max_messages`].
     Messages,
-    /// [`packhorse_model::QueueLimits::max_bytes`].
+    /// [`QueueLimits::max_bytes`].
     Bytes,
 }
 
@@ -46,7 +48,7 @@ const CEILING_FACTOR: u64 = 2;
 
 /// Limits as they are in force; the highest number stands for none.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+struct Limits {
     messages: u64,
     bytes: u64,
     on_full: OnFull,
@@ -89,34 +91,20 @@ impl Limits {
         let free = |limit: u64, used| (limit != u64::MAX).then(|| limit.saturating_sub(used));
         (free(self.messages, messages), free(self.bytes, bytes))
     }
-
-    /// Whether something may have to be dropped.
-    pub(crate) fn drops(&self) -> bool {
-        self.any() && self.on_full == OnFull::DropOldest
-    }
 }
 
-impl Queue {
-    /// Finds out which limits are in force, after something changed that they depend on.
-    #[cold]
-    pub(crate) fn set_limits(&mut self) {
-        let mut configured = self.settings().limits;
-        if self.fans_out && configured.on_full == OnFull::DropOldest {
-            (configured.max_messages, configured.max_bytes) = (None, None);
-        }
-        self.limits = Limits {
-            messages: configured.max_messages.filter(|_| !self.dead_letters).unwrap_or(u64::MAX),
-            bytes: configured.max_bytes.unwrap_or(u64::MAX),
-            // There is nowhere further to drop to.
-            on_full: if self.dead_letters && configured.on_full == OnFull::DropOldest {
-                OnFull::Block
-            } else {
-                configured.on_full
-            },
-        };
-        self.has_pending_work = self.compute_pending_work();
-    }
+/// How much a queue holds, and how much it may hold. Knows no single entry.
+///
+/// This is the innermost layer of a [`crate::Queue`], which dereferences to it.
+#[derive(Debug, Default)]
+pub struct Capacity {
+    counts: PackedCounts,
+    limits: Limits,
+    /// The messages and bytes of the fullest subscription, if the queue fans out.
+    downstream: (u64, u64),
+}
 
+impl Capacity {
     /// Whether it has limits: producers ask for their credit.
     #[inline]
     pub fn limited(&self) -> bool {
@@ -176,27 +164,6 @@ impl Queue {
         self.limits.exceeded_by((held.0.saturating_sub(messages), held.1.saturating_sub(bytes)), 1).is_some()
     }
 
-    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
-    pub fn open_work(&self, length: u64) -> OpenWork {
-        let (mut messages, mut bytes, mut consumes) = (0, 0, false);
-        for part in self.transactions.parts.values().filter(|part| !part.closed) {
-            messages += part.adds.len() as u64;
-            bytes += part.added_bytes;
-            consumes |= !part.removes.is_empty();
-        }
-        OpenWork { fills: messages > 0 && self.limits.exceeded_by((messages, bytes), length).is_some(), consumes }
-    }
-
-    /// Returns whether the transaction has operations in this queue and can still add more.
-    pub fn is_open(&self, txn: TxnId) -> bool {
-        self.transactions.parts.get(&txn).is_some_and(|part| !part.closed)
-    }
-
-    /// Returns whether an undecided transaction has consumed from this queue.
-    pub fn has_consumed(&self, txn: TxnId) -> bool {
-        self.transactions.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
-    }
-
     /// Why a message of this length is to be rejected; `None`: it is to be taken.
     pub fn refuses(&self, length: u64) -> Option<Limit> {
         if self.limits.on_full == OnFull::Reject { self.full_for(length) } else { None }
@@ -207,13 +174,89 @@ impl Queue {
         self.limits.on_full == OnFull::DropOldest || self.full_for(length).is_none()
     }
 
-    /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
-    /// none at all (`None`) until there is room.
-    pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
+    /// Sets the messages and bytes of the fullest target, which count against this queue's limits.
+    pub fn set_downstream(&mut self, occupancy: (u64, u64)) {
+        self.downstream = occupancy;
+    }
+
+    /// Returns the messages and bytes that count against the limits.
+    pub fn occupancy(&self) -> (u64, u64) {
+        let (messages, bytes) = self.counts.live();
+        (messages + self.downstream.0, bytes + self.downstream.1)
+    }
+
+    /// Returns whether this queue is full and `target` is its fullest target.
+    pub fn is_filled_by(&self, target: &Capacity) -> bool {
+        match self.full() {
+            Some(Limit::Messages) => target.occupancy().0 >= self.downstream.0,
+            Some(Limit::Bytes) => target.occupancy().1 >= self.downstream.1,
+            None => false,
+        }
+    }
+
+    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to do.
+    #[inline]
+    pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
+        self.counts.totals_during_backlog()
+    }
+
+    /// Returns the queue's latency histograms.
+    pub fn latency(&self) -> Latency {
+        self.counts.with_totals().latency
+    }
+
+    /// Returns whether [`crate::Entries::take_discards`] has anything to report.
+    #[inline]
+    pub fn has_discards(&self) -> bool {
+        self.counts.unreported > 0
+    }
+
+    #[inline(always)]
+    pub(crate) fn counts(&self) -> &PackedCounts {
+        &self.counts
+    }
+
+    #[inline(always)]
+    pub(crate) fn counts_mut(&mut self) -> &mut PackedCounts {
+        &mut self.counts
+    }
+
+    /// Derives the limits in force from the configured ones and from the queue's roles.
+    #[cold]
+    pub(crate) fn set_limits(&mut self, mut configured: QueueLimits, dead_letters: bool, fans_out: bool) {
+        let drops = configured.on_full == OnFull::DropOldest;
+        if fans_out && drops {
+            (configured.max_messages, configured.max_bytes) = (None, None);
+        }
+        self.limits = Limits {
+            messages: configured.max_messages.filter(|_| !dead_letters).unwrap_or(u64::MAX),
+            bytes: configured.max_bytes.unwrap_or(u64::MAX),
+            // There is nowhere further to drop to.
+            on_full: if dead_letters && drops { OnFull::Block } else { configured.on_full },
+        };
+    }
+
+    /// Returns whether the queue drops its oldest entries when it is full.
+    pub(crate) fn drops(&self) -> bool {
+        self.limits.any() && self.limits.on_full == OnFull::DropOldest
+    }
+
+    /// Returns whether the queue must drop an entry, although so many messages and bytes are already leaving.
+    pub(crate) fn overflows(&self, leaving: (u64, u64)) -> bool {
+        let (messages, bytes) = self.counts.live();
+        self.drops() && (messages - leaving.0 > self.limits.messages || bytes - leaving.1 > self.limits.bytes)
+    }
+
+    /// Returns whether a message of `length` bytes would not fit beside so many messages and bytes.
+    pub(crate) fn is_filled_with(&self, held: (u64, u64), length: u64) -> bool {
+        self.limits.exceeded_by(held, length).is_some()
+    }
+
+    /// See [`crate::Queue::share`]. `is_target_full` says that dropped or expired entries cannot leave.
+    pub(crate) fn credit_share(&self, producers: u64, mean_bytes: u64, is_target_full: bool) -> Option<u64> {
         match self.limits.on_full {
             OnFull::Reject => return Some(u64::MAX),
-            // What it drops cannot go.
-            OnFull::DropOldest if self.is_target_full() && self.full().is_some() => return None,
+            OnFull::DropOldest if is_target_full && self.full().is_some() => return None,
             OnFull::DropOldest => return Some(u64::MAX),
             OnFull::Block => {}
         }
@@ -222,6 +265,29 @@ impl Queue {
         }
         let free = self.limits.free(self.occupancy(), mean_bytes);
         Some((free / producers.max(1)).max(1))
+    }
+}
+
+impl Queue {
+    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
+    pub fn open_work(&self, length: u64) -> OpenWork {
+        let (mut messages, mut bytes, mut consumes) = (0, 0, false);
+        for part in self.transactions.parts.values().filter(|part| !part.closed) {
+            messages += part.adds.len() as u64;
+            bytes += part.added_bytes;
+            consumes |= !part.removes.is_empty();
+        }
+        OpenWork { fills: messages > 0 && self.entries.is_filled_with((messages, bytes), length), consumes }
+    }
+
+    /// Returns whether the transaction has operations in this queue and can still add more.
+    pub fn is_open(&self, txn: TxnId) -> bool {
+        self.transactions.parts.get(&txn).is_some_and(|part| !part.closed)
+    }
+
+    /// Returns whether an undecided transaction has consumed from this queue.
+    pub fn has_consumed(&self, txn: TxnId) -> bool {
+        self.transactions.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
     }
 
     /// Whether its dead-letter queue had no room the last time it was asked.
@@ -246,7 +312,9 @@ impl Queue {
 
     /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
     pub(crate) fn overflow(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        while self.limits.drops() && !self.is_target_full() && self.overflows() {
+        while !self.is_target_full()
+            && self.entries.overflows((self.rare.relocating.len() as u64, self.rare.relocating_bytes))
+        {
             let Some((level, sequence, place)) = self.oldest_ready() else { break };
             if !self.may_leave(level, sequence, place, 0, turn) {
                 break;
@@ -261,10 +329,9 @@ impl Queue {
         true
     }
 
-    /// Whether it holds too much, without what is on its way to other queues.
-    fn overflows(&self) -> bool {
-        let (messages, bytes) = self.counts.live();
-        let messages = messages - self.rare.relocating.len() as u64;
-        messages > self.limits.messages || bytes - self.rare.relocating_bytes > self.limits.bytes
+    /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
+    /// none at all (`None`) until there is room.
+    pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
+        self.entries.credit_share(producers, mean_bytes, self.is_target_full())
     }
 }

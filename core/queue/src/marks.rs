@@ -9,6 +9,7 @@ mod single;
 pub(crate) use single::SingleMarks;
 
 use crate::footprint::Empty;
+use crate::list::List;
 use alloc::collections::{BTreeMap, VecDeque};
 use packhorse_model::{Planted, QueueId, Sequence, planted};
 use packhorse_store::{Op, Ticket};
@@ -171,13 +172,13 @@ impl Queue {
     /// Ends the marks of this run, so that the start after an orderly stop flags only entries whose delivery has no recorded
     /// outcome. Any later dispatch writes a new mark first.
     pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
-        if self.id.is_transient() || self.counts.live().0 == 0 || planted(Planted::CountRestarts) {
+        if self.entries.id().is_transient() || self.entries.counts().live().0 == 0 || planted(Planted::CountRestarts) {
             return;
         }
-        turn.batch.push(Op::ClearMarks { queue: self.id });
+        turn.batch.push(Op::ClearMarks { queue: self.entries.id() });
         let mut marks = core::mem::take(&mut self.marks);
         self.single_marks = None;
-        for slot in self.used_levels().flat_map(|level| level.list.live()).filter(|slot| slot.packed.persistent()) {
+        for slot in self.entries.lists().flat_map(List::live).filter(|slot| slot.packed.persistent()) {
             let is_unrecorded = match slot.packed.state() {
                 State::Acquired | State::Removing => true,
                 // It is on its way to another queue, and a start returns it to this one.
@@ -187,7 +188,7 @@ impl Queue {
                 _ => false,
             };
             if is_unrecorded {
-                turn.batch.push(Op::DispatchMark { queue: self.id, first: slot.sequence, count: 1 });
+                turn.batch.push(Op::DispatchMark { queue: self.entries.id(), first: slot.sequence, count: 1 });
             }
         }
     }

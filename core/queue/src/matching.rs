@@ -164,7 +164,7 @@ impl Queue {
 
     /// Returns the statistics of selectors, groups and last values.
     pub fn matching_stats(&self) -> MatchingStats {
-        let counts = self.counts.with_totals();
+        let counts = self.entries.counts().with_totals();
         MatchingStats {
             selector_consumers: self.matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
             groups: self.matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
@@ -203,7 +203,7 @@ impl Queue {
 
     #[inline(never)]
     fn announce_ready(&mut self, position: Position, flags: HeadFlags) {
-        let (depth, matcher) = (self.counts.live().0, self.require_matcher());
+        let (depth, matcher) = (self.entries.counts().live().0, self.require_matcher());
         matcher.announce(position, depth);
         matcher.grouped += u64::from(flags.has(HeadFlags::GROUPED));
         if let Some(last_values) = &mut matcher.last_values {
@@ -214,7 +214,7 @@ impl Queue {
     /// Follows a change of the settings.
     pub(crate) fn configure_matching(&mut self) {
         self.configure_last_values();
-        if self.policy().exclusive {
+        if self.entries.policy().exclusive {
             self.require_matcher();
         }
         self.elect_exclusive();
@@ -238,7 +238,7 @@ impl Queue {
     }
 
     fn elect_exclusive(&mut self) {
-        let is_exclusive_queue = self.policy().exclusive;
+        let is_exclusive_queue = self.entries.policy().exclusive;
         let Some(Matcher { members, groups, .. }) = self.matcher.as_deref_mut() else { return };
         if let Some(elected) = members.elect(is_exclusive_queue).filter(|_| groups.len() > 0) {
             members.iter().filter(|(id, _)| *id != elected).for_each(|(id, _)| groups.disown(Owner::Consumer(id)));
@@ -247,7 +247,8 @@ impl Queue {
 
     fn require_matcher(&mut self) -> &mut Matcher {
         self.matcher.get_or_insert_with(|| {
-            let mut matcher = Box::new(Matcher { log: ReadyLog::new(self.next), ..Matcher::default() });
+            let mut matcher =
+                Box::new(Matcher { log: ReadyLog::new(self.entries.next_sequence()), ..Matcher::default() });
             for (id, index) in self.consumers.indexes() {
                 matcher.members.add(id, index, ConsumerOptions::default(), matcher.searches.share(None, self.seed));
             }

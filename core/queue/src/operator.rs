@@ -9,13 +9,9 @@ pub(crate) use purge::Purge;
 
 use crate::discard::DiscardReason;
 use crate::entry::State;
-use crate::history::NONE;
 use crate::input::Turn;
 use crate::queue::Queue;
-use crate::slot::Flag;
-use alloc::boxed::Box;
-use packhorse_model::{EntryKey, Overlay, Sequence};
-use packhorse_store::Op;
+use packhorse_model::Sequence;
 
 impl Queue {
     /// Returns whether delivery to consumers and lanes is paused.
@@ -38,7 +34,7 @@ impl Queue {
         }
         let mut is_marked = true;
         for &sequence in sequences {
-            if let Some((level, place, State::Available)) = self.find_live(sequence) {
+            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
                 is_marked &= self.may_leave(level, sequence, place, 0, turn);
             }
         }
@@ -47,39 +43,16 @@ impl Queue {
 
     /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether it did.
     pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        let Some((level, place, State::Available | State::Scheduled | State::Damaged)) = self.find_live(sequence)
+        let Some((level, place, State::Available | State::Scheduled | State::Damaged)) =
+            self.entries.find_live(sequence)
         else {
             return false;
         };
         if self.rare.relocating.get(&(level, sequence)).is_some_and(|pending| pending.reason().is_none()) {
             return false;
         }
-        self.rare.damaged.remove(&(level, sequence));
         self.end_relocation(level, sequence, place);
         self.discard(level, place, DiscardReason::MessageDeleted, turn);
         true
-    }
-
-    /// Sets the delivery count and the overlay of an entry that was enqueued in this turn.
-    pub fn restore_history(
-        &mut self,
-        sequence: Sequence,
-        deliveries: u32,
-        overlay: Option<Box<Overlay>>,
-        turn: &mut Turn<'_>,
-    ) {
-        let Some((level, place, _)) = self.find_live(sequence) else { return };
-        let mut packed = self.list(level).slot(place).packed;
-        if packed.history == NONE {
-            packed.history = self.histories.add(level, sequence);
-        }
-        packed.set(Flag::Overlay, overlay.is_some());
-        self.list_mut(level).slot_mut(place).packed = packed;
-        if packed.persistent() {
-            let entry = EntryKey { queue: self.id, sequence };
-            turn.batch.push(Op::Redeliver { entry, deliveries, attempts: 0, overlay: overlay.clone() });
-        }
-        let history = self.histories.get_mut(packed.history);
-        (history.deliveries, history.overlay) = (deliveries, overlay);
     }
 }

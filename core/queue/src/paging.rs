@@ -96,7 +96,7 @@ impl Queue {
     /// Returns the number of ready and scheduled entries in memory, which is what a [`Window`] limits.
     #[inline]
     pub fn resident(&self) -> u64 {
-        self.counts.of(State::Available) + self.counts.of(State::Scheduled) - self.paged().0
+        self.entries.counts().of(State::Available) + self.entries.counts().of(State::Scheduled) - self.paged().0
     }
 
     /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
@@ -133,17 +133,15 @@ impl Queue {
     pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
         page.sequences.into_iter().for_each(|range| self.pager().paged.insert(range));
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
-            if !self.runs_timers() || summary.last_due_ms <= turn.broker_ms {
+            if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
                 (summary.delayed, summary.first_due_ms) = (0, u64::MAX);
             }
-            if !self.runs_timers() || self.policy.expiry.is_none() {
+            if !self.entries.runs_timers() || self.entries.policy().expiry.is_none() {
                 summary.expires_ms = u64::MAX;
             }
             summary.delayed = summary.delayed.min(summary.count);
-            self.counts.recovered(summary.count, summary.bytes);
-            self.counts.shift(State::Available, State::Scheduled, summary.delayed);
-            self.next = self.next.max(summary.last + 1);
-            while let Some(other) = self.level_mut(summary.level).list.pages.at_or_after(summary.first).copied()
+            self.entries.recover_summary(&summary);
+            while let Some(other) = self.entries.ensure_list(summary.level).pages.at_or_after(summary.first).copied()
                 && other.summary.first <= summary.last
             {
                 summary.merge(&self.take_page(summary.level, other.summary.last).summary);
@@ -170,7 +168,7 @@ impl Queue {
 
     /// Asks for a page that begins below `below`. Returns whether there is one.
     pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
-        let firsts = self.used_levels().filter_map(|level| level.list.pages.summaries().next());
+        let firsts = self.entries.lists().filter_map(|list| list.pages.summaries().next());
         let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
         first.inspect(|&(first, level)| self.pager().want(level, first)).is_some()
     }
@@ -182,7 +180,7 @@ impl Queue {
     }
 
     fn take_page(&mut self, level: u8, last: Sequence) -> Page {
-        let page = self.list_mut(level).pages.remove(last);
+        let page = self.entries.list_mut(level).pages.remove(last);
         if let Some(timer) = page.timer() {
             self.timers.pages.remove(&timer);
         }
@@ -198,7 +196,7 @@ impl Queue {
         pager.count += summary.count;
         pager.bytes += summary.bytes;
         pager.overdue.extend(page.is_overdue.then_some((summary.delayed == 0, summary.last, summary.level)));
-        self.list_mut(summary.level).pages.insert(page);
+        self.entries.list_mut(summary.level).pages.insert(page);
         if let Some(timer) = page.timer() {
             self.timers.set_time(turn);
             self.timers.pages.insert(timer);
@@ -209,19 +207,19 @@ impl Queue {
 
     /// Makes the lanes and searches that have passed a position look at it again.
     fn recall_cursors(&mut self, level: u8, sequence: Sequence) {
-        self.list_mut(level).announce(sequence);
+        self.entries.list_mut(level).announce(sequence);
         if let Some(matcher) = &mut self.matcher {
-            matcher.recall(level, sequence, self.counts.live().0);
+            matcher.recall(level, sequence, self.entries.counts().live().0);
         }
     }
 
     /// Returns the number of paged entries that count as scheduled. Visits every page.
     pub(crate) fn paged_delayed(&self) -> u64 {
-        self.used_levels().flat_map(|level| level.list.pages.summaries()).map(|page| page.delayed).sum()
+        self.entries.lists().flat_map(|list| list.pages.summaries()).map(|page| page.delayed).sum()
     }
 
     pub(crate) fn audit_pages(&self) -> Result<(), &'static str> {
-        let lists = || self.used_levels().map(|level| &level.list);
+        let lists = || self.entries.lists();
         let pages = lists().flat_map(|list| list.pages.summaries());
         let sums = pages.fold((0, 0), |(count, bytes), page| (count + page.count, bytes + page.bytes));
         if sums != self.paged() || sums.0 != self.pager.as_ref().map_or(0, |pager| pager.paged.len()) {

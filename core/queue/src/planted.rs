@@ -30,10 +30,10 @@ impl Queue {
     pub(crate) fn swap_messages(&self, level: u8, sequence: Sequence, place: Place) -> (Sequence, Place) {
         if planted(Planted::SwapMessages)
             && self.consumers.credit() > 1
-            && let Some(next) = self.list(level).after(sequence)
+            && let Some(next) = self.entries.list(level).after(sequence)
             && next.packed.state() == State::Available
             && !next.packed.has(Flag::Restricted)
-            && let Some(place) = self.find(level, next.sequence)
+            && let Some(place) = self.entries.find(level, next.sequence)
         {
             return (next.sequence, place);
         }

@@ -11,12 +11,11 @@ mod retries;
 pub(crate) use retries::Retries;
 
 use crate::entry::{Event, State};
-use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
 use crate::list::Place;
 use crate::operator::MoveKind;
 use crate::queue::Queue;
-use crate::slot::Flag;
+use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -64,8 +63,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) {
         self.transition_or_panic(level, place, Event::Divert, turn);
-        let key = DeliveryKey { sequence, epoch: self.epoch, level };
-        self.epoch = self.epoch.wrapping_add(1);
+        let key = DeliveryKey { sequence, epoch: self.entries.next_epoch(), level };
         self.begin_relocation(key, place, cause, out);
     }
 
@@ -78,8 +76,8 @@ impl Queue {
         letter: DeadLetter,
         turn: &mut Turn<'_>,
     ) {
-        let place = self.find(level, sequence).expect("it was just put in");
-        self.list_mut(level).slot_mut(place).packed.set_delayed(false);
+        let place = self.entries.find(level, sequence).expect("it was just put in");
+        self.entries.slot_mut(level, place).packed.set_delayed(false);
         self.divert_later(level, place, letter.reason, letter.detail, turn);
         self.retries.schedule((sequence, level), turn.now.mono_us);
     }
@@ -94,10 +92,9 @@ impl Queue {
         turn: &mut Turn<'_>,
     ) {
         self.transition_or_panic(level, place, Event::Divert, turn);
-        let sequence = self.list(level).slot(place).sequence;
-        let pending = PendingRelocation { epoch: self.epoch, cause: Cause::Letter { reason, detail } };
-        self.epoch = self.epoch.wrapping_add(1);
-        self.rare.relocating_bytes += self.list(level).slot(place).packed.length();
+        let sequence = self.entries.slot(level, place).sequence;
+        let pending = PendingRelocation { epoch: self.entries.next_epoch(), cause: Cause::Letter { reason, detail } };
+        self.rare.relocating_bytes += self.entries.slot(level, place).packed.length();
         self.rare.relocating.insert((level, sequence), pending);
     }
 
@@ -115,14 +112,14 @@ impl Queue {
         let pending = self.rare.relocating.remove(&(level, sequence))?;
         self.retries.remove((sequence, level));
         self.timers.expired.remove((sequence, level));
-        self.rare.relocating_bytes -= self.list(level).slot(place).packed.length();
+        self.rare.relocating_bytes -= self.entries.slot(level, place).packed.length();
         Some(pending)
     }
 
     fn relocation(&self, key: DeliveryKey, place: Place, pending: &PendingRelocation) -> Relocation {
-        let packed = &self.list(key.level).slot(place).packed;
+        let slot @ Slot { packed, .. } = self.entries.slot(key.level, place);
         // One that was never delivered has none.
-        let history = (packed.history != NONE).then(|| self.histories.get(packed.history));
+        let history = self.entries.history_of(slot);
         let mut overlay = history.and_then(|h| h.overlay.clone()).unwrap_or_default();
         let mut deliveries = history.map_or(0, |h| h.deliveries);
         let mut head = packed.head();
@@ -135,7 +132,7 @@ impl Queue {
                 overlay.dead_letter = Some(Box::new(DeadLetter {
                     reason: *reason,
                     detail: detail.clone(),
-                    address: self.name.clone(),
+                    address: self.entries.name().clone(),
                     sequence: key.sequence,
                     deliveries: deliveries.saturating_add(u32::from(ended)),
                     leaving: false,
@@ -168,7 +165,7 @@ impl Queue {
         if pending.epoch != key.epoch {
             return None;
         }
-        self.find(key.level, key.sequence)
+        self.entries.find(key.level, key.sequence)
     }
 
     pub(crate) fn relocate(&mut self, key: DeliveryKey, to: EntryKey, stored: bool, turn: &mut Turn<'_>) -> bool {
@@ -177,10 +174,10 @@ impl Queue {
         let relocation = self.relocation(key, place, &pending);
         if relocation.stored && (!stored || planted(Planted::ForgetDeadLetterHalf)) {
             // It was spilled while it was under way, and its body went along without the store: the copy there is of no use.
-            turn.batch.acknowledge(self.id, key.sequence);
+            turn.batch.acknowledge(self.entries.id(), key.sequence);
         } else if relocation.stored {
             turn.batch.push(Op::Relocate {
-                from: EntryKey { queue: self.id, sequence: key.sequence },
+                from: EntryKey { queue: self.entries.id(), sequence: key.sequence },
                 to,
                 head: relocation.head,
                 deliveries: relocation.deliveries,
@@ -195,7 +192,7 @@ impl Queue {
             }
             Cause::Letter { .. } => {
                 self.dead_letter_queue_full = false;
-                let held = self.list(key.level).slot(place).packed.state() == State::Acquired;
+                let held = self.entries.slot(key.level, place).packed.state() == State::Acquired;
                 let event = if held && planted(Planted::KeepSource) { Event::ReturnSeen } else { Event::DeadLetter };
                 self.transition_or_panic(key.level, place, event, turn);
             }
@@ -215,7 +212,7 @@ impl Queue {
             self.transition_or_panic(key.level, place, Event::Stay, turn);
             return;
         }
-        if self.list(key.level).slot(place).packed.state() == State::Acquired {
+        if self.entries.slot(key.level, place).packed.state() == State::Acquired {
             self.transition_or_panic(key.level, place, Event::Postpone, turn);
         }
         let (retries, is_full) = match self.rare.relocating[&(key.level, key.sequence)].cause {
@@ -241,7 +238,7 @@ impl Queue {
     pub(crate) fn offer_relocation(&self, level: u8, sequence: Sequence, out: &mut Vec<Effect>) {
         let pending = &self.rare.relocating[&(level, sequence)];
         let key = DeliveryKey { sequence, epoch: pending.epoch, level };
-        let place = self.find(level, sequence).expect("a postponed entry is in its list");
+        let place = self.entries.find(level, sequence).expect("a postponed entry is in its list");
         out.push(Effect::Relocate(Box::new(self.relocation(key, place, pending))));
     }
 }

@@ -80,12 +80,14 @@ impl Queue {
                 let event = if annotations.is_empty() { Event::ReturnUnseen } else { Event::ReturnModified };
                 Return { undeliverable_here, annotations, ..Return::plain(event) }
             }
-            Outcome::Fail { detail, is_charged } if self.policy.redelivery_delay_ms > 0 && !self.dead_letters => {
+            Outcome::Fail { detail, is_charged }
+                if self.entries.policy().redelivery_delay_ms > 0 && !self.entries.dead_letters() =>
+            {
                 Return { detail, ..Return::plain(if is_charged { Event::ReturnUnseen } else { Event::ReturnSeen }) }
             }
             // There is nowhere further to go. It stays, and this consumer does not get it again, or it would be given to it
             // and rejected for ever.
-            Outcome::Reject { .. } | Outcome::Fail { .. } if self.dead_letters => {
+            Outcome::Reject { .. } | Outcome::Fail { .. } if self.entries.dead_letters() => {
                 Return { undeliverable_here: true, ..Return::plain(Event::ReturnSeen) }
             }
             Outcome::Reject { detail } | Outcome::Fail { detail, .. } => return Verdict::Rejected(detail),
@@ -94,8 +96,8 @@ impl Queue {
 
     /// What the commit of a transaction makes of a delivery that has ended in it; `None`: it is acknowledged, and gone.
     pub(crate) fn on_commit(&self, key: DeliveryKey, place: Place, outcome: Outcome) -> Option<Box<OnCommit>> {
-        let index = self.list(key.level).slot(place).packed.history;
-        let history = self.histories.get(index);
+        let index = self.entries.slot(key.level, place).packed.history;
+        let history = self.entries.histories().get(index);
         let letter = |reason, detail, overlay| OnCommit {
             destination: Destination::Letter { reason, detail },
             overlay,
@@ -135,10 +137,10 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) {
         let OnCommit { destination, overlay, refused_by } = on_commit;
-        let index = self.list(level).slot(place).packed.history;
+        let index = self.entries.slot(level, place).packed.history;
         if overlay.is_some() {
-            self.histories.get_mut(index).overlay = overlay;
-            self.list_mut(level).slot_mut(place).packed.set(Flag::Overlay, true);
+            self.entries.histories_mut().get_mut(index).overlay = overlay;
+            self.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
         }
         let event = match destination {
             Destination::Letter { reason, detail } => {
@@ -151,12 +153,11 @@ impl Queue {
         if let Some((id, consumer)) = refused_by.and_then(|id| Some((id, self.consumers.index(id)?))) {
             self.exclusions.add(id, level, sequence);
             self.consumers.track_refusals(consumer);
-            self.list_mut(level).slot_mut(place).packed.set(Flag::Restricted, true);
+            self.entries.slot_mut(level, place).packed.set(Flag::Restricted, true);
         }
         self.transition_or_panic(level, place, event, turn);
-        if !self.histories.get(index).matters() {
-            self.list_mut(level).slot_mut(place).packed.history = NONE;
-            self.histories.remove(index);
+        if !self.entries.histories().get(index).matters() {
+            self.entries.drop_history(level, place);
         }
     }
 
@@ -171,23 +172,23 @@ impl Queue {
     /// The place of the entry that a consumer holds under this key.
     #[inline]
     pub(crate) fn delivery(&self, key: DeliveryKey) -> Option<Place> {
-        let place = self.find(key.level, key.sequence)?;
-        let slot = self.list(key.level).slot(place);
+        let place = self.entries.find(key.level, key.sequence)?;
+        let slot = self.entries.slot(key.level, place);
         if slot.packed.state() != State::Acquired {
             return None;
         }
-        let history = self.histories.get(slot.packed.history);
+        let history = self.entries.histories().get(slot.packed.history);
         (history.epoch == key.epoch && history.consumer != NOBODY).then_some(place)
     }
 
     /// Takes an entry out of its consumer's hands.
     #[inline]
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
-        let slot = self.list(level).slot(place);
+        let slot = self.entries.slot(level, place);
         let (index, sequence) = (slot.packed.history, slot.sequence);
-        let history = self.histories.get_mut(index);
+        let history = self.entries.histories_mut().get_mut(index);
         let consumer = core::mem::replace(&mut history.consumer, NOBODY);
-        self.histories.unlink(&mut self.consumers.get_mut(consumer).chain, index);
+        self.entries.histories_mut().unlink(&mut self.consumers.get_mut(consumer).chain, index);
         if self.suspects.wait() {
             self.suspects.back(level, sequence);
         }
@@ -202,12 +203,12 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) {
         let level = key.level;
-        let index = self.list(level).slot(place).packed.history;
-        let consumer = self.histories.get(index).consumer;
+        let index = self.entries.slot(level, place).packed.history;
+        let consumer = self.entries.histories().get(index).consumer;
         self.release_delivery(level, place);
         let changed = !back.annotations.is_empty();
         if changed {
-            let overlay = self.histories.get_mut(index).overlay.get_or_insert_default();
+            let overlay = self.entries.histories_mut().get_mut(index).overlay.get_or_insert_default();
             overlay.annotations = back.annotations;
         }
         if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
@@ -220,13 +221,13 @@ impl Queue {
             self.exclusions.add(id, level, key.sequence);
             self.consumers.track_refusals(consumer);
         }
-        let matters = back.event != Event::ReturnUnseen || self.histories.get(index).matters();
+        let matters = back.event != Event::ReturnUnseen || self.entries.histories().get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
         let event = match back.event {
             Event::ReturnUnseen if self.suspected(key.sequence, index) => Event::ReturnModified,
             event => event,
         };
-        let slot = self.list_mut(level).slot_mut(place);
+        let slot = self.entries.slot_mut(level, place);
         if back.undeliverable_here {
             slot.packed.set(Flag::Restricted, true);
         }
@@ -234,16 +235,17 @@ impl Queue {
             slot.packed.set(Flag::Overlay, true);
         }
         if !matters {
-            slot.packed.history = NONE;
-            self.histories.remove(index);
+            self.entries.drop_history(level, place);
         }
         self.transition_or_panic(level, place, event, turn);
     }
 
     /// Whether one more attempt is one too many.
     pub(crate) fn is_exhausted(&self, history: u32) -> bool {
-        let limit = self.settings().delivery_limit;
-        limit > 0 && self.histories.get(history).attempts.saturating_add(1) >= limit && !self.dead_letters
+        let limit = self.entries.settings().delivery_limit;
+        limit > 0
+            && self.entries.histories().get(history).attempts.saturating_add(1) >= limit
+            && !self.entries.dead_letters()
     }
 
     /// Takes back what consumers that left still hold, oldest first, as far as `work` goes; true when nothing is left. The
@@ -267,7 +269,7 @@ impl Queue {
                     return false;
                 }
                 *work -= 1;
-                let history = self.histories.get(consumer.chain.first);
+                let history = self.entries.histories().get(consumer.chain.first);
                 let key = DeliveryKey { sequence: history.sequence, epoch: history.epoch, level: history.level };
                 let event = match (leaving.lost, leaving.oldest_is_back) {
                     (false, _) => Event::ReturnUnseen,

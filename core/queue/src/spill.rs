@@ -5,13 +5,12 @@
 use crate::Queue;
 use crate::entry::State;
 use crate::slot::Flag;
-use packhorse_model::{Content, Head, QueueName, QueueSettings, Resident, Sequence};
-use packhorse_store::{Batch, Op};
+use packhorse_model::{Content, Head, Resident, Sequence};
 
 impl Queue {
     /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
     pub fn unpaged(&self) -> (u64, u64) {
-        let (live, paged) = (self.counts.live(), self.paged());
+        let (live, paged) = (self.entries.counts().live(), self.paged());
         (live.0 - paged.0, live.1 - paged.1)
     }
 
@@ -24,11 +23,11 @@ impl Queue {
         buffer: u64,
         copy: &mut dyn FnMut(Resident) -> Resident,
     ) -> bool {
-        let Some(place) = self.find(level, sequence) else { return self.transactions.ending.is_empty() };
+        let Some(place) = self.entries.find(level, sequence) else { return self.transactions.ending.is_empty() };
         if self.rare.relocating.contains_key(&(level, sequence)) {
             return false;
         }
-        let packed = &mut self.list_mut(level).slot_mut(place).packed;
+        let packed = &mut self.entries.slot_mut(level, place).packed;
         if let Content::Body(body) = packed.content()
             && body.buffer == buffer
             && packed.state() != State::Gone
@@ -40,22 +39,12 @@ impl Queue {
         true
     }
 
-    /// Makes sure that the store knows the queue. Call it before handing the store a spilled body.
-    pub fn register(&mut self, batch: &mut Batch) {
-        if !core::mem::replace(&mut self.registered, true) {
-            // The real name may be used again before the deletion of this queue is stored.
-            let name =
-                QueueName::new(&alloc::format!("$transient.{}", self.id)).expect("the name is short and printable");
-            batch.push(Op::QueueCreate { id: self.id, name, settings: QueueSettings::default(), reserved: 0 });
-        }
-    }
-
     /// The shard is about to give up `buffer`, into which this entry's body was put. `Some`: the entry lives, its body is
     /// nowhere else, and the caller must hand it to the store as a volatile Enqueue in the turn's batch; from now on the
     /// queue takes it as stored there.
     pub fn spill(&mut self, level: u8, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
-        let Some(place) = self.find(level, sequence) else { return self.spill_ending(sequence, buffer) };
-        let packed = &mut self.list_mut(level).slot_mut(place).packed;
+        let Some(place) = self.entries.find(level, sequence) else { return self.spill_ending(sequence, buffer) };
+        let packed = &mut self.entries.slot_mut(level, place).packed;
         if packed.state() == State::Gone || packed.has(Flag::Stored) {
             return None;
         }

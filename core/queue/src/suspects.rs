@@ -111,7 +111,7 @@ impl Suspects {
 impl Queue {
     /// A suspect is there again.
     pub(crate) fn recovered_suspect(&mut self, level: u8, sequence: Sequence, history: u32, blame: Blame) {
-        let h = self.histories.get_mut(history);
+        let h = self.entries.histories_mut().get_mut(history);
         h.doubt = Doubt::Suspect;
         h.crashes = blame.crashes().min(u32::from(u8::MAX)) as u8;
         h.passed = blame.passed().min(u32::from(u8::MAX)) as u8;
@@ -128,7 +128,7 @@ impl Queue {
 
     #[cold]
     fn doubted(&self, history: u32) -> bool {
-        history != NONE && self.histories.get(history).doubt != Doubt::No
+        history != NONE && self.entries.histories().get(history).doubt != Doubt::No
     }
 
     /// What comes before each dispatch of a queue that has or had suspects.
@@ -162,9 +162,9 @@ impl Queue {
         let mut out = core::mem::take(&mut self.suspects.out);
         out.sort_unstable();
         out.retain(|(level, sequence, _)| {
-            let place = self.find(*level, *sequence).expect("what a consumer holds is in its list");
-            let history = self.list(*level).slot(place).packed.history;
-            u32::from(self.histories.get(history).passed) < PASSES
+            let place = self.entries.find(*level, *sequence).expect("what a consumer holds is in its list");
+            let history = self.entries.slot(*level, place).packed.history;
+            u32::from(self.entries.histories().get(history).passed) < PASSES
         });
         self.push_marks(out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)), PASSED, turn);
     }
@@ -178,7 +178,7 @@ impl Queue {
         history: u32,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let h = self.histories.get(history);
+        let h = self.entries.histories().get(history);
         let fresh = h.doubt == Doubt::Marked && seconds(turn).wrapping_sub(h.marked_s) <= FRESH_S;
         if fresh && (h.crashes == 0 || self.suspects.belongs(level, sequence)) {
             return true;
@@ -196,10 +196,9 @@ impl Queue {
     fn marking_group(&self) -> bool {
         // One that went meanwhile, purged or moved, keeps nobody waiting.
         let held = |level: u8, sequence| {
-            self.find(level, sequence).is_some_and(|place| {
-                let packed = &self.list(level).slot(place).packed;
-                packed.has(Flag::Held) && packed.state() != State::Gone
-            })
+            self.entries
+                .slot_at(level, sequence)
+                .is_some_and(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
         };
         self.suspects.group.iter().any(|(level, sequence)| held(*level, *sequence))
     }
@@ -210,12 +209,12 @@ impl Queue {
         let window = self.consumers.credit().clamp(1, WINDOW) as usize;
         let mut chosen: Vec<(Sequence, u32)> = Vec::new();
         let mut alike = None;
-        let ready = self.list(level).from(from).filter(|s| s.packed.state() == State::Available);
+        let ready = self.entries.list(level).from(from).filter(|s| s.packed.state() == State::Available);
         for slot in ready.take(window) {
             if slot.packed.has(Flag::Held) || !self.suspected(slot.sequence, slot.packed.history) {
                 continue;
             }
-            let h = self.histories.get(slot.packed.history);
+            let h = self.entries.histories().get(slot.packed.history);
             let kind = (h.crashes, if h.crashes > 0 { h.passed } else { 0 });
             let most = match h.crashes {
                 0 => window,
@@ -233,8 +232,8 @@ impl Queue {
         }
         let at_ms = turn.broker_ms;
         for (sequence, history) in &chosen {
-            self.histories.get_mut(*history).doubt = Doubt::Marked;
-            self.hold(level, *sequence, turn);
+            self.entries.histories_mut().get_mut(*history).doubt = Doubt::Marked;
+            self.entries.hold(level, *sequence, turn);
         }
         self.push_marks(chosen.into_iter().map(|(sequence, _)| (sequence, at_ms)), 0, turn);
     }
@@ -244,7 +243,7 @@ impl Queue {
     fn push_marks(&self, suspects: impl Iterator<Item = (Sequence, u64)>, passed: u64, turn: &mut Turn<'_>) {
         let mut run: Option<(Sequence, Sequence, u64)> = None;
         let mut push = |(first, last, at_ms): (Sequence, Sequence, u64)| {
-            turn.batch.push(Op::ExactMark { queue: self.id, first, last, at_ms: at_ms | passed });
+            turn.batch.push(Op::ExactMark { queue: self.entries.id(), first, last, at_ms: at_ms | passed });
         };
         for (sequence, at_ms) in suspects {
             run = match run {
@@ -261,16 +260,16 @@ impl Queue {
     /// What held a suspect back is durable: from now on its mark is fresh, for a while.
     #[cold]
     pub(crate) fn mark_durable(&mut self, place: Place, level: u8, turn: &Turn<'_>) {
-        let history = self.list(level).slot(place).packed.history;
+        let history = self.entries.slot(level, place).packed.history;
         if history != NONE {
-            self.histories.get_mut(history).marked_s = seconds(turn);
+            self.entries.histories_mut().get_mut(history).marked_s = seconds(turn);
         }
     }
 
     /// A suspect was given to a consumer that has to settle it.
     #[cold]
     pub(crate) fn begin_probation(&mut self, level: u8, sequence: Sequence, history: u32, turn: &Turn<'_>) {
-        let h = self.histories.get(history);
+        let h = self.entries.histories().get(history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
             let share_us = ROUND_US / (1 + self.consumers.others(h.consumer) as u64);
@@ -284,8 +283,8 @@ impl Queue {
     /// reads that queue does it knowingly.
     fn quarantine(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         for (level, sequence) in core::mem::take(&mut self.suspects.to_quarantine) {
-            let Some(place) = self.find(level, sequence) else { continue };
-            if self.dead_letters || self.list(level).slot(place).packed.state() != State::Available {
+            let Some(place) = self.entries.find(level, sequence) else { continue };
+            if self.entries.dead_letters() || self.entries.slot(level, place).packed.state() != State::Available {
                 continue;
             }
             let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };

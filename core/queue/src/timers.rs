@@ -19,7 +19,7 @@ use crate::relocate::Retries;
 use crate::slot::Slot;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use packhorse_model::{QueueId, QueueKind, Sequence};
+use packhorse_model::{QueueId, Sequence};
 
 /// A load includes the bodies of scheduled entries that are due within this time.
 const LOAD_AHEAD_MS: u64 = 1_000;
@@ -132,41 +132,36 @@ impl Timers {
 impl Queue {
     /// Returns the broker time at which the next delay or back-off ends. Visits every page.
     pub fn next_due_ms(&self) -> Option<u64> {
-        let pages = self.used_levels().flat_map(|level| level.list.pages.summaries()).filter(|page| page.delayed > 0);
+        let pages = self.entries.lists().flat_map(|list| list.pages.summaries()).filter(|page| page.delayed > 0);
         pages.map(|page| page.first_due_ms).chain(self.timers.delayed.first().map(|timer| timer.0)).min()
     }
 
     /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
     pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
-        let slot = self.find(level, sequence).map(|place| self.list(level).slot(place))?;
+        let slot = self.entries.slot_at(level, sequence)?;
         self.timers.due_ms(slot).filter(|_| slot.packed.state() == State::Scheduled)
-    }
-
-    /// A topic passes a message on with its times. A transient one may feed a lane, which carries no delay.
-    pub(crate) fn runs_timers(&self) -> bool {
-        !self.fans_out && (self.id.kind() != QueueKind::Topic || self.id.is_transient())
     }
 
     /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches its expiry time.
     #[inline(never)]
     pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        if !self.runs_timers() {
+        if !self.entries.runs_timers() {
             return;
         }
-        let place = self.find(level, sequence).expect("a ready entry is in its list");
-        let head = self.list(level).slot(place).packed.head();
+        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
+        let head = self.entries.slot(level, place).packed.head();
         if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
             return self.schedule((due_ms, sequence, level), place, turn);
         }
-        self.list_mut(level).slot_mut(place).packed.set_delayed(false);
-        if let Some(at_ms) = head.expires_ms().filter(|_| self.policy.expiry.is_some()) {
+        self.entries.slot_mut(level, place).packed.set_delayed(false);
+        if let Some(at_ms) = head.expires_ms().filter(|_| self.entries.policy().expiry.is_some()) {
             self.timers.set_time(turn);
             self.timers.expiring.insert((at_ms, sequence, level));
         }
     }
 
     fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
-        self.list_mut(level).slot_mut(place).packed.set_delayed(true);
+        self.entries.slot_mut(level, place).packed.set_delayed(true);
         self.transition_or_panic(level, place, Event::Delay, turn);
         self.timers.set_time(turn);
         self.timers.delayed.insert(timer);
@@ -174,7 +169,7 @@ impl Queue {
 
     /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever the clock says now.
     pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
-        if let Some((level, place, _)) = self.find_live(sequence)
+        if let Some((level, place, _)) = self.entries.find_live(sequence)
             && self.due_ms(level, sequence).is_some()
         {
             self.transition_or_panic(level, place, Event::Due, turn);
@@ -190,7 +185,7 @@ impl Queue {
             }
             *work -= 1;
             if let Some(&(_, sequence, level)) = self.timers.delayed.first().filter(|timer| timer.0 <= turn.broker_ms) {
-                let place = self.find(level, sequence).expect("a scheduled entry is in its list");
+                let place = self.entries.find(level, sequence).expect("a scheduled entry is in its list");
                 self.transition_or_panic(level, place, Event::Due, turn);
             } else if let Some(&(_, last, level)) = self.timers.pages.first().filter(|timer| timer.0 <= turn.broker_ms)
             {
@@ -209,7 +204,7 @@ impl Queue {
         if !self.timers.has_delayed() {
             return max;
         }
-        let live = self.list(level).from(from).filter(|slot| slot.packed.state() != State::Gone);
+        let live = self.entries.list(level).from(from).filter(|slot| slot.packed.state() != State::Gone);
         let (mut needed, mut useful) = (0, 1);
         for (count, slot) in (1..=max).zip(live) {
             if self.timers.due_ms(slot).is_none_or(|due_ms| due_ms <= self.timers.now_ms + LOAD_AHEAD_MS) {
@@ -222,12 +217,12 @@ impl Queue {
 
     pub(crate) fn audit_timers(&self) -> Result<(), &'static str> {
         let Timers { delayed, backoffs, expiring, .. } = &*self.timers;
-        let slot = |level, sequence| self.find(level, sequence).map(|place| self.list(level).slot(place).packed);
+        let slot = |level, sequence| self.entries.slot_at(level, sequence).map(|slot| slot.packed);
         let is_scheduled =
             |&&(level, sequence): &&_| slot(level, sequence).is_some_and(|s| s.state() == State::Scheduled);
         if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(level, sequence) != Some(at_ms))
             || (delayed.len() + self.rare.relocating.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
-                != self.counts.of(State::Scheduled)
+                != self.entries.counts().of(State::Scheduled)
             || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count()
                 != backoffs.keys().filter(|sequence| !self.is_paged(**sequence)).count()
         {

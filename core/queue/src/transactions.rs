@@ -10,7 +10,6 @@ pub(crate) use part::{Destination, OnCommit, Part, Remove};
 
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
-use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Gathered, Turn};
 use crate::list::Place;
 use crate::queue::Queue;
@@ -150,9 +149,9 @@ impl Queue {
         };
         part.add(head, content);
         let due = part.is_due(turn.short);
-        self.counts.born(State::birth(true), content.length());
+        self.entries.counts_mut().born(State::birth(true), content.length());
         if let Some(identity) = identity {
-            let identity = self.duplicates.claim(self.id, *identity, txn, turn);
+            let identity = self.duplicates.claim(self.entries.id(), *identity, txn, turn);
             part_of(&mut self.transactions, txn).identify(identity, head.persistent());
         }
         if due || identity.is_some() {
@@ -201,24 +200,25 @@ impl Queue {
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
         let ended = self.delivery(key).map(|place| {
             let on_commit = self.on_commit(key, place, outcome);
-            let consumer =
-                self.consumers.get(self.histories.get(self.list(key.level).slot(place).packed.history).consumer);
+            let consumer = self
+                .consumers
+                .get(self.entries.histories().get(self.entries.slot(key.level, place).packed.history).consumer);
             let holder = consumer.retains.then_some(consumer.id);
             self.release_delivery(key.level, place);
             self.transition_or_panic(key.level, place, Event::Remove, turn);
             let DeliveryKey { sequence, level, .. } = key;
-            let packed = self.list(level).slot(place).packed;
-            let history = self.histories.get(packed.history);
+            let packed = self.entries.slot(level, place).packed;
+            let history = self.entries.histories().get(packed.history);
             let numbers = (history.deliveries, history.attempts);
             // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
             if holder.is_some()
                 && numbers.0 > 0
-                && let Some(&(ticket, ..)) = self.rare.held.back()
+                && let Some(ticket) = self.entries.last_hold()
             {
                 self.transactions.wait(txn, ticket);
             }
             let to_record = |on_commit: &OnCommit| {
-                Arc::new(on_commit.to_record(&self.name, sequence, numbers, history.overlay.as_deref()))
+                Arc::new(on_commit.to_record(self.entries.name(), sequence, numbers, history.overlay.as_deref()))
             };
             let op = packed.persistent().then(|| TxnOp::Acknowledge {
                 sequence,
@@ -261,7 +261,7 @@ impl Queue {
         part.duplicates.bytes += bytes;
         // Its record is in another shard's batch, and says that the message is there.
         let safe = self.duplicates.safe_after(identity);
-        if safe > self.durable {
+        if safe > self.entries.durable() {
             self.transactions.wait(txn, safe);
         }
         self.advance_part(txn, turn, out);
@@ -271,7 +271,7 @@ impl Queue {
     #[cold]
     fn advance_part(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
-        if let Some(ahead) = part.take_ahead(txn, self.id, turn.short) {
+        if let Some(ahead) = part.take_ahead(txn, self.entries.id(), turn.short) {
             out.push(Effect::Ahead(ahead));
             self.transactions.wait(txn, turn.ticket);
         }
@@ -308,7 +308,7 @@ impl Queue {
         part.closed = true;
         let count = part.numbers_needed();
         if purpose != Purpose::Prepare && part.numbers.is_none() && count > 0 {
-            let (first, reservation) = self.draw(u64::from(count), turn);
+            let (first, reservation) = self.entries.draw(u64::from(count), turn);
             self.transactions.drawn.insert(first);
             if let Some(part) = self.transactions.parts.get_mut(&txn) {
                 part.numbers = Some(Numbers { first, count });
@@ -372,7 +372,7 @@ impl Queue {
         transactions.usual = (part.adds.len(), part.removes.len());
         let commit = resolution == Resolution::Commit;
         if commit {
-            self.counts.duplicates += part.duplicates.adds;
+            self.entries.counts_mut().duplicates += part.duplicates.adds;
         } else {
             self.restore_retained(&mut part, turn);
         }
@@ -381,7 +381,7 @@ impl Queue {
         }
         let transactions = &mut self.transactions;
         if resolution == Resolution::Rollback && part.leaves_ahead() {
-            turn.batch.push(Op::TxDrop { txn, queue: self.id });
+            turn.batch.push(Op::TxDrop { txn, queue: self.entries.id() });
         }
         if let Some(ticket) = part.until {
             transactions.waits.remove(&(ticket, txn));
@@ -414,7 +414,7 @@ impl Queue {
         match op {
             RecoveredWork::Enqueue { index, head, content } => {
                 part.recovered_add(index, head, content);
-                self.counts.born(State::birth(true), content.length());
+                self.entries.counts_mut().born(State::birth(true), content.length());
             }
             RecoveredWork::Number { producer, number, floor } => {
                 let identity = Identity::Number(Numbered { producer, number, lowest: floor, fresh: false });
@@ -432,13 +432,8 @@ impl Queue {
                 let before = deliveries.saturating_sub(1);
                 let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
                 part_of(&mut self.transactions, txn).removes.push(Remove { level, sequence, on_commit, holder: None });
-                let mut index = self.list(level).slot(place).packed.history;
-                if index == NONE {
-                    index = self.histories.add(level, sequence);
-                    self.list_mut(level).slot_mut(place).packed.history = index;
-                }
                 // They rise again when it comes back.
-                let history = self.histories.get_mut(index);
+                let history = self.entries.ensure_history(level, place);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
                 self.transition_or_panic(level, place, Event::Remove, turn);
             }
@@ -447,8 +442,8 @@ impl Queue {
 
     /// A ready entry of this number, whatever its level.
     fn find_ready(&self, sequence: Sequence) -> Option<(u8, Place)> {
-        let found = (0..10).find_map(|level| Some((level, self.find(level, sequence)?)));
-        found.filter(|(level, place)| self.list(*level).slot(*place).packed.state() == State::Available)
+        let found = (0..10).find_map(|level| Some((level, self.entries.find(level, sequence)?)));
+        found.filter(|(level, place)| self.entries.slot(*level, *place).packed.state() == State::Available)
     }
 
     /// The transactions that have a part here and are not decided.
@@ -463,7 +458,11 @@ impl Queue {
 
     /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
     pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions.parts.iter().filter(|(_, part)| part.prepared && !self.id.is_transient()).map(|(txn, _)| *txn)
+        self.transactions
+            .parts
+            .iter()
+            .filter(|(_, part)| part.prepared && !self.entries.id().is_transient())
+            .map(|(txn, _)| *txn)
     }
 
     /// Whether the queue must not be deleted or emptied as a whole, because something here is in doubt.
@@ -477,7 +476,7 @@ impl Queue {
         let adds = part.adds.iter().map(|add| PartItem::Add { head: add.packed.head(), length: add.packed.length() });
         let removes = part.removes.iter().skip(from.saturating_sub(part.adds.len()));
         let removes = removes.filter_map(|Remove { level, sequence, .. }| {
-            let packed = &self.list(*level).slot(self.find(*level, *sequence)?).packed;
+            let packed = &self.entries.slot_at(*level, *sequence)?.packed;
             Some(PartItem::Remove { sequence: *sequence, head: packed.head(), length: packed.length() })
         });
         adds.skip(from).chain(removes).take(max).collect()
@@ -516,14 +515,14 @@ impl Queue {
             firsts.extend(part.numbers.map(|numbers| numbers.first));
             staged += (part.adds.len() - adds) as u64;
             for Remove { level, sequence, .. } in &part.removes[removes..] {
-                let slot = self.find(*level, *sequence).map(|place| self.list(*level).slot(place));
+                let slot = self.entries.slot_at(*level, *sequence);
                 if slot.is_none_or(|slot| slot.packed.state() != State::Removing) {
                     return Err("a transaction removes an entry that is not being removed");
                 }
                 removing += 1;
             }
         }
-        if removing != self.counts.of(State::Removing) {
+        if removing != self.entries.counts().of(State::Removing) {
             return Err("an entry is being removed by no transaction, or by two");
         }
         let names = self.transactions.parts.iter().flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));

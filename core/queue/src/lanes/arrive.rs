@@ -75,7 +75,7 @@ impl Queue {
             if persistent {
                 run.clone().append_to(origins);
             }
-            self.lanes.origins.insert(run);
+            self.entries.recover_origins(run);
             Arrived::Stored(sequence)
         });
         turn.batch.push(op);
@@ -92,15 +92,19 @@ impl Queue {
         deliveries: &mut u32,
         turn: &mut Turn<'_>,
     ) -> Option<Position> {
-        let occupant = self.find_live(sequence);
+        let occupant = self.entries.find_live(sequence);
         let is_other_message = occupant.is_some_and(|(level, place, _)| {
-            let packed = &self.list(level).slot(place).packed;
+            let packed = &self.entries.slot(level, place).packed;
             // A broker that was restored from a backup has given the number to a newer message.
             message.head.arrived_ms.saturating_add(CLOCK_TOLERANCE_MS) < packed.arrived_ms
                 || (level, packed.length(), packed.persistent())
                     != (message.head.level(), message.content.length(), message.head.persistent())
         });
-        if is_other_message || self.is_paged(sequence) || sequence >= self.next || self.is_drawn_for_commit(sequence) {
+        if is_other_message
+            || self.is_paged(sequence)
+            || sequence >= self.entries.next_sequence()
+            || self.is_drawn_for_commit(sequence)
+        {
             return Some(Position::Tail);
         }
         // A late answer to any handover of this entry must not remove what may now be the only copy.
@@ -144,51 +148,45 @@ impl Queue {
         let Enqueue { head, content, stored, mut overlay } = message;
         assert!(!head.persistent() || stored.is_some(), "a persistent message is in the batch");
         let sequence = match position {
-            Position::Tail => self.draw(1, turn).0,
+            Position::Tail => self.entries.draw(1, turn).0,
             Position::Home(sequence) => sequence,
         };
-        let (level, entry) = (head.level(), EntryKey { queue: self.id, sequence });
-        let mut packed = Packed::new(head, content, State::Staged);
-        packed.set(Flag::Stored, stored.is_some());
+        let (level, entry) = (head.level(), EntryKey { queue: self.entries.id(), sequence });
+        let mut slot = Slot { sequence, packed: Packed::new(head, content, State::Staged) };
+        slot.packed.set(Flag::Stored, stored.is_some());
         match stored {
             Some(content) if head.persistent() && position != Position::Tail => {
                 turn.batch.push(Op::Reinsert { entry, head, content });
                 self.single_marks = None;
-                self.marks.renew(self.id, sequence, turn);
+                self.marks.renew(self.entries.id(), sequence, turn);
             }
-            Some(content) => self.store(sequence, head, content, turn),
+            Some(content) => self.entries.store(sequence, head, content, turn),
             None => {}
         }
-        if deliveries > 0 || attempts > 0 || overlay.is_some() {
-            if let Some(letter) = overlay.as_mut().and_then(|overlay| overlay.dead_letter.as_mut()) {
-                letter.leaving = false;
-            }
-            if head.persistent() {
-                turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay: overlay.clone() });
-            }
-            packed.set(Flag::Overlay, overlay.is_some());
-            packed.history = self.histories.add(level, sequence);
-            let history = self.histories.get_mut(packed.history);
-            (history.deliveries, history.attempts, history.overlay) = (deliveries, attempts, overlay);
+        if let Some(letter) = overlay.as_mut().and_then(|overlay| overlay.dead_letter.as_mut()) {
+            letter.leaving = false;
         }
-        self.counts.born(State::Staged, packed.length());
+        if head.persistent() && (deliveries > 0 || attempts > 0 || overlay.is_some()) {
+            turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay: overlay.clone() });
+        }
+        self.entries.init_history(&mut slot, deliveries, attempts, overlay);
+        self.entries.counts_mut().born(State::Staged, content.length());
         if let Some(matcher) = &mut self.matcher {
             matcher.on_arrival(level, sequence, head.flags);
         }
-        let slot = Slot { sequence, packed };
         match position {
-            Position::Tail => self.level_mut(level).list.push(slot),
-            Position::Home(_) => self.level_mut(level).list.reinsert(slot),
+            Position::Tail => self.entries.ensure_list(level).push(slot),
+            Position::Home(_) => self.entries.ensure_list(level).reinsert(slot),
         };
-        if self.id.is_transient() {
+        if self.entries.id().is_transient() {
             // There is no record to wait for.
             self.on_arrived(level, sequence, Event::Durable, turn);
         } else if position == Position::Tail {
-            self.level_mut(level).staged.push_back((turn.ticket, sequence));
+            self.entries.stage(level, sequence, turn);
         } else {
-            self.hold(level, sequence, turn);
+            self.entries.hold(level, sequence, turn);
         }
-        if head.persistent() && self.counts.of(State::Available) == 0 && self.consumers.credit() > 0 {
+        if head.persistent() && self.entries.counts().of(State::Available) == 0 && self.consumers.credit() > 0 {
             self.mark(sequence, turn);
         }
         sequence

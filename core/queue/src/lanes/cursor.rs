@@ -162,15 +162,16 @@ impl Queue {
         eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Result<(u8, Place), Backlog> {
         for level in (0..10).rev() {
-            let list = self.levels[usize::from(level)].as_mut().map(|level| &mut level.list);
-            let Some(list) = list.filter(|list| list.may_have_ready()) else { continue };
+            let reader = self.entries.reader();
+            let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else { continue };
             let cursor = cursor.level(level);
             let is_eligible =
-                |slot: &Slot| eligible(slot.sequence, slot.packed.length(), self.lanes.origin(slot.sequence).as_ref());
+                |slot: &Slot| eligible(slot.sequence, slot.packed.length(), reader.origin(slot.sequence).as_ref());
             let want = |sequence| self.pager.get_or_insert_default().want(level, sequence);
             let found = cursor.seek(list, budget, is_eligible, want);
             // The caller may advance past the entry that was found.
-            list.returns.horizon = list.returns.horizon.max(cursor.from + u64::from(found.is_ok()));
+            let horizon = &mut self.entries.list_mut(level).returns.horizon;
+            *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
             if found != Err(Backlog::Empty) {
                 return found.map(|place| (level, place));
             }

@@ -2,7 +2,6 @@
 
 use super::cursor::{Backlog, LaneCursor, SKIP_BUDGET};
 use crate::entry::Event;
-use crate::history::NONE;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
 use crate::queue::Queue;
@@ -97,7 +96,7 @@ impl Queue {
                 Ok(found) => found,
                 Err(backlog) => break backlog,
             };
-            let slot = *self.list(level).slot(place);
+            let slot = *self.entries.slot(level, place);
             if !slot.packed.resident(turn.oldest_resident) {
                 self.load(level, slot.sequence, out);
                 break Backlog::Ready;
@@ -119,7 +118,7 @@ impl Queue {
     }
 
     fn departed(&self, number: u64, slot: &Slot) -> Departed {
-        let history = (slot.packed.history != NONE).then(|| self.histories.get(slot.packed.history));
+        let history = self.entries.history_of(slot);
         Departed {
             number,
             sequence: slot.sequence,
@@ -128,7 +127,7 @@ impl Queue {
             deliveries: history.map_or(0, |history| history.deliveries),
             attempts: history.map_or(0, |history| history.attempts),
             overlay: history.and_then(|history| history.overlay.clone()),
-            origin: self.lanes.origin(slot.sequence),
+            origin: self.entries.reader().origin(slot.sequence),
         }
     }
 }

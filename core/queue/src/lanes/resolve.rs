@@ -4,7 +4,6 @@
 //! again. Numbers without a handover are ignored, so every call can be repeated.
 
 use crate::entry::{Event, State};
-use crate::history::NONE;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
 use crate::queue::Queue;
@@ -47,7 +46,7 @@ impl Queue {
         let mut resolved = Resolved::default();
         for run in self.release(lane, epoch, numbers, turn) {
             for sequence in run.keys().map(|number| run.value_of(number)) {
-                let (level, place) = match (run.tag, self.find_live(sequence)) {
+                let (level, place) = match (run.tag, self.entries.find_live(sequence)) {
                     (Handover::Moving, _) => self.find_moving(sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
                         self.transition_or_panic(level, place, Event::Leave, turn);
@@ -59,7 +58,7 @@ impl Queue {
                     }
                 };
                 resolved.count += 1;
-                resolved.bytes += self.list(level).slot(place).packed.length();
+                resolved.bytes += self.entries.slot(level, place).packed.length();
                 self.transition_or_panic(level, place, Event::Left, turn);
             }
         }
@@ -85,7 +84,7 @@ impl Queue {
             }
             for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
                 let (level, place) = self.find_moving(sequence);
-                if self.list(level).slot(place).packed.persistent() {
+                if self.entries.slot(level, place).packed.persistent() {
                     Run::single(number, sequence, Handover::InDoubt).append_to(&mut in_doubt);
                 }
                 self.reclaim_entry(level, place, how, turn, out);
@@ -100,24 +99,22 @@ impl Queue {
     }
 
     fn reclaim_entry(&mut self, level: u8, place: Place, how: Reclaim<'_>, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let slot = *self.list(level).slot(place);
+        let slot = *self.entries.slot(level, place);
         if how == Reclaim::InDoubt {
-            if slot.packed.history == NONE {
-                self.list_mut(level).slot_mut(place).packed.history = self.histories.add(level, slot.sequence);
-            }
+            self.entries.ensure_history(level, place);
             self.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
             return;
         }
         self.transition_or_panic(level, place, Event::Reclaim, turn);
         match how {
-            Reclaim::Refused(detail) if !self.dead_letters => {
+            Reclaim::Refused(detail) if !self.entries.dead_letters() => {
                 let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
                 self.divert(level, slot.sequence, place, cause, turn, out);
             }
             Reclaim::Unreadable => self.set_aside(level, place, turn, out),
-            _ if self.id.is_transient() => {}
+            _ if self.entries.id().is_transient() => {}
             // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
-            _ => self.hold(level, slot.sequence, turn),
+            _ => self.entries.hold(level, slot.sequence, turn),
         }
     }
 
@@ -141,7 +138,7 @@ impl Queue {
     }
 
     fn find_moving(&self, sequence: Sequence) -> (u8, Place) {
-        let (level, place, _) = self.find_live(sequence).expect("a moving entry is in its list");
+        let (level, place, _) = self.entries.find_live(sequence).expect("a moving entry is in its list");
         (level, place)
     }
 }

@@ -46,9 +46,9 @@ impl Queue {
             return None;
         }
         **marks = SingleMarks { marked: Some(sequence), rested_at_us };
-        turn.batch.push(Op::DispatchMark { queue: self.id, first: sequence, count: 1 });
+        turn.batch.push(Op::DispatchMark { queue: self.entries.id(), first: sequence, count: 1 });
         turn.batch.require_flush();
-        self.hold(level, sequence, turn);
+        self.entries.hold(level, sequence, turn);
         Some(false)
     }
 }

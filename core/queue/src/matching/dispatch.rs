@@ -158,7 +158,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> bool {
         self.drop_unused_matcher(turn.now.mono_ms());
-        let (mut steps, depth) = (SCAN_STEPS, self.counts.live().0);
+        let (mut steps, depth) = (SCAN_STEPS, self.entries.counts().live().0);
         let (Some(matcher), mut scan) = self.scan(contents, turn.oldest_resident, &mut steps) else { return false };
         let has_more = matcher.prepare(depth, &mut scan, out);
         steps = SCAN_STEPS;
@@ -251,7 +251,7 @@ impl Queue {
     pub(super) fn claim_group(&mut self, found: Found, owner: Owner) {
         let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else { return };
         matcher.groups.claim(membership, owner, found.position, |position| {
-            let list = self.levels[usize::from(position.level())].as_ref().map(|level| &level.list);
+            let list = self.entries.reader().list(position.level());
             let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
             slot.is_some_and(|slot| slot.packed.state() != State::Gone)
                 || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
@@ -259,15 +259,18 @@ impl Queue {
     }
 
     pub(super) fn place_of(&self, position: Position) -> Place {
-        self.find(position.level(), position.sequence()).expect("a ready entry is in its list")
+        self.entries.find(position.level(), position.sequence()).expect("a ready entry is in its list")
     }
 
     fn drop_unused_matcher(&mut self, now_ms: u64) {
-        let is_used = self.is_matching() || self.has_groups() || self.keeps_last_values() || self.policy().exclusive;
+        let is_used =
+            self.is_matching() || self.has_groups() || self.keeps_last_values() || self.entries.policy().exclusive;
         let Some(matcher) = &mut self.matcher else { return };
         if is_used || !matcher.peers.is_empty() {
             matcher.unused_since_ms = None;
-        } else if self.counts.live().0 == 0 || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS {
+        } else if self.entries.counts().live().0 == 0
+            || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
+        {
             self.matcher = None;
         }
     }

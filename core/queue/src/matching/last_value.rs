@@ -46,8 +46,9 @@ impl Queue {
     }
 
     pub(super) fn configure_last_values(&mut self) {
-        let applies = !self.dead_letters && matches!(self.id.kind(), QueueKind::Queue | QueueKind::Subscription);
-        let key = self.policy().last_value_key.clone().filter(|_| applies);
+        let applies = !self.entries.dead_letters()
+            && matches!(self.entries.id().kind(), QueueKind::Queue | QueueKind::Subscription);
+        let key = self.entries.policy().last_value_key.clone().filter(|_| applies);
         if key.as_ref() != self.last_values().map(|last_values| &last_values.key) {
             let mut index = Index::default();
             index.invalidate();
@@ -79,7 +80,7 @@ impl Queue {
             let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
             let older = if other.sequence() < added.sequence() { other } else { added };
             self.discard(older.level(), self.place_of(older), DiscardReason::Superseded, turn);
-            self.counts.superseded += 1;
+            self.entries.counts_mut().superseded += 1;
         }
         Progress::Done
     }

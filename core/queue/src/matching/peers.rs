@@ -90,8 +90,9 @@ impl<F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'_, F> {
         let (Some(matcher), mut scan) = queue.scan(self.contents, self.oldest_resident, &mut self.steps) else {
             return Ok(None);
         };
-        let lanes = scan.lanes;
-        let mut eligible = |s: &Slot| (self.eligible)(s.sequence, s.packed.length(), lanes.origin(s.sequence).as_ref());
+        let entries = scan.entries;
+        let mut eligible =
+            |s: &Slot| (self.eligible)(s.sequence, s.packed.length(), entries.origin(s.sequence).as_ref());
         while let Some((_, search)) = self.heads.pop_first() {
             let found = matcher.find(search, Owner::Peer(self.peer, Digest::default()), &mut eligible, &mut scan);
             let position = match found {
@@ -123,7 +124,7 @@ impl Matcher {
     pub(super) fn was_given_back(&self, peer: BrokerId, group: Digest, position: Position, scan: &Scan<'_>) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.orphaned_ms.is_none())
             && self.groups.arrived_after_claim(position, group)
-            && scan.lanes.origin(position.sequence()).is_some_and(|origin| scan.contents.has_visited(&origin, peer))
+            && scan.entries.origin(position.sequence()).is_some_and(|origin| scan.contents.has_visited(&origin, peer))
     }
 
     pub(crate) fn on_arrival(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {

@@ -2,14 +2,13 @@
 
 use super::Matcher;
 use super::cursor::Position;
+use crate::entries::Reader;
 use crate::entry::State;
 use crate::exclusions::Exclusions;
-use crate::history::{Histories, NONE};
 use crate::input::{Effect, Turn};
-use crate::lanes::Lanes;
 use crate::list::List;
 use crate::paging::Pager;
-use crate::queue::{Level, Queue};
+use crate::queue::Queue;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -86,11 +85,9 @@ pub(super) struct Scan<'a> {
     pub(super) queue: QueueId,
     pub(super) seed: Seed,
     pub(super) exclusions: &'a Exclusions,
-    pub(super) lanes: &'a Lanes,
+    pub(super) entries: Reader<'a>,
     pub(super) contents: &'a mut dyn Contents,
     pub(super) steps: &'a mut u32,
-    levels: &'a [Option<Box<Level>>; 10],
-    histories: &'a Histories,
     oldest_resident: u64,
     pager: &'a mut Option<Box<Pager>>,
     examined: &'a mut u64,
@@ -98,7 +95,7 @@ pub(super) struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     pub(super) fn list(&self, level: u8) -> Option<&'a List> {
-        self.levels[usize::from(level)].as_ref().map(|level| &level.list)
+        self.entries.list(level)
     }
 
     pub(super) fn ready(&self, position: Position) -> Option<&'a Slot> {
@@ -132,7 +129,7 @@ impl<'a> Scan<'a> {
         if !packed.resident(self.oldest_resident) {
             return Err(Pause::Body(Position::new(packed.level(), sequence)));
         }
-        let history = (packed.history != NONE).then(|| self.histories.get(packed.history));
+        let history = self.entries.history_of(slot);
         let message = Inspected {
             key: EntryKey { queue: self.queue, sequence },
             head: packed.head(),
@@ -165,7 +162,7 @@ pub(super) fn matches(selector: &Selector, fields: &dyn Fields) -> bool {
 impl Queue {
     /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable one is set aside.
     pub fn on_prefix_loaded(&mut self, sequence: Sequence, readable: bool, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        match self.find_live(sequence).filter(|_| !readable) {
+        match self.entries.find_live(sequence).filter(|_| !readable) {
             Some((level, place, State::Available)) => self.set_aside(level, place, turn, out),
             Some((level, _, State::Acquired)) => self.browsers.skip(level, sequence),
             _ => {}
@@ -195,22 +192,9 @@ impl Queue {
         oldest_resident: u64,
         steps: &'a mut u32,
     ) -> (Option<&'a mut Matcher>, Scan<'a>) {
-        let (queue, seed) = (self.id, self.seed);
-        let Queue { matcher, exclusions, lanes, levels, histories, counts, pager, .. } = self;
-        let examined = &mut counts.examined;
-        let scan = Scan {
-            queue,
-            seed,
-            exclusions,
-            lanes,
-            contents,
-            steps,
-            levels,
-            histories,
-            oldest_resident,
-            pager,
-            examined,
-        };
+        let Queue { matcher, exclusions, entries, pager, seed, .. } = self;
+        let (queue, (entries, examined)) = (entries.id(), entries.counting_reader());
+        let scan = Scan { queue, seed: *seed, exclusions, entries, contents, steps, oldest_resident, pager, examined };
         (matcher.as_deref_mut(), scan)
     }
 }

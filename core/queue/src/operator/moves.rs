@@ -50,10 +50,10 @@ pub(crate) struct Mover {
 impl Queue {
     #[cold]
     pub(crate) fn begin_move(&mut self, token: u64, limit: u64, strip_ttl: bool) {
-        let left = limit.min(self.counts.of(State::Available));
+        let left = limit.min(self.entries.counts().of(State::Available));
         self.rare.moves.push_back(Mover {
             token,
-            below: self.next,
+            below: self.entries.next_sequence(),
             left,
             window: left.min(WINDOW),
             under_way: 0,
@@ -75,7 +75,7 @@ impl Queue {
         self.rare.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
         self.has_pending_work = true;
         for &sequence in sequences {
-            if let Some((level, place, State::Available)) = self.find_live(sequence) {
+            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
                 self.mover(token).under_way += 1;
                 self.divert(level, sequence, place, Cause::Move { token }, turn, out);
             }

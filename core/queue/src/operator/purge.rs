@@ -25,7 +25,12 @@ pub(crate) struct Purge {
 impl Queue {
     #[cold]
     pub(crate) fn begin_purge(&mut self, token: u64) {
-        self.rare.purges.push_back(Purge { token, below: self.next, count: 0, delayed: Timer::default() });
+        self.rare.purges.push_back(Purge {
+            token,
+            below: self.entries.next_sequence(),
+            count: 0,
+            delayed: Timer::default(),
+        });
         self.has_pending_work = true;
     }
 
@@ -47,8 +52,8 @@ impl Queue {
     pub(crate) fn purge(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Progress {
         while let Some(&purge) = self.rare.purges.front() {
             while let Some((level, sequence)) = self.purgeable(purge.below) {
-                let place = self.find(level, sequence).expect("what is ready or set aside is in its list");
-                let ready = self.list(level).slot(place).packed.state() == State::Available;
+                let place = self.entries.find(level, sequence).expect("what is ready or set aside is in its list");
+                let ready = self.entries.slot(level, place).packed.state() == State::Available;
                 if ready && !self.may_leave(level, sequence, place, purge.below - sequence, turn) {
                     return Progress::Blocked;
                 }
@@ -56,7 +61,6 @@ impl Queue {
                     return Progress::OutOfBudget;
                 }
                 *work -= 1;
-                self.rare.damaged.remove(&(level, sequence));
                 self.end_relocation(level, sequence, place);
                 self.discard(level, place, DiscardReason::Purged, turn);
                 self.rare.purges.front_mut().expect("it is under way").count += 1;
@@ -85,7 +89,6 @@ impl Queue {
         let delayed = self.timers.delayed_below(below, &mut self.rare.purges.front_mut()?.delayed);
         let leaving = || [&*self.retries, &self.timers.expired].iter().find_map(|retries| retries.waiting_below(below));
         let scheduled = delayed.or_else(leaving).map(|(sequence, level)| (level, sequence));
-        scheduled
-            .or_else(|| (0..10).find_map(|level| self.rare.damaged.range((level, 0)..(level, below)).next().copied()))
+        scheduled.or_else(|| self.entries.damaged_below(below))
     }
 }

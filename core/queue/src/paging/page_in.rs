@@ -1,7 +1,6 @@
 //! Loads paged entries. A queue has one load in flight, which takes entries from the front of a page.
 
 use super::Window;
-use crate::discard::DiscardReason;
 use crate::entry::State;
 use crate::input::Turn;
 use crate::queue::Queue;
@@ -33,7 +32,7 @@ impl Queue {
             self.pager().paged.remove(sequence);
         }
         if let Some(&sequence) = self.pager().needed.first() {
-            let used = self.used;
+            let used = self.entries.level_bits();
             // The entry's level is unknown.
             for level in (0..10).filter(|level| used & (1 << level) != 0) {
                 self.pager().want(level, sequence);
@@ -42,22 +41,22 @@ impl Queue {
         if let Some(&(only_expires, last, level)) = self.pager().overdue.first()
             && !(only_expires && expiry_lags)
         {
-            let first = self.list(level).pages.covering(last)?.summary.first;
+            let first = self.entries.list(level).pages.covering(last)?.summary.first;
             self.pager().want(level, first);
         }
         loop {
             let (level, sequence) = self.pager().wanted.pop_front()?;
-            let Some(&page) = self.list(level).pages.covering(sequence) else { continue };
+            let Some(&page) = self.entries.list(level).pages.covering(sequence) else { continue };
             let Summary { first, last, .. } = page.summary;
             let count = (sequence - first + window.load_entries()).min(window.page_entries) as u32;
-            let load = LoadEntries { queue: self.id, level, first, last, count };
+            let load = LoadEntries { queue: self.entries.id(), level, first, last, count };
             self.pager().loading = Some(load);
             return Some((load, page.stored_by));
         }
     }
 
     fn is_in_a_page(&self, sequence: Sequence) -> bool {
-        self.used_levels().any(|level| level.list.pages.covering(sequence).is_some())
+        self.entries.lists().any(|list| list.pages.covering(sequence).is_some())
     }
 
     /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
@@ -75,7 +74,7 @@ impl Queue {
                 self.restore(entry, &mut page.summary, turn);
             }
         }
-        self.list_mut(load.level).pages.touch(load.first..=end);
+        self.entries.list_mut(load.level).pages.touch(load.first..=end);
         self.restart_purge_of_delayed();
         if let Some(matcher) = &mut self.matcher {
             matcher.on_page_loaded();
@@ -105,12 +104,12 @@ impl Queue {
         }
         let is_delayed = self.resume_delay(sequence, &head, turn);
         let state = |is_delayed| if is_delayed { State::Scheduled } else { State::Available };
-        self.counts.shift(state(counts_as_delayed), state(is_delayed), 1);
-        let mut packed = self.unpack(RecoveredEntry { suspect: None, ..entry }, state(is_delayed));
+        self.entries.counts_mut().shift(state(counts_as_delayed), state(is_delayed), 1);
+        let Slot { mut packed, .. } = self.entries.unpack(RecoveredEntry { suspect: None, ..entry }, state(is_delayed));
         if is_delayed {
             packed.set_delayed(true);
         }
-        self.list_mut(page.level).page_in(Slot { sequence, packed });
+        self.entries.list_mut(page.level).page_in(Slot { sequence, packed });
         self.pager().needed.remove(&sequence);
         if is_delayed {
             return;
@@ -127,16 +126,14 @@ impl Queue {
     /// Forgets the rest of a page, which the store does not have. Returns the number of entries.
     #[cold]
     fn write_off(&mut self, page: &Summary) -> u64 {
-        self.counts.shift(State::Scheduled, State::Available, page.delayed);
-        self.counts.lost(page.count, page.bytes);
-        self.rare.discards.add(DiscardReason::Missing, page.count);
+        self.entries.on_missing(page);
         let mut from = 0;
         while let Some(sequence) = self.first_paged(from).filter(|sequence| *sequence <= page.last) {
             from = sequence + 1;
             if !self.is_in_a_page(sequence) {
                 self.pager().paged.remove(sequence);
             }
-            if self.list(page.level).pages.covering(sequence).is_none()
+            if self.entries.list(page.level).pages.covering(sequence).is_none()
                 && let Some(matcher) = &mut self.matcher
             {
                 matcher.on_unready(page.level, sequence, HeadFlags::default());
@@ -149,7 +146,7 @@ impl Queue {
     /// If the entry itself must be loaded first, asks for that and returns `None`.
     pub(crate) fn resident_run(&mut self, level: u8, from: Sequence, max: u32) -> Option<u32> {
         let Some(pager) = &mut self.pager else { return Some(max) };
-        let list = &mut self.levels[usize::from(level)].as_mut()?.list;
+        let list = self.entries.try_list_mut(level)?;
         let state = list.find(from).map(|place| list.slot(place).packed.state());
         if !matches!(state, Some(State::Available | State::Acquired)) {
             pager.want(level, from);
@@ -165,8 +162,7 @@ impl Queue {
 
     /// Keeps the entries whose bodies have arrived, and asks for the next page if their reader is close to it.
     pub(crate) fn read_ahead(&mut self, level: u8, from: Sequence) {
-        let (Some(pager), Some(lists)) = (&mut self.pager, &mut self.levels[usize::from(level)]) else { return };
-        let list = &mut lists.list;
+        let (Some(pager), Some(list)) = (&mut self.pager, self.entries.try_list_mut(level)) else { return };
         list.pages.touch(from..=from);
         if let Some(barrier) = list.pages.barrier_from(from)
             && list.from(from).nth(pager.load_entries as usize).is_none_or(|slot| slot.sequence >= barrier)

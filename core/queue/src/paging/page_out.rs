@@ -6,6 +6,7 @@ use super::pages::Page;
 use crate::entry::State;
 use crate::history::NONE;
 use crate::input::Turn;
+use crate::list::List;
 use crate::queue::Queue;
 use crate::slot::{Flag, Slot};
 use crate::timers::Horizon;
@@ -54,7 +55,7 @@ impl Queue {
             }
         };
         if !self.sweep_slice(&mut sweep, window, turn) {
-            let higher = self.used >> (sweep.level + 1);
+            let higher = self.entries.level_bits() >> (sweep.level + 1);
             if higher == 0 {
                 return true;
             }
@@ -67,17 +68,20 @@ impl Queue {
     fn begin_sweep(&mut self, window: Window) -> Sweep {
         self.pager().left = self.resident();
         let has_shrunk = core::mem::replace(&mut self.pager().swept_for, window.entries) > window.entries;
-        let ranges = 2 * window.part() / window.load_entries() / u64::from(self.used.count_ones());
-        for pages in self.levels.iter_mut().flatten().map(|level| &mut level.list.pages) {
+        let ranges = 2 * window.part() / window.load_entries() / u64::from(self.entries.level_bits().count_ones());
+        for level in 0..10 {
+            let Some(List { pages, .. }) = self.entries.try_list_mut(level) else { continue };
             if has_shrunk { pages.clear_recent() } else { pages.limit_recent(ranges) }
         }
-        let (tail, horizon) = (self.next.saturating_sub(window.part()), self.timers.horizon(window.part()));
-        Sweep { level: self.used.trailing_zeros() as u8, from: 0, head: 0, tail, horizon }
+        let (tail, horizon) =
+            (self.entries.next_sequence().saturating_sub(window.part()), self.timers.horizon(window.part()));
+        Sweep { level: self.entries.level_bits().trailing_zeros() as u8, from: 0, head: 0, tail, horizon }
     }
 
     /// Returns whether the level has more to visit.
     fn sweep_slice(&mut self, sweep: &mut Sweep, window: Window, turn: &mut Turn<'_>) -> bool {
-        let (list, head) = (self.list(sweep.level), window.part().div_ceil(self.used.count_ones().into()));
+        let (list, head) =
+            (self.entries.list(sweep.level), window.part().div_ceil(self.entries.level_bits().count_ones().into()));
         let (mut victims, mut recent, start) = (Vec::new(), 0, sweep.from);
         for slot in list.from(start).take(SLICE).take_while(|slot| slot.sequence < sweep.tail) {
             sweep.from = slot.sequence + 1;
@@ -118,7 +122,7 @@ impl Queue {
     fn fill_page(&mut self, level: u8, victims: &[Slot], window: Window, turn: &mut Turn<'_>) -> usize {
         let loading = self.pager().loading.filter(|load| load.level == level).map(|load| load.last);
         let is_busy = |page: &Page| page.is_overdue || Some(page.summary.last) == loading;
-        let (pages, first) = (&self.list(level).pages, victims[0].sequence);
+        let (pages, first) = (&self.entries.list(level).pages, victims[0].sequence);
         let below = |end| victims.partition_point(|slot| slot.sequence < end);
         let (page, count) = match pages.covering(first) {
             Some(page) if is_busy(page) => return below(page.summary.last + 1),
@@ -148,10 +152,10 @@ impl Queue {
 
     fn drop_slot(&mut self, &Slot { sequence, ref packed }: &Slot, window: Window, turn: &mut Turn<'_>) {
         if packed.history != NONE {
-            let history = self.histories.get(packed.history);
+            let history = self.entries.histories().get(packed.history);
             let (entry, deliveries, attempts) =
-                (EntryKey { queue: self.id, sequence }, history.deliveries, history.attempts);
-            let overlay = self.histories.remove(packed.history);
+                (EntryKey { queue: self.entries.id(), sequence }, history.deliveries, history.attempts);
+            let overlay = self.entries.histories_mut().remove(packed.history);
             // The history of a persistent entry is stored whenever it changes.
             if !packed.persistent() {
                 turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay });
@@ -160,7 +164,7 @@ impl Queue {
         if let Some(matcher) = self.matcher.as_mut().filter(|_| packed.state() == State::Available) {
             matcher.on_paged_out(packed.level(), sequence, packed.head().flags, window);
         }
-        self.list_mut(packed.level()).page_out(sequence);
+        self.entries.list_mut(packed.level()).page_out(sequence);
         let pager = self.pager();
         pager.paged.insert(sequence..sequence + 1);
         pager.left = pager.left.saturating_sub(1);

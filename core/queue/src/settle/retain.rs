@@ -5,7 +5,6 @@
 
 use crate::consumers::ConsumerId;
 use crate::entry::{Event, State};
-use crate::history::NONE;
 use crate::input::{DeliveryKey, Effect, Turn};
 use crate::queue::Queue;
 use crate::transactions::{Part, Remove};
@@ -25,18 +24,6 @@ pub struct Past {
 }
 
 impl Queue {
-    /// Returns the past of a delivery, or the default if the entry has left the queue.
-    #[cold]
-    pub fn past(&self, key: DeliveryKey) -> Past {
-        let index = self.find(key.level, key.sequence).map(|place| self.list(key.level).slot(place).packed.history);
-        let Some(history) = index.filter(|index| *index != NONE).map(|index| self.histories.get(index)) else {
-            return Past::default();
-        };
-        let has_failed = history.attempts > 0;
-        let delay_ms = if has_failed { self.policy.backoff_ms(history.attempts) } else { 0 };
-        Past { has_failed, is_recovered: history.is_recovered, delay_ms: delay_ms.try_into().unwrap_or(u32::MAX) }
-    }
-
     #[cold]
     pub(crate) fn begin_retaining(&mut self, id: ConsumerId) {
         if let Some(index) = self.consumers.index(id) {
@@ -52,11 +39,11 @@ impl Queue {
         let event = if part.prepared { Event::DecideRetain } else { Event::Retain };
         part.removes.retain(|&Remove { level, sequence, holder, .. }| {
             let Some(consumer) = holder.and_then(|id| self.consumers.index(id)) else { return true };
-            let place = self.find(level, sequence).expect("an entry that is being removed is in its list");
-            let history = self.list(level).slot(place).packed.history;
+            let place = self.entries.find(level, sequence).expect("an entry that is being removed is in its list");
+            let history = self.entries.slot(level, place).packed.history;
             self.transition_or_panic(level, place, event, turn);
-            self.histories.get_mut(history).consumer = consumer;
-            self.histories.link(&mut self.consumers.get_mut(consumer).chain, history);
+            self.entries.histories_mut().get_mut(history).consumer = consumer;
+            self.entries.histories_mut().link(&mut self.consumers.get_mut(consumer).chain, history);
             false
         });
     }
@@ -71,22 +58,22 @@ impl Queue {
     /// Returns whether a delivery has used up its attempts while its consumer retained it.
     pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
         self.consumers.get(consumer).retains
-            && (1..=self.histories.get(history).attempts).contains(&self.settings().delivery_limit)
-            && !self.dead_letters
+            && (1..=self.entries.histories().get(history).attempts).contains(&self.entries.settings().delivery_limit)
+            && !self.entries.dead_letters()
     }
 
     /// Expires a delivery whatever the broker's clock says, because its client would only discard it again.
     #[cold]
     pub(crate) fn expire_delivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let Some(place) = self.delivery(key) else { return };
-        if self.dead_letters || self.policy.expiry.is_none() {
+        if self.entries.dead_letters() || self.entries.policy().expiry.is_none() {
             self.settle(key, Outcome::Reject { detail: String::from("the consumer found it expired") }, turn, out);
             return;
         }
-        let history = self.list(key.level).slot(place).packed.history;
-        self.histories.get_mut(history).owes_backoff = false;
+        let history = self.entries.slot(key.level, place).packed.history;
+        self.entries.histories_mut().get_mut(history).owes_backoff = false;
         self.settle(key, Outcome::ReturnUnseen, turn, out);
-        if self.list(key.level).slot(place).packed.state() == State::Available {
+        if self.entries.slot(key.level, place).packed.state() == State::Available {
             self.expire(key.level, key.sequence, turn);
         }
     }

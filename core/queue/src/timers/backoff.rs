@@ -39,15 +39,15 @@ impl Queue {
     /// Starts the timers of an entry that is ready again after a failed delivery.
     #[cold]
     pub(crate) fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
-        let slot = *self.list(level).slot(place);
-        let delay_ms = self.policy.backoff_ms(self.histories.get(slot.packed.history).attempts);
+        let slot = *self.entries.slot(level, place);
+        let delay_ms = self.entries.policy().backoff_ms(self.entries.histories().get(slot.packed.history).attempts);
         if delay_ms == 0 {
             return self.start_timers(level, slot.sequence, turn);
         }
         // Part of the current millisecond has passed.
         let due_ms = (turn.broker_ms + 1 + delay_ms).min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));
         if slot.packed.persistent() {
-            turn.batch.push(record(self.id, slot.sequence, Some(due_ms)));
+            turn.batch.push(record(self.entries.id(), slot.sequence, Some(due_ms)));
         }
         self.timers.backoffs.insert(slot.sequence, due_ms);
         self.schedule((due_ms, slot.sequence, level), place, turn);
@@ -57,7 +57,7 @@ impl Queue {
     pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
         let Backoff { entry: EntryKey { sequence, .. }, due_ms } = backoff;
         self.end_delay(sequence, turn);
-        if let Some((level, place, State::Available)) = self.find_live(sequence) {
+        if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
             self.timers.backoffs.insert(sequence, due_ms);
             self.schedule((due_ms, sequence, level), place, turn);
         } else if self.is_paged(sequence) {
@@ -65,16 +65,19 @@ impl Queue {
             self.need(sequence);
         } else {
             // Another shard's transaction record took the entry before the end of its delay was durable.
-            turn.batch.push(record(self.id, sequence, None));
+            turn.batch.push(record(self.entries.id(), sequence, None));
         }
     }
 
     /// Deletes the stored delays along with the queue.
     pub(crate) fn delete_backoffs(&self, turn: &mut Turn<'_>) {
         for &sequence in self.timers.backoffs.keys() {
-            if self.find_live(sequence).is_none_or(|(level, place, _)| self.list(level).slot(place).packed.persistent())
+            if self
+                .entries
+                .find_live(sequence)
+                .is_none_or(|(level, place, _)| self.entries.slot(level, place).packed.persistent())
             {
-                turn.batch.push(record(self.id, sequence, None));
+                turn.batch.push(record(self.entries.id(), sequence, None));
             }
         }
     }

@@ -17,11 +17,11 @@ impl Queue {
     }
 
     pub(crate) fn expire(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        let place = self.find(level, sequence).expect("a ready entry is in its list");
-        if self.dead_letters {
+        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
+        if self.entries.dead_letters() {
             // The entry arrived before the queue got this role.
-            self.list_mut(level).slot_mut(place).packed.clear_ttl();
-        } else if self.policy.discard_expired {
+            self.entries.slot_mut(level, place).packed.clear_ttl();
+        } else if self.entries.policy().discard_expired {
             self.discard(level, place, DiscardReason::Expired, turn);
         } else {
             self.divert_later(level, place, Reason::Expired, String::new(), turn);
@@ -32,9 +32,9 @@ impl Queue {
     pub(super) fn offer_expired(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         for _ in 0..OFFERS_PER_DISPATCH {
             let Some((sequence, level)) = self.timers.expired.pop_due(turn.now.mono_us) else { return };
-            if self.policy.discard_expired {
+            if self.entries.policy().discard_expired {
                 // The setting changed while the entry waited.
-                let place = self.find(level, sequence).expect("an expired entry is in its list");
+                let place = self.entries.find(level, sequence).expect("an expired entry is in its list");
                 self.end_relocation(level, sequence, place);
                 self.discard(level, place, DiscardReason::Expired, turn);
             } else {

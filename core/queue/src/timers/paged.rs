@@ -56,7 +56,7 @@ impl Timers {
 impl Queue {
     /// Starts the timer of a loaded entry whose delay or back-off continues. Returns whether it does.
     pub(crate) fn resume_delay(&mut self, sequence: Sequence, head: &Head, turn: &Turn<'_>) -> bool {
-        let delay = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms && self.runs_timers());
+        let delay = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms && self.entries.runs_timers());
         let Some(due_ms) = self.timers.backoffs.get(&sequence).copied().or(delay) else { return false };
         self.timers.set_time(turn);
         self.timers.delayed.insert((due_ms, sequence, head.level()));

@@ -91,7 +91,7 @@ impl Queue {
     /// What came before its numbers were drawn is seen first (G3), though the record of the transaction was durable sooner.
     fn must_wait(&self, ending: &Ending) -> bool {
         let Some(numbers) = ending.part.numbers.filter(|_| ending.commit) else { return false };
-        self.first_staged().is_some_and(|sequence| sequence < numbers.first)
+        self.entries.first_staged().is_some_and(|sequence| sequence < numbers.first)
     }
 
     fn end_one(&mut self, ending: &Ending, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
@@ -104,7 +104,7 @@ impl Queue {
             Some(add) => {
                 let mut slot = Slot { sequence: 0, packed: add.packed };
                 let gone = slot.apply(Event::Rollback).expect("what is added is staged");
-                self.counts.changed(&gone, slot.packed.length(), 0);
+                self.entries.counts_mut().changed(&gone, slot.packed.length(), 0);
                 out.extend(part.unknown_file(add).map(Effect::Discard));
             }
             None => {
@@ -117,7 +117,6 @@ impl Queue {
     /// A message that was added is in the queue from now on.
     fn commit_add(&mut self, add: &Add, sequence: Sequence, part: &Part, turn: &mut Turn<'_>) {
         let mut packed = add.packed;
-        let level = packed.level();
         match packed.content() {
             Content::Body(body) => {
                 let Resident { buffer, offset, length } = part.at(body);
@@ -126,19 +125,16 @@ impl Queue {
             // The record has those that are persistent. A file must be somebody's, to be dropped with its entry or after a crash.
             Content::Large { id, length } if !packed.persistent() => {
                 packed.set(Flag::Stored, true);
-                self.store(sequence, packed.head(), Stored::Large { id, length }, turn);
+                self.entries.store(sequence, packed.head(), Stored::Large { id, length }, turn);
             }
             Content::Large { .. } => {}
         }
         // It changes its state before it is in the list, where nobody has seen it as staged.
         let mut slot = Slot { sequence, packed };
         let come = slot.apply(Event::Commit).expect("what is added is staged");
-        self.counts.changed(&come, packed.length(), 0);
-        self.level_mut(level).list.insert(slot);
-        self.on_ready(level, sequence, packed.head().flags);
-        if packed.is_timed() {
-            self.start_timers(level, sequence, turn);
-        }
+        self.entries.counts_mut().changed(&come, packed.length(), 0);
+        self.entries.ensure_list(packed.level()).insert(slot);
+        self.index_new(&slot, turn);
     }
 
     fn end_remove(
@@ -150,8 +146,8 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) {
         let (level, sequence) = (remove.level, remove.sequence);
-        let place = self.find(level, sequence).expect("what is being removed is in its list");
-        let history = self.list(level).slot(place).packed.history;
+        let place = self.entries.find(level, sequence).expect("what is being removed is in its list");
+        let history = self.entries.slot(level, place).packed.history;
         if !commit && !prepared && self.transactions.is_stopping {
             self.transition_or_panic(level, place, Event::ReturnLost, turn);
             return;
