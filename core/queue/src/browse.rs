@@ -182,14 +182,14 @@ impl Queue {
             let browser = self.browsers.get_mut(id);
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| {
-                slot.packed.state() == State::Acquired && !self.rare.relocating.contains_key(&(level, slot.sequence))
+                slot.packed.state() == State::Acquired && !self.relocations.contains(level, slot.sequence)
             };
             let (sequence, place) = match list.visible_with(from, below, steps, is_held) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
                 // Others of its level may not be seen before it is; lower levels may.
                 Some(Seen::Waits | Seen::End) => continue,
                 Some(Seen::Paged(sequence)) => {
-                    self.pager().want(level, sequence);
+                    self.entries.want_page(level, sequence);
                     return Next::Nothing { quiet: false };
                 }
                 None => return Next::Enough,
@@ -201,12 +201,12 @@ impl Queue {
             *steps -= 1;
             let slot = *list.slot(place);
             if !slot.packed.resident(turn.oldest_resident) {
-                self.load(level, sequence, out);
+                self.entries.load(level, sequence, out);
                 return Next::Nothing { quiet: false };
             }
             let selector = browser.options.selector.clone();
-            let Some(is_match) =
-                selector.map_or(Some(true), |selector| self.evaluate(&selector, &slot, contents, steps))
+            let Some(is_match) = selector
+                .map_or(Some(true), |selector| self.entries.scan(contents, 0, steps).1.evaluate(&selector, &slot))
             else {
                 return Next::Nothing { quiet: false };
             };

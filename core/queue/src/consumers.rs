@@ -1,10 +1,12 @@
 //! The consumers of a queue: their credit, whose turn it is, and the chain of what each holds.
 //!
-//! Must not know: entries. Credit is a total (see [`crate::Input::Credit`]); the sum of all credit is kept here and changes
+//! Must not know: why an entry changes. Credit is a total (see [`crate::Input::Credit`]); the sum of all credit is kept here and changes
 //! where a consumer's credit changes, in one function.
 
-use crate::footprint::Empty;
-use crate::history::{Chain, NONE};
+use crate::exclusions::Exclusions;
+use crate::footprint::{Empty, Lazy};
+use crate::history::{Chain, Histories, History, NOBODY, NONE};
+use crate::list::{List, Place};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -110,7 +112,7 @@ impl Consumers {
         &self.all[index as usize]
     }
 
-    pub(crate) fn get_mut(&mut self, index: u32) -> &mut Consumer {
+    fn get_mut(&mut self, index: u32) -> &mut Consumer {
         &mut self.all[index as usize]
     }
 
@@ -281,6 +283,55 @@ impl Consumers {
             }
         }
         Ok(())
+    }
+
+    /// From now on, a rollback leaves this consumer's deliveries with it.
+    pub(crate) fn set_retains(&mut self, id: ConsumerId) {
+        if let Some(index) = self.index(id) {
+            self.get_mut(index).retains = true;
+        }
+    }
+
+    /// Notes that the oldest delivery of a consumer that has left is back in the queue.
+    pub(crate) fn on_oldest_returned(&mut self, index: u32) {
+        if let Some(leaving) = &mut self.get_mut(index).leaving {
+            leaving.oldest_is_back = true;
+        }
+    }
+
+    /// Appends a delivery to a consumer's chain.
+    #[inline]
+    pub(crate) fn attach(&mut self, histories: &mut Histories, index: u32, history: u32) {
+        histories.get_mut(history).consumer = index;
+        histories.link(&mut self.get_mut(index).chain, history);
+    }
+
+    /// Takes a delivery out of its consumer's chain.
+    #[inline]
+    pub(crate) fn detach(&mut self, histories: &mut Histories, history: u32) {
+        let index = core::mem::replace(&mut histories.get_mut(history).consumer, NOBODY);
+        histories.unlink(&mut self.get_mut(index).chain, history);
+    }
+
+    /// Returns the first ready entry of a level's list that a consumer may get.
+    #[inline]
+    pub(crate) fn first_ready(
+        &mut self,
+        index: u32,
+        level: u8,
+        list: &mut List,
+        exclusions: &Lazy<Exclusions>,
+    ) -> Option<(Sequence, Place)> {
+        let Consumer { id, refused_below, .. } = self.get_mut(index);
+        match refused_below {
+            Some(below) => list.first_ready(&mut below[usize::from(level)], |s| !exclusions.contains(*id, level, s)),
+            None => list.first_ready(&mut 0, |_| true),
+        }
+    }
+
+    pub(crate) fn oldest_delivery<'a>(&self, histories: &'a Histories) -> Option<&'a History> {
+        let firsts = self.attached().map(|consumer| consumer.chain.first).filter(|first| *first != NONE);
+        firsts.map(|first| histories.get(first)).min_by_key(|history| (history.acquired_ms, history.sequence))
     }
 }
 

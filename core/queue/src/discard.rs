@@ -1,11 +1,7 @@
 //! Why messages are discarded: removed without an acknowledgement, and without moving to another queue.
 //!
-//! The counts see every such removal. One that bypasses [`Queue::discard`] has no reason, and fails an assertion.
+//! The counts see every such removal. One that bypasses [`crate::IndexedEntries::discard`] has no reason, and fails an assertion.
 
-use crate::entry::Event;
-use crate::input::Turn;
-use crate::list::Place;
-use crate::queue::Queue;
 use alloc::collections::BTreeMap;
 
 /// Why a message was discarded (`docs/guarantees.md`).
@@ -115,15 +111,5 @@ impl Discards {
     /// Returns the sum over all reasons.
     pub fn total(&self) -> u64 {
         self.0.values().sum()
-    }
-}
-
-impl Queue {
-    /// Removes an entry that nobody holds.
-    pub(crate) fn discard(&mut self, level: u8, place: Place, reason: DiscardReason, turn: &mut Turn<'_>) {
-        let event = if reason == DiscardReason::Expired { Event::Discard } else { Event::Purge };
-        let sequence = self.entries.slot(level, place).sequence;
-        self.transition_or_panic(level, place, event, turn);
-        self.entries.on_discarded(level, sequence, reason);
     }
 }

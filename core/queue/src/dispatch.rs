@@ -7,21 +7,16 @@
 use crate::entry::{Event, State};
 use crate::history::NONE;
 use crate::input::{Deliver, DeliveryKey, Effect, Turn};
-use crate::list::{List, Place};
-use crate::matching::{Contents, NoContents};
+use crate::list::Place;
+use crate::matching::{Contents, NoContents, supersede};
 use crate::planted;
 use crate::queue::Queue;
 use crate::slot::Flag;
 use alloc::vec::Vec;
 use packhorse_model::{Content, Sequence};
-use packhorse_store::{Load, Loaded};
 
 /// Most entries that one consumer gets at once.
 const RUN: u64 = 32;
-/// Most entries of one load.
-pub(crate) const LOAD_COUNT: u32 = 256;
-/// Most bytes of one load.
-pub(crate) const LOAD_BYTES: u32 = 256 << 10;
 
 /// What an offer to a consumer came to.
 #[derive(PartialEq, Eq)]
@@ -77,12 +72,18 @@ impl Queue {
         if self.suspects.any() {
             self.before_suspects(turn, out);
         }
-        self.retry_dead_letters(turn, out);
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.retry_dead_letters(&self.entries, turn, out);
+        }
         if !self.return_abandoned(&mut work, turn, out) {
             return true;
         }
         let mut more = false;
-        if self.has_pending_work || self.timers.next_deadline().is_some_and(|at_us| at_us <= turn.now.mono_us) {
+        let is_due = |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
+        if self.has_pending_work
+            || is_due(self.entries.timers().next_deadline())
+            || is_due(self.relocations.expiry_queue().next_deadline())
+        {
             match self.run_pending_work(&mut work, contents, turn, out) {
                 PendingWork::Done => {}
                 PendingWork::More => more = true,
@@ -91,22 +92,22 @@ impl Queue {
             }
         }
 
-        if self.matcher.is_some() {
-            let is_matching = self.is_matching();
+        if self.entries.matching().has_matcher() {
+            let is_matching = self.entries.is_matching();
             more |= self.dispatch_matching(work, contents, turn, out);
             if is_matching {
                 // The last grouped message may have gone, which leaves the rest to plain dispatch.
-                return more || !self.is_matching();
+                return more || !self.entries.is_matching();
             }
         }
         if self.paused {
             return more;
         }
         let (mut idle, mut delivered) = (0, false);
-        while idle < self.consumers.waiting() && self.has_deliverable() {
-            let Some(index) = self.consumers.turn() else { break };
-            let plenty = self.entries.counts().of(State::Available) > self.consumers.credit();
-            let run = if plenty { self.consumers.get(index).credit().min(RUN) } else { 1 };
+        while idle < self.entries.consumers().waiting() && self.entries.has_deliverable() {
+            let Some(index) = self.entries.consumers_mut().turn() else { break };
+            let plenty = self.entries.counts().of(State::Available) > self.entries.consumers().credit();
+            let run = if plenty { self.entries.consumers().get(index).credit().min(RUN) } else { 1 };
             let mut given = 0;
             while given < run {
                 if work == 0 {
@@ -119,11 +120,11 @@ impl Queue {
                 given += 1 + self.deliver_twice(index, out);
                 self.deliver_to_two(index, out);
             }
-            if given == 0 && self.exclusions.is_empty() {
+            if given == 0 && !self.entries.has_exclusions() {
                 // All would get the same entry. Whose turn it is keeps it, also if that entry is being waited for.
                 break;
             }
-            self.consumers.rotate();
+            self.entries.consumers_mut().rotate();
             delivered |= given > 0;
             // Skipping consumers is free until something is delivered. Otherwise a round over more consumers than
             // the budget would never finish, and the queue would ask for another call forever.
@@ -131,22 +132,6 @@ impl Queue {
             idle = if given > 0 { 0 } else { idle + 1 };
         }
         more
-    }
-
-    /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
-    pub fn unwanted(&self) -> u64 {
-        if self.is_selective() || self.consumers.credit() > 0 && !self.has_deliverable() {
-            self.entries.counts().of(State::Available)
-        } else {
-            0
-        }
-    }
-
-    /// Returns whether an entry is ready that some consumer with credit is not known to have refused.
-    #[inline]
-    fn has_deliverable(&self) -> bool {
-        self.entries.counts().of(State::Available) > 0
-            && (!self.consumers.all_refuse() || self.entries.lists().any(List::unrestricted_ready))
     }
 
     /// What is to be done beside giving entries to consumers: ends of transactions, timers, what operators want, what overflows, what browsers see.
@@ -161,7 +146,7 @@ impl Queue {
         if !self.end_parts(work, turn, out) || !self.run_timers(work, turn, out) {
             return PendingWork::First;
         }
-        match self.supersede(contents, turn, out) {
+        match supersede(&mut self.entries, contents, turn, out) {
             Progress::OutOfBudget => return PendingWork::First,
             Progress::Blocked => return PendingWork::Unknown { more: false },
             Progress::Done | Progress::Yielded => {}
@@ -189,15 +174,15 @@ impl Queue {
         while rest != 0 {
             let level = rest.ilog2() as u8;
             rest &= !(1 << level);
-            let Some((sequence, place)) = self.candidate(index, level) else {
+            let Some((sequence, place)) = self.entries.candidate(index, level) else {
                 let Some(barrier) = self.entries.list(level).pages.barrier() else { continue };
-                self.pager().want(level, barrier);
+                self.entries.want_page(level, barrier);
                 return Offer::Nothing;
             };
             let (sequence, place) = self.swap_messages(level, sequence, place);
             return self.offer_entry(index, level, sequence, place, turn, out);
         }
-        self.consumers.found_nothing(index);
+        self.entries.consumers_mut().found_nothing(index);
         Offer::Nothing
     }
 
@@ -215,7 +200,7 @@ impl Queue {
         let slot = self.entries.slot(level, place);
         let (held, persistent) = (slot.packed.has(Flag::Held), slot.packed.persistent());
         let (resident, history) = (slot.packed.resident(turn.oldest_resident), slot.packed.history);
-        let suspect = self.suspected(sequence, history);
+        let suspect = self.suspects.is_suspect(&self.entries, sequence, history);
         if self.suspects.wait() && self.waits_for_probation(level, sequence, suspect, turn) {
             return Offer::Nothing;
         }
@@ -226,7 +211,7 @@ impl Queue {
             return Offer::Nothing;
         }
         if !resident {
-            self.load(level, sequence, out);
+            self.entries.load(level, sequence, out);
         }
         let marked = if suspect {
             // Only when nothing else keeps it: its mark is to tell when it went.
@@ -252,14 +237,14 @@ impl Queue {
         if suspect && settles {
             self.begin_probation(level, sequence, history, turn);
         }
-        self.load_ahead(level, sequence, turn.oldest_resident, out);
+        self.entries.load_ahead(level, sequence, turn.oldest_resident, out);
         if persistent
             && !suspect
             && self.marks.passes_middle(sequence)
             && let (next, soon) = self.marks.look_ahead(sequence, self.entries.next_sequence(), turn.now.mono_us)
             && self.entries.counts().of(State::Available) > 0
             && !self.marks.cover(next)
-            && self.mark_many(next, soon.max(self.consumers.credit()), turn)
+            && self.mark_many(next, soon.max(self.entries.consumers().credit()), turn)
             && self.entries.counts().of(State::Available) >= next - sequence
         {
             // The backlog reaches into that range, and there may be no producer whose flush would carry the mark.
@@ -268,27 +253,12 @@ impl Queue {
         Offer::Given
     }
 
-    /// The first ready entry of a level that a consumer may get.
-    fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
-        let list = self.entries.try_list_mut(level)?;
-        if list.ready() == 0 {
-            return None;
-        }
-        let consumer = self.consumers.get_mut(index);
-        let id = consumer.id;
-        let exclusions = &self.exclusions;
-        match &mut consumer.refused_below {
-            Some(below) => list.first_ready(&mut below[usize::from(level)], |s| !exclusions.contains(id, level, s)),
-            None => list.first_ready(&mut 0, |_| true),
-        }
-    }
-
     /// Gives an entry to a consumer; true: it is to be settled.
     fn give(&mut self, index: u32, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        let consumer = self.consumers.get(index);
+        let consumer = self.entries.consumers().get(index);
         let (id, pre_settled) = (consumer.id, consumer.pre_settled);
-        self.consumers.took(index);
-        self.transition_or_panic(level, place, Event::Dispatch, turn);
+        self.entries.consumers_mut().took(index);
+        self.entries.transition_or_panic(level, place, Event::Dispatch, turn);
         let epoch = self.entries.next_epoch();
         let slot = *self.entries.slot(level, place);
         let mut history = slot.packed.history;
@@ -313,7 +283,7 @@ impl Queue {
                 deliveries,
                 packed: slot.packed,
             }));
-            self.transition_or_panic(level, place, Event::Acknowledge, turn);
+            self.entries.transition_or_panic(level, place, Event::Acknowledge, turn);
             return false;
         }
         if history == NONE {
@@ -321,9 +291,10 @@ impl Queue {
             self.entries.slot_mut(level, place).packed.history = history;
         }
         let past = self.entries.histories_mut().get_mut(history);
-        (past.epoch, past.consumer, past.acquired_ms) = (epoch, index, turn.broker_ms);
+        (past.epoch, past.acquired_ms) = (epoch, turn.broker_ms);
         let deliveries = planted::hide_redelivery(past.deliveries);
-        self.entries.histories_mut().link(&mut self.consumers.get_mut(index).chain, history);
+        let (consumers, histories) = self.entries.split_consumers();
+        consumers.attach(histories, index, history);
         out.push(Effect::Deliver(Deliver {
             consumer: id,
             sequence: slot.sequence,
@@ -332,75 +303,6 @@ impl Queue {
             packed: slot.packed,
         }));
         true
-    }
-
-    /// Asks for the bodies from a ready or acquired entry on, or first for its page.
-    pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
-        if !self.entries.is_loading(level)
-            && let Some(count) = self.resident_run(level, from, LOAD_COUNT)
-        {
-            let count = self.useful_load(level, from, count);
-            let load = Load { queue: self.entries.id(), level, from, count, bytes: LOAD_BYTES };
-            self.entries.begin_load(load);
-            out.push(Effect::Load(load));
-        }
-    }
-
-    /// Asks for the bodies behind those that came last, once half of these are given.
-    #[inline(always)]
-    pub(crate) fn load_ahead(&mut self, level: u8, given: Sequence, oldest_resident: u64, out: &mut Vec<Effect>) {
-        if let Some(from) = self.entries.take_read_ahead(level, given, oldest_resident) {
-            self.load(level, from, out);
-        }
-    }
-
-    pub(crate) fn on_loaded(&mut self, buffer: u64, loaded: &Loaded, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let (level, from) = (loaded.load.level, loaded.load.from);
-        self.entries.end_load(loaded);
-        if let Some(matcher) = &mut self.matcher {
-            matcher.on_loaded(Some(loaded.load));
-        }
-        self.read_ahead(level, from);
-        for body in &loaded.bodies {
-            // Some have gone meanwhile.
-            let Some(place) = self.entries.find(level, body.sequence) else { continue };
-            match body.range {
-                Some((offset, length)) => {
-                    let packed = &mut self.entries.slot_mut(level, place).packed;
-                    if !packed.resident(turn.oldest_resident) {
-                        packed.place(buffer, offset, length);
-                    }
-                }
-                None => self.damage(level, place, turn, out),
-            }
-        }
-        if loaded.bodies.first().is_none_or(|b| b.sequence != from)
-            && let Some(place) = self.entries.find(level, from)
-            && !self.entries.slot(level, place).packed.resident(turn.oldest_resident)
-            && !self.entries.volatile_pending()
-        {
-            // The store knows nothing of an entry that is here.
-            self.damage(level, place, turn, out);
-        }
-    }
-
-    /// Sets an entry aside whose body cannot be read. One that a consumer holds has been read before, and stays with it.
-    fn damage(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let slot = self.entries.slot(level, place);
-        let sequence = slot.sequence;
-        match slot.packed.state() {
-            _ if slot.packed.resident(turn.oldest_resident) => {}
-            State::Available => self.set_aside(level, place, turn, out),
-            State::Acquired if self.browsers.len() > 0 => self.browsers.skip(level, sequence),
-            _ => {}
-        }
-    }
-
-    pub(crate) fn set_aside(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let sequence = self.entries.slot(level, place).sequence;
-        self.transition_or_panic(level, place, Event::Damage, turn);
-        self.entries.on_damaged(level, sequence);
-        out.push(Effect::Damaged { level, sequence });
     }
 }
 

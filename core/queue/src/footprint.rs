@@ -3,17 +3,9 @@
 use crate::operator::Mover;
 use crate::operator::Purge;
 use crate::queue::Queue;
-use crate::relocate::PendingRelocation;
-use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::ops::{Deref, DerefMut};
-use packhorse_model::Sequence;
-
-/// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
-const HISTORY_BYTES: u64 = 192;
-const TIMER_BYTES: u64 = 48;
-const MATCHER_BYTES: u64 = 96;
 
 /// A type whose default value is a constant.
 pub trait Empty: Default + 'static {
@@ -42,6 +34,12 @@ impl<T: Empty> Lazy<T> {
     #[inline]
     pub fn allocated(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
+    }
+
+    /// As [`Lazy::allocated`], for reading.
+    #[inline]
+    pub(crate) fn if_allocated(&self) -> Option<&T> {
+        self.0.as_deref()
     }
 
     /// Returns to the default value if `is_unused`.
@@ -78,52 +76,34 @@ impl<T: Empty> DerefMut for Lazy<T> {
 /// The collections of a queue that are empty while messages simply flow. They share one allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
-    /// Entries on their way to other queues.
-    pub(crate) relocating: BTreeMap<(u8, Sequence), PendingRelocation>,
-    /// Their bytes.
-    pub(crate) relocating_bytes: u64,
     pub(crate) purges: VecDeque<Purge>,
     pub(crate) moves: VecDeque<Mover>,
 }
 
 impl Empty for Rare {
-    const EMPTY: &'static Rare =
-        &Rare { relocating: BTreeMap::new(), relocating_bytes: 0, purges: VecDeque::new(), moves: VecDeque::new() };
+    const EMPTY: &'static Rare = &Rare { purges: VecDeque::new(), moves: VecDeque::new() };
 }
 
 impl Rare {
     fn is_empty(&self) -> bool {
-        let Rare { relocating, relocating_bytes: _, purges, moves } = self;
-        relocating.len() + purges.len() + moves.len() == 0
+        let Rare { purges, moves } = self;
+        purges.len() + moves.len() == 0
     }
 }
 
 const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
 
 impl Queue {
-    /// Estimates the memory of the entries and their indexes, without bodies.
-    #[inline]
-    pub fn index_bytes(&self) -> u64 {
-        let each = size_of::<Slot>() as u64 + if self.matcher.is_some() { MATCHER_BYTES } else { 0 };
-        let paged = self.paged().0;
-        (self.entries.counts().live().0 - paged) * each
-            + paged / 2
-            + self.entries.histories().len() as u64 * HISTORY_BYTES
-            + self.timers.len() as u64 * TIMER_BYTES
-    }
-
     /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
     pub fn shrink_to_fit(&mut self) {
-        let is_empty = self.entries.counts().live().0 == 0 && self.pager.is_none();
-        self.entries.release_memory(is_empty);
-        self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
+        let is_empty = self.entries.release_memory();
         self.browsers.release_if(|browsers| browsers.len() == 0);
-        self.exclusions.release_if(|exclusions| exclusions.is_empty());
         self.transactions.release_if(|transactions| transactions.is_empty());
         self.lanes.release_if(|lanes| lanes.is_empty());
-        self.marks.release_if(|marks| is_empty && self.consumers.len() == 0 && marks.awaits().is_none());
-        self.timers.release_if(|_| is_empty);
-        self.retries.release_if(|_| is_empty);
+        self.marks.release_if(|marks| is_empty && self.entries.consumers().len() == 0 && marks.awaits().is_none());
+        if self.relocations.allocated().is_some_and(|relocations| relocations.prepare_release(is_empty)) {
+            self.relocations = Lazy::default();
+        }
         self.suspects.release_if(|_| is_empty);
         self.rare.release_if(Rare::is_empty);
     }

@@ -39,6 +39,12 @@ impl Lanes {
     fn add_handover(&mut self, lane: LaneId, epoch: u64, run: HandoverRun) {
         self.handovers.entry((lane, epoch)).or_default().insert(run);
     }
+
+    pub(crate) fn handover_of(&self, sequence: Sequence) -> Option<(LaneId, u64, u64)> {
+        self.handovers.iter().find_map(|(&(lane, epoch), runs)| {
+            runs.iter_from(0).find_map(|run| run.key_of(sequence)).map(|number| (lane, epoch, number))
+        })
+    }
 }
 
 impl Queue {
@@ -47,12 +53,14 @@ impl Queue {
         for open in &lane.open {
             for run in &open.handovers {
                 self.lanes.add_handover(lane.id, open.epoch, run.clone());
-                run.keys().for_each(|number| self.need(run.value_of(number)));
+                if let Some(pager) = self.entries.pager_mut() {
+                    run.keys().for_each(|number| pager.need(run.value_of(number)));
+                }
                 for number in run.keys().filter(|_| run.tag == Handover::Moving) {
-                    self.end_delay(run.value_of(number), turn);
+                    self.entries.end_delay(run.value_of(number), turn);
                     let (level, place, _) =
                         self.entries.find_live(run.value_of(number)).expect("a moving entry is recovered");
-                    self.transition_or_panic(level, place, Event::Leave, turn);
+                    self.entries.transition_or_panic(level, place, Event::Leave, turn);
                 }
             }
         }
@@ -96,7 +104,7 @@ impl Queue {
             .origins()
             .iter_from(0)
             .flat_map(OriginRun::keys)
-            .any(|sequence| self.entries.find_live(sequence).is_none() && !self.is_paged(sequence))
+            .any(|sequence| self.entries.find_live(sequence).is_none() && !self.entries.is_paged(sequence))
         {
             return Err("an origin has no entry");
         }

@@ -11,7 +11,7 @@ use crate::queue::Queue;
 use crate::relocate::Cause;
 use alloc::string::String;
 use alloc::vec::Vec;
-use packhorse_model::{OnFull, QueueLimits, Reason, Sequence, TxnId};
+use packhorse_model::{OnFull, QueueLimits, Reason, TxnId};
 
 /// A limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -290,32 +290,10 @@ impl Queue {
         self.transactions.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
     }
 
-    /// Whether its dead-letter queue had no room the last time it was asked.
-    pub fn jammed(&self) -> bool {
-        self.dead_letter_queue_full
-    }
-
-    /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
-    pub fn is_doomed(&self, sequence: Sequence) -> bool {
-        (0..10).any(|level| self.rare.relocating.contains_key(&(level, sequence)))
-    }
-
-    /// How many entries wait because their dead-letter queue cannot take them.
-    pub fn waiting_for_room(&self) -> u64 {
-        if self.dead_letter_queue_full { self.retries.waiting() as u64 } else { 0 }
-    }
-
-    /// Whether the dead-letter queue cannot take what is dropped, or the expiry queue what has expired.
-    fn is_target_full(&self) -> bool {
-        (self.dead_letter_queue_full && !self.rare.relocating.is_empty()) || self.waiting_for_expiry_queue() > 0
-    }
-
     /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
     pub(crate) fn overflow(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        while !self.is_target_full()
-            && self.entries.overflows((self.rare.relocating.len() as u64, self.rare.relocating_bytes))
-        {
-            let Some((level, sequence, place)) = self.oldest_ready() else { break };
+        while self.relocations.may_drop(&self.entries) {
+            let Some((level, sequence, place)) = self.entries.oldest_ready() else { break };
             if !self.may_leave(level, sequence, place, 0, turn) {
                 break;
             }
@@ -324,7 +302,7 @@ impl Queue {
             }
             *work -= 1;
             let cause = Cause::Letter { reason: Reason::Overflow, detail: String::new() };
-            self.divert(level, sequence, place, cause, turn, out);
+            self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
         }
         true
     }
@@ -332,6 +310,6 @@ impl Queue {
     /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
     /// none at all (`None`) until there is room.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
-        self.entries.credit_share(producers, mean_bytes, self.is_target_full())
+        self.entries.credit_share(producers, mean_bytes, self.relocations.is_target_full())
     }
 }

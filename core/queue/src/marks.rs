@@ -182,7 +182,7 @@ impl Queue {
             let is_unrecorded = match slot.packed.state() {
                 State::Acquired | State::Removing => true,
                 // It is on its way to another queue, and a start returns it to this one.
-                State::Scheduled if self.rare.relocating.contains_key(&(slot.packed.level(), slot.sequence)) => {
+                State::Scheduled if self.relocations.contains(slot.packed.level(), slot.sequence) => {
                     slot.packed.history != NONE || marks.cover(slot.sequence)
                 }
                 _ => false,

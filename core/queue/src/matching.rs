@@ -16,13 +16,16 @@ mod scan;
 mod searches;
 mod sets;
 
-pub(crate) use scan::NoContents;
+pub(crate) use last_value::supersede;
+pub(crate) use peers::Merge;
 pub use scan::{Contents, Inspected};
+pub(crate) use scan::{NoContents, Scan};
 
-use crate::consumers::ConsumerId;
+use crate::consumers::{ConsumerId, Consumers};
+use crate::entries::Entries;
+use crate::exclusions::Exclusions;
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
-use crate::queue::Queue;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use cursor::{Position, ReadyLog};
@@ -111,60 +114,82 @@ impl Matcher {
     }
 }
 
-impl Queue {
-    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
-    pub fn set_seed(&mut self, seed: Seed) {
+/// A queue's matcher, if it has one, and the seed that outlives it.
+#[derive(Debug, Default)]
+pub(crate) struct Matching {
+    matcher: Option<Box<Matcher>>,
+    seed: Seed,
+}
+
+impl Matching {
+    #[inline]
+    pub(crate) fn has_matcher(&self) -> bool {
+        self.matcher.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn matcher_mut(&mut self) -> Option<&mut Matcher> {
+        self.matcher.as_deref_mut()
+    }
+
+    /// The matcher, where the caller has seen that it exists.
+    fn active(&mut self) -> &mut Matcher {
+        self.matcher_mut().expect("a search has a matcher")
+    }
+
+    pub(crate) fn seed(&self) -> Seed {
+        self.seed
+    }
+
+    pub(crate) fn options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
+        Some(&self.matcher.as_ref()?.members.get(id)?.options)
+    }
+
+    pub(crate) fn set_options(
+        &mut self,
+        entries: &Entries,
+        consumers: &Consumers,
+        (id, index): (ConsumerId, u32),
+        options: ConsumerOptions,
+    ) {
+        self.require_matcher(entries, consumers);
+        self.remove_member(entries, id);
+        self.add_member(entries, id, index, options);
+    }
+
+    pub(crate) fn is_quiet_for(&self, id: ConsumerId) -> bool {
+        self.matcher.as_ref().is_none_or(|matcher| matcher.is_quiet_for(id))
+    }
+
+    pub(crate) fn set_seed(&mut self, seed: Seed) {
         self.seed = seed;
     }
 
-    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses only the selector.
-    pub fn set_consumer_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
-        if options == ConsumerOptions::default() {
-            return;
-        }
-        let Some(index) = self.consumers.index(id) else { return self.browsers.set_options(id, options) };
-        self.require_matcher();
-        self.remove_member(id);
-        self.add_member(id, index, options);
-    }
-
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used. Consumers with a
-    /// lower priority wait for it.
     #[inline]
-    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
+    pub(crate) fn expect_credit(&mut self, id: ConsumerId, further: u32) {
         if let Some(matcher) = &mut self.matcher {
             matcher.members.on_credit(id, further);
         }
     }
 
-    /// Returns the options of a consumer or browser. `None` stands for the defaults.
-    pub fn consumer_options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
-        self.browsers.options(id).or_else(|| Some(&self.matcher.as_ref()?.members.get(id)?.options))
-    }
-
-    /// Returns the consumer that all others wait for.
-    pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
+    pub(crate) fn exclusive_consumer(&self) -> Option<ConsumerId> {
         self.matcher.as_ref()?.members.exclusive()
     }
 
-    /// Returns the consumer that gets the messages of a group.
-    pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
+    pub(crate) fn group_owner(&self, group: &str) -> Option<ConsumerId> {
         self.matcher.as_ref()?.groups.owner(self.seed.digest(group))?.consumer()
     }
 
-    /// Returns the broker that a group has moved to.
-    pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
+    pub(crate) fn group_peer(&self, group: &str) -> Option<BrokerId> {
         self.matcher.as_ref()?.groups.owner(self.seed.digest(group))?.peer()
     }
 
-    /// Returns whether a group has an owner or a ready message.
-    pub fn has_groups(&self) -> bool {
+    pub(crate) fn has_groups(&self) -> bool {
         self.matcher.as_ref().is_some_and(|matcher| matcher.grouped > 0 || matcher.groups.len() > 0)
     }
 
-    /// Returns the statistics of selectors, groups and last values.
-    pub fn matching_stats(&self) -> MatchingStats {
-        let counts = self.entries.counts().with_totals();
+    pub(crate) fn matching_stats(&self, entries: &Entries) -> MatchingStats {
+        let counts = entries.counts().with_totals();
         MatchingStats {
             selector_consumers: self.matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
             groups: self.matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
@@ -173,37 +198,43 @@ impl Queue {
         }
     }
 
-    /// Returns whether consumers are matched with messages, rather than taking turns for the first one.
     #[inline]
-    pub fn is_matching(&self) -> bool {
+    pub(crate) fn is_matching(&self, exclusions: &Exclusions) -> bool {
         // Plain dispatch knows only of refusals among the entries that it has passed itself.
-        self.matcher.as_ref().is_some_and(|m| m.grouped > 0 || !m.members.are_alike() || !self.exclusions.is_empty())
+        self.matcher.as_ref().is_some_and(|m| m.grouped > 0 || !m.members.are_alike() || !exclusions.is_empty())
     }
 
     /// Returns whether ready entries may be left over although a consumer has credit.
-    pub(crate) fn is_selective(&self) -> bool {
+    pub(crate) fn is_selective(&self, exclusions: &Exclusions) -> bool {
         let has_leftovers = |m: &Matcher| m.members.with_selector() > 0 || m.groups.has_parked();
-        self.matcher.as_deref().is_some_and(|matcher| has_leftovers(matcher) || !self.exclusions.is_empty())
+        self.matcher.as_deref().is_some_and(|matcher| has_leftovers(matcher) || !exclusions.is_empty())
     }
 
     /// Must be called whenever an entry has become available.
     #[inline(always)]
-    pub(crate) fn on_ready(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
+    pub(crate) fn on_ready(
+        &mut self,
+        entries: &Entries,
+        consumers: &Consumers,
+        level: u8,
+        sequence: Sequence,
+        flags: HeadFlags,
+    ) {
         if self.matcher.is_some() || flags.has(HeadFlags::GROUPED) {
-            self.announce_ready(Position::new(level, sequence), flags);
+            self.announce_ready(entries, consumers, Position::new(level, sequence), flags);
         }
     }
 
     /// Must be called for each ready entry that is loaded.
-    pub(crate) fn on_paged_in(&mut self, flags: HeadFlags) {
+    pub(crate) fn on_paged_in(&mut self, entries: &Entries, consumers: &Consumers, flags: HeadFlags) {
         if flags.has(HeadFlags::GROUPED) {
-            self.require_matcher().grouped += 1;
+            self.require_matcher(entries, consumers).grouped += 1;
         }
     }
 
     #[inline(never)]
-    fn announce_ready(&mut self, position: Position, flags: HeadFlags) {
-        let (depth, matcher) = (self.entries.counts().live().0, self.require_matcher());
+    fn announce_ready(&mut self, entries: &Entries, consumers: &Consumers, position: Position, flags: HeadFlags) {
+        let (depth, matcher) = (entries.counts().live().0, self.require_matcher(entries, consumers));
         matcher.announce(position, depth);
         matcher.grouped += u64::from(flags.has(HeadFlags::GROUPED));
         if let Some(last_values) = &mut matcher.last_values {
@@ -212,44 +243,43 @@ impl Queue {
     }
 
     /// Follows a change of the settings.
-    pub(crate) fn configure_matching(&mut self) {
-        self.configure_last_values();
-        if self.entries.policy().exclusive {
-            self.require_matcher();
+    pub(crate) fn configure(&mut self, entries: &Entries, consumers: &Consumers) {
+        self.configure_last_values(entries, consumers);
+        if entries.policy().exclusive {
+            self.require_matcher(entries, consumers);
         }
-        self.elect_exclusive();
+        self.elect_exclusive(entries);
     }
 
-    pub(crate) fn add_member(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions) {
+    pub(crate) fn add_member(&mut self, entries: &Entries, id: ConsumerId, index: u32, options: ConsumerOptions) {
         let Some(matcher) = &mut self.matcher else { return };
         let search = matcher.searches.share(options.selector.as_ref(), self.seed);
         matcher.members.add(id, index, options, search);
         matcher.has_news = true;
-        self.elect_exclusive();
+        self.elect_exclusive(entries);
     }
 
-    pub(crate) fn remove_member(&mut self, id: ConsumerId) {
+    pub(crate) fn remove_member(&mut self, entries: &Entries, id: ConsumerId) {
         let Some(matcher) = &mut self.matcher else { return };
         if let Some(search) = matcher.members.remove(id) {
             matcher.searches.release(search);
             matcher.groups.disown(Owner::Consumer(id));
-            self.elect_exclusive();
+            self.elect_exclusive(entries);
         }
     }
 
-    fn elect_exclusive(&mut self) {
-        let is_exclusive_queue = self.entries.policy().exclusive;
+    fn elect_exclusive(&mut self, entries: &Entries) {
+        let is_exclusive_queue = entries.policy().exclusive;
         let Some(Matcher { members, groups, .. }) = self.matcher.as_deref_mut() else { return };
         if let Some(elected) = members.elect(is_exclusive_queue).filter(|_| groups.len() > 0) {
             members.iter().filter(|(id, _)| *id != elected).for_each(|(id, _)| groups.disown(Owner::Consumer(id)));
         }
     }
 
-    fn require_matcher(&mut self) -> &mut Matcher {
+    fn require_matcher(&mut self, entries: &Entries, consumers: &Consumers) -> &mut Matcher {
         self.matcher.get_or_insert_with(|| {
-            let mut matcher =
-                Box::new(Matcher { log: ReadyLog::new(self.entries.next_sequence()), ..Matcher::default() });
-            for (id, index) in self.consumers.indexes() {
+            let mut matcher = Box::new(Matcher { log: ReadyLog::new(entries.next_sequence()), ..Matcher::default() });
+            for (id, index) in consumers.indexes() {
                 matcher.members.add(id, index, ConsumerOptions::default(), matcher.searches.share(None, self.seed));
             }
             matcher

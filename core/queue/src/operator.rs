@@ -29,7 +29,7 @@ impl Queue {
     /// A crash can undo a removal after later entries were delivered, so the entries need a dispatch mark first.
     /// A mark also flags their neighbors as redelivered after a restart, so a queue that delivers nothing gets none.
     pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
-        if self.paused || self.consumers.len() == 0 {
+        if self.paused || self.entries.consumers().len() == 0 {
             return true;
         }
         let mut is_marked = true;
@@ -48,11 +48,11 @@ impl Queue {
         else {
             return false;
         };
-        if self.rare.relocating.get(&(level, sequence)).is_some_and(|pending| pending.reason().is_none()) {
+        if self.relocations.contains(level, sequence) && self.relocations.reason(level, sequence).is_none() {
             return false;
         }
-        self.end_relocation(level, sequence, place);
-        self.discard(level, place, DiscardReason::MessageDeleted, turn);
+        self.relocations.end_relocation(&self.entries, level, sequence, place);
+        self.entries.discard(level, place, DiscardReason::MessageDeleted, turn);
         true
     }
 }

@@ -11,9 +11,13 @@ mod sequences;
 pub(crate) use pages::Pages;
 pub(crate) use sequences::{Bitmap, SPAN};
 
+use crate::consumers::Consumers;
+use crate::entries::Entries;
 use crate::entry::State;
+use crate::footprint::{Empty, Lazy};
 use crate::input::Turn;
-use crate::queue::Queue;
+use crate::matching::Matching;
+use crate::timers::Timers;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use packhorse_model::Sequence;
 use packhorse_store::{LoadEntries, RecoveredPage, Ticket};
@@ -68,8 +72,26 @@ pub(crate) struct Pager {
     left: u64,
     swept_for: u64,
     /// The size of the current window, and that of a reader's load.
-    pub(crate) window_entries: u64,
+    window_entries: u64,
     load_entries: u64,
+}
+
+impl Empty for Pager {
+    const EMPTY: &'static Pager = &Pager {
+        paged: SequenceSet::EMPTY,
+        count: 0,
+        bytes: 0,
+        wanted: VecDeque::new(),
+        needed: BTreeSet::new(),
+        overdue: BTreeSet::new(),
+        loading: None,
+        pins: BTreeMap::new(),
+        sweep: None,
+        left: 0,
+        swept_for: 0,
+        window_entries: 0,
+        load_entries: 0,
+    };
 }
 
 impl Pager {
@@ -85,53 +107,136 @@ impl Pager {
     pub(crate) fn on_spilled(&mut self) {
         self.left = self.left.saturating_sub(1);
     }
+
+    /// The number of paged entries, and the length of their contents.
+    #[inline]
+    pub(crate) fn totals(&self) -> (u64, u64) {
+        (self.count, self.bytes)
+    }
+
+    /// The number of ready and scheduled entries in memory.
+    #[inline]
+    pub(crate) fn resident(&self, entries: &Entries) -> u64 {
+        entries.counts().of(State::Available) + entries.counts().of(State::Scheduled) - self.count
+    }
+
+    /// Returns the number of paged entries that count as scheduled. Visits every page.
+    pub(crate) fn delayed(entries: &Entries) -> u64 {
+        entries.lists().flat_map(|list| list.pages.summaries()).map(|page| page.delayed).sum()
+    }
+
+    pub(crate) fn window_entries(&self) -> u64 {
+        self.window_entries
+    }
+
+    pub(crate) fn first_from(&self, from: Sequence) -> Option<Sequence> {
+        self.paged.first_from(from)
+    }
+
+    pub(crate) fn contains(&self, sequence: Sequence) -> bool {
+        self.paged.contains(sequence)
+    }
+
+    pub(crate) fn pin(&mut self, token: u64, sequence: Sequence) {
+        self.pins.entry(token).or_default().insert(sequence..sequence.saturating_add(1));
+        self.need(sequence);
+    }
+
+    pub(crate) fn unpin(&mut self, token: u64) {
+        self.left = self.left.saturating_sub(self.pins.remove(&token).map_or(0, |pinned| pinned.len()));
+    }
+
+    /// Has an entry loaded if it is paged.
+    pub(crate) fn need(&mut self, sequence: Sequence) {
+        if self.contains(sequence) {
+            self.needed.insert(sequence);
+        }
+    }
+
+    pub(crate) fn has_needed(&self) -> bool {
+        !self.needed.is_empty()
+    }
+
+    /// Returns whether the delay of a paged entry may have ended.
+    pub(crate) fn has_due_pages(&self) -> bool {
+        matches!(self.overdue.first(), Some((false, ..)))
+    }
+
+    /// Asks for a page that begins below `below`. Returns whether there is one.
+    pub(crate) fn want_below(&mut self, entries: &Entries, below: Sequence) -> bool {
+        let firsts = entries.lists().filter_map(|list| list.pages.summaries().next());
+        let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
+        first.inspect(|&(first, level)| self.want(level, first)).is_some()
+    }
+
+    pub(crate) fn audit(&self, entries: &Entries) -> Result<(), &'static str> {
+        let lists = || entries.lists();
+        let pages = lists().flat_map(|list| list.pages.summaries());
+        let sums = pages.fold((0, 0), |(count, bytes), page| (count + page.count, bytes + page.bytes));
+        if sums != self.totals() || sums.0 != self.paged.len() {
+            return Err("the paged entries are miscounted");
+        }
+        if !lists().all(|list| list.pages.summaries().is_sorted_by(|page, next| page.last < next.first)) {
+            return Err("pages overlap");
+        }
+        if sums.0 > 0 && lists().flat_map(|list| list.live()).any(|slot| self.contains(slot.sequence)) {
+            return Err("an entry is both paged and resident");
+        }
+        Ok(())
+    }
 }
 
-impl Queue {
-    /// Returns the number of entries that only the store has, and the length of their contents.
-    pub fn paged(&self) -> (u64, u64) {
-        self.pager.as_ref().map_or((0, 0), |pager| (pager.count, pager.bytes))
+/// Moves entries between their lists and their pages. Their timers and the matcher's indexes move with them.
+pub(crate) struct Paging<'a> {
+    pub(crate) pager: &'a mut Lazy<Pager>,
+    pub(crate) entries: &'a mut Entries,
+    pub(crate) timers: &'a mut Lazy<Timers>,
+    pub(crate) matching: &'a mut Matching,
+    pub(crate) consumers: &'a Consumers,
+}
+
+impl Paging<'_> {
+    /// Follows the end of the first delay or time to live in a page.
+    pub(crate) fn on_page_timer(&mut self, level: u8, last: Sequence, turn: &Turn<'_>) {
+        let page = self.take_page(level, last);
+        self.put_page(Page { is_overdue: true, ..page }, turn);
     }
 
-    /// Returns the number of ready and scheduled entries in memory, which is what a [`Window`] limits.
-    #[inline]
-    pub fn resident(&self) -> u64 {
-        self.entries.counts().of(State::Available) + self.entries.counts().of(State::Scheduled) - self.paged().0
+    fn take_page(&mut self, level: u8, last: Sequence) -> Page {
+        let page = self.entries.list_mut(level).pages.remove(last);
+        if let Some(timer) = page.timer() {
+            self.timers.remove_page(timer);
+        }
+        let pager = &mut **self.pager;
+        pager.overdue.remove(&(page.summary.delayed == 0, last, level));
+        pager.count -= page.summary.count;
+        pager.bytes -= page.summary.bytes;
+        page
     }
 
-    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
-    pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
-        self.pager.as_ref()?.paged.first_from(from)
-    }
-
-    /// Returns whether only the store has this entry.
-    pub fn is_paged(&self, sequence: Sequence) -> bool {
-        self.pager.as_ref().is_some_and(|pager| pager.paged.contains(sequence))
-    }
-
-    /// Loads entries, and keeps them in memory until [`Queue::unpin`].
-    pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
-        for sequence in sequences {
-            self.pager().pins.entry(token).or_default().insert(sequence..sequence.saturating_add(1));
-            self.need(sequence);
+    fn put_page(&mut self, page: Page, turn: &Turn<'_>) {
+        let (summary, pager) = (page.summary, &mut **self.pager);
+        pager.count += summary.count;
+        pager.bytes += summary.bytes;
+        pager.overdue.extend(page.is_overdue.then_some((summary.delayed == 0, summary.last, summary.level)));
+        self.entries.list_mut(summary.level).pages.insert(page);
+        if let Some(timer) = page.timer() {
+            self.timers.add_page(timer, turn);
+        } else if summary.delayed > 0 {
+            self.recall_cursors(summary.level, summary.first);
         }
     }
 
-    /// Releases the entries that were pinned with this token.
-    pub fn unpin(&mut self, token: u64) {
-        if let Some(pager) = &mut self.pager {
-            pager.left = pager.left.saturating_sub(pager.pins.remove(&token).map_or(0, |pinned| pinned.len()));
+    /// Makes the lanes and searches that have passed a position look at it again.
+    fn recall_cursors(&mut self, level: u8, sequence: Sequence) {
+        self.entries.list_mut(level).announce(sequence);
+        if let Some(matcher) = self.matching.matcher_mut() {
+            matcher.recall(level, sequence, self.entries.counts().live().0);
         }
     }
 
-    /// Returns whether a pinned entry may not be loaded yet.
-    pub fn is_loading_pins(&self) -> bool {
-        self.pager.as_ref().is_some_and(|pager| !pager.needed.is_empty())
-    }
-
-    /// Restores entries that stay in the store.
-    pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
-        page.sequences.into_iter().for_each(|range| self.pager().paged.insert(range));
+    pub(crate) fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
+        page.sequences.into_iter().for_each(|range| self.pager.paged.insert(range));
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
             if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
                 (summary.delayed, summary.first_due_ms) = (0, u64::MAX);
@@ -148,89 +253,5 @@ impl Queue {
             }
             self.put_page(Page { summary, stored_by: Ticket(0), is_overdue: false }, turn);
         }
-    }
-
-    pub(crate) fn pager(&mut self) -> &mut Pager {
-        self.pager.get_or_insert_default()
-    }
-
-    /// Has an entry loaded if it is paged.
-    pub(crate) fn need(&mut self, sequence: Sequence) {
-        if self.is_paged(sequence) {
-            self.pager().needed.insert(sequence);
-        }
-    }
-
-    /// Returns whether the delay of a paged entry may have ended.
-    pub(crate) fn has_due_pages(&self) -> bool {
-        matches!(self.pager.as_ref().and_then(|pager| pager.overdue.first()), Some((false, ..)))
-    }
-
-    /// Asks for a page that begins below `below`. Returns whether there is one.
-    pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
-        let firsts = self.entries.lists().filter_map(|list| list.pages.summaries().next());
-        let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
-        first.inspect(|&(first, level)| self.pager().want(level, first)).is_some()
-    }
-
-    /// Follows the end of the first delay or time to live in a page.
-    pub(crate) fn on_page_timer(&mut self, level: u8, last: Sequence, turn: &Turn<'_>) {
-        let page = self.take_page(level, last);
-        self.put_page(Page { is_overdue: true, ..page }, turn);
-    }
-
-    fn take_page(&mut self, level: u8, last: Sequence) -> Page {
-        let page = self.entries.list_mut(level).pages.remove(last);
-        if let Some(timer) = page.timer() {
-            self.timers.pages.remove(&timer);
-        }
-        let pager = self.pager();
-        pager.overdue.remove(&(page.summary.delayed == 0, last, level));
-        pager.count -= page.summary.count;
-        pager.bytes -= page.summary.bytes;
-        page
-    }
-
-    fn put_page(&mut self, page: Page, turn: &Turn<'_>) {
-        let (summary, pager) = (page.summary, self.pager());
-        pager.count += summary.count;
-        pager.bytes += summary.bytes;
-        pager.overdue.extend(page.is_overdue.then_some((summary.delayed == 0, summary.last, summary.level)));
-        self.entries.list_mut(summary.level).pages.insert(page);
-        if let Some(timer) = page.timer() {
-            self.timers.set_time(turn);
-            self.timers.pages.insert(timer);
-        } else if summary.delayed > 0 {
-            self.recall_cursors(summary.level, summary.first);
-        }
-    }
-
-    /// Makes the lanes and searches that have passed a position look at it again.
-    fn recall_cursors(&mut self, level: u8, sequence: Sequence) {
-        self.entries.list_mut(level).announce(sequence);
-        if let Some(matcher) = &mut self.matcher {
-            matcher.recall(level, sequence, self.entries.counts().live().0);
-        }
-    }
-
-    /// Returns the number of paged entries that count as scheduled. Visits every page.
-    pub(crate) fn paged_delayed(&self) -> u64 {
-        self.entries.lists().flat_map(|list| list.pages.summaries()).map(|page| page.delayed).sum()
-    }
-
-    pub(crate) fn audit_pages(&self) -> Result<(), &'static str> {
-        let lists = || self.entries.lists();
-        let pages = lists().flat_map(|list| list.pages.summaries());
-        let sums = pages.fold((0, 0), |(count, bytes), page| (count + page.count, bytes + page.bytes));
-        if sums != self.paged() || sums.0 != self.pager.as_ref().map_or(0, |pager| pager.paged.len()) {
-            return Err("the paged entries are miscounted");
-        }
-        if !lists().all(|list| list.pages.summaries().is_sorted_by(|page, next| page.last < next.first)) {
-            return Err("pages overlap");
-        }
-        if sums.0 > 0 && lists().flat_map(|list| list.live()).any(|slot| self.is_paged(slot.sequence)) {
-            return Err("an entry is both paged and resident");
-        }
-        Ok(())
     }
 }

@@ -29,7 +29,7 @@ impl Queue {
     #[inline]
     pub(crate) fn swap_messages(&self, level: u8, sequence: Sequence, place: Place) -> (Sequence, Place) {
         if planted(Planted::SwapMessages)
-            && self.consumers.credit() > 1
+            && self.entries.consumers().credit() > 1
             && let Some(next) = self.entries.list(level).after(sequence)
             && next.packed.state() == State::Available
             && !next.packed.has(Flag::Restricted)
@@ -44,10 +44,10 @@ impl Queue {
     #[inline]
     pub(crate) fn deliver_twice(&mut self, index: u32, out: &mut Vec<Effect>) -> u64 {
         if planted(Planted::DeliverTwice)
-            && self.consumers.get(index).credit() > 0
+            && self.entries.consumers().get(index).credit() > 0
             && let Some(last) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_))).cloned()
         {
-            self.consumers.took(index);
+            self.entries.consumers_mut().took(index);
             out.push(last);
             return 1;
         }
@@ -58,11 +58,11 @@ impl Queue {
     #[inline]
     pub(crate) fn deliver_to_two(&mut self, index: u32, out: &mut Vec<Effect>) {
         if planted(Planted::DeliverToTwo)
-            && let Some(other) = self.consumers.other(index)
+            && let Some(other) = self.entries.consumers().other(index)
             && let Some(Effect::Deliver(last)) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_)))
         {
-            let second = Deliver { consumer: self.consumers.get(other).id, ..*last };
-            self.consumers.took(other);
+            let second = Deliver { consumer: self.entries.consumers().get(other).id, ..*last };
+            self.entries.consumers_mut().took(other);
             out.push(Effect::Deliver(second));
         }
     }

@@ -9,13 +9,12 @@ impl Queue {
     /// Replaces the settings in force, without writing a record. Messages keep the times that they have.
     pub fn set_policy(&mut self, policy: Arc<Policy>) {
         self.configure(Setting::Policy(policy));
-        self.configure_matching();
     }
 
     /// Returns whether the queue has no messages, consumers, browsers, transactions or running operations.
     pub fn is_unused(&self) -> bool {
         self.entries.counts().live().0 == 0
-            && self.consumers.len() + self.browsers.len() == 0
+            && self.entries.consumers().len() + self.browsers.len() == 0
             && self.transactions().next().is_none()
             && self.rare.purges.is_empty()
             && self.rare.moves.is_empty()

@@ -4,52 +4,47 @@
 //! loads and everything done in slices in `dispatch`, limits in `limits`, operators' work in `purge` and `moves`.
 
 use crate::browse::Browsers;
-use crate::consumers::{ConsumerId, Consumers, Leaving};
+use crate::consumers::{ConsumerId, Leaving};
 use crate::counts::Stats;
 use crate::duplicates::{Duplicates, IdBounds, Known};
-use crate::entries::{Change, Entries, Setting};
+use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
-use crate::exclusions::Exclusions;
 use crate::footprint::{Lazy, Rare};
+use crate::history::NONE;
+use crate::indexed::IndexedEntries;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
-use crate::lanes::Lanes;
+use crate::inspect::EntryView;
+use crate::lanes::{Backlog, Departed, Departure, LaneCursor, Lanes};
 use crate::list::{List, Place};
 use crate::marks::Marks;
 use crate::marks::SingleMarks;
-use crate::matching::Matcher;
+use crate::matching::{Contents, Merge};
 use crate::options::ConsumerOptions;
-use crate::paging::Pager;
-use crate::relocate::Retries;
+use crate::paging::Window;
+use crate::relocate::{Cause, Relocations};
 use crate::slot::Slot;
 use crate::suspects::Suspects;
-use crate::timers::Timers;
 use crate::transactions::Transactions;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
-use packhorse_model::{QueueId, QueueName, QueueSettings, Seed, Sequence};
-use packhorse_store::{Op, RecoveredEntry, Ticket};
+use packhorse_model::{BrokerId, Origin, QueueId, QueueName, QueueSettings, Reason, Sequence};
+use packhorse_store::{LoadEntries, LoadedEntries, Op, RecoveredEntry, Ticket};
 
 /// A queue.
 #[derive(Debug)]
 pub struct Queue {
-    pub(crate) entries: Entries,
+    pub(crate) entries: IndexedEntries,
     /// An operator has paused delivery.
     pub(crate) paused: bool,
-    pub(crate) consumers: Lazy<Consumers>,
-    pub(crate) exclusions: Lazy<Exclusions>,
-    pub(crate) matcher: Option<Box<Matcher>>,
-    pub(crate) pager: Option<Box<Pager>>,
-    pub(crate) seed: Seed,
     pub(crate) marks: Lazy<Marks>,
     pub(crate) single_marks: Option<Box<SingleMarks>>,
     pub(crate) suspects: Lazy<Suspects>,
     pub(crate) transactions: Lazy<Transactions>,
     pub(crate) duplicates: Lazy<Duplicates>,
     pub(crate) rare: Lazy<Rare>,
-    pub(crate) retries: Lazy<Retries>,
-    pub(crate) timers: Lazy<Timers>,
-    /// The dead-letter queue had no room the last time it was asked.
-    pub(crate) dead_letter_queue_full: bool,
+    pub(crate) relocations: Lazy<Relocations>,
     pub(crate) browsers: Lazy<Browsers>,
     pub(crate) lanes: Lazy<Lanes>,
     /// There is something to do in a dispatch beside giving entries to consumers: one look for all of it.
@@ -57,17 +52,17 @@ pub struct Queue {
 }
 
 impl Deref for Queue {
-    type Target = Entries;
+    type Target = IndexedEntries;
 
     #[inline(always)]
-    fn deref(&self) -> &Entries {
+    fn deref(&self) -> &IndexedEntries {
         &self.entries
     }
 }
 
 impl DerefMut for Queue {
     #[inline(always)]
-    fn deref_mut(&mut self) -> &mut Entries {
+    fn deref_mut(&mut self) -> &mut IndexedEntries {
         &mut self.entries
     }
 }
@@ -84,22 +79,15 @@ impl Queue {
         dead_letters: bool,
     ) -> Queue {
         let mut queue = Queue {
-            entries: Entries::new(id, name, settings, next, reserved),
+            entries: IndexedEntries::new(Entries::new(id, name, settings, next, reserved)),
             paused: false,
-            consumers: Lazy::default(),
-            exclusions: Lazy::default(),
-            matcher: None,
-            pager: None,
-            seed: Seed::default(),
             marks: Lazy::default(),
             single_marks: None,
             suspects: Lazy::default(),
             transactions: Lazy::default(),
             duplicates: Lazy::default(),
             rare: Lazy::default(),
-            retries: Lazy::default(),
-            timers: Lazy::default(),
-            dead_letter_queue_full: false,
+            relocations: Lazy::default(),
             browsers: Lazy::default(),
             lanes: Lazy::default(),
             has_pending_work: false,
@@ -123,7 +111,6 @@ impl Queue {
     /// Says that it has become a dead-letter queue, or no longer is one.
     pub fn set_dead_letters(&mut self, dead_letters: bool) {
         self.configure(Setting::DeadLetters(dead_letters));
-        self.configure_matching();
     }
 
     /// Takes in what happened.
@@ -136,44 +123,54 @@ impl Queue {
                     self.parts_durable(up_to, turn, out);
                 }
             }
-            Input::Subscribe { consumer, pre_settled } => {
-                let index = self.consumers.add(consumer, pre_settled);
-                self.add_member(consumer, index, ConsumerOptions::default());
-            }
+            Input::Subscribe { consumer, pre_settled } => self.entries.subscribe(consumer, pre_settled),
             Input::Browse { consumer } => self.browse(consumer),
             Input::Unsubscribe { consumer, lost } => {
                 if !self.browser_leaves(consumer) {
-                    self.consumers.leave(consumer, Leaving { lost, oldest_is_back: false });
-                    self.remove_member(consumer);
+                    self.entries.unsubscribe(consumer, Leaving { lost, oldest_is_back: false });
                 }
             }
             Input::Evict { consumer } => {
                 if !self.browser_leaves(consumer) {
                     // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest here.
-                    self.consumers.leave(consumer, Leaving { lost: true, oldest_is_back: true });
-                    self.remove_member(consumer);
+                    self.entries.unsubscribe(consumer, Leaving { lost: true, oldest_is_back: true });
                 }
             }
             Input::Credit { consumer, limit } => {
                 if !self.browser_credit(consumer, limit) {
-                    self.consumers.set_limit(consumer, limit);
-                    self.expect_credit(consumer, 0);
+                    self.entries.consumers_mut().set_limit(consumer, limit);
+                    self.entries.expect_credit(consumer, 0);
                 }
             }
             Input::Settle { key, outcome } => return Answer::Settled(self.settle(key, outcome, turn, out)),
-            Input::Retain { consumer } => self.begin_retaining(consumer),
+            Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
             Input::Redelivered { key } => self.count_redelivery(key, turn),
             Input::Expire { key } => self.expire_delivery(key, turn, out),
             Input::Unreadable { key } => return Answer::Settled(self.unreadable(key, turn, out)),
-            Input::Loaded { buffer, loaded } => self.on_loaded(buffer, loaded, turn, out),
+            Input::Loaded { buffer, loaded } => {
+                let skip = |sequence| {
+                    self.browsers.allocated().into_iter().for_each(|all| all.skip(loaded.load.level, sequence))
+                };
+                self.entries.on_loaded(buffer, loaded, skip, turn, out);
+            }
             Input::Recovered(entry) => self.on_recovered(*entry, turn),
             Input::Reserve { head, content, stored, deliveries, overlay } => {
                 return Answer::Entered(self.entries.reserve(head, content, stored, deliveries, overlay, turn));
             }
-            Input::Arrived { level, sequence } => self.on_arrived(level, sequence, Event::Durable, turn),
-            Input::Abandon { level, sequence } => self.on_arrived(level, sequence, Event::Abandon, turn),
-            Input::Relocate { key, to, stored } => return Answer::Settled(self.relocate(key, to, stored, turn)),
-            Input::RelocateFailed { key } => self.postpone(key, turn),
+            Input::Arrived { level, sequence } => self.entries.end_reservation(level, sequence, Event::Durable, turn),
+            Input::Abandon { level, sequence } => self.entries.end_reservation(level, sequence, Event::Abandon, turn),
+            Input::Relocate { key, to, stored } => {
+                let cause = self.relocations.relocate(&mut self.entries, key, to, stored, turn);
+                if let Some(Cause::Move { token, .. }) = cause {
+                    self.move_answered(token, true);
+                }
+                return Answer::Settled(cause.is_some());
+            }
+            Input::RelocateFailed { key } => {
+                if let Some(token) = self.relocations.postpone(&mut self.entries, key, turn) {
+                    self.move_answered(token, false);
+                }
+            }
             Input::Purge { token } => self.begin_purge(token),
             Input::Move { token, limit, strip_ttl } => self.begin_move(token, limit, strip_ttl),
             Input::StageEnqueue { txn, head, content, identity } => {
@@ -211,7 +208,7 @@ impl Queue {
             Input::RecoveredOp(op) => self.recovered_op(*op, turn),
             Input::Delete => {
                 self.discard_files(out);
-                self.delete_backoffs(turn);
+                self.entries.timers().delete_backoffs(&self.entries, turn);
                 if self.entries.is_registered() {
                     turn.batch.push(Op::QueueDelete { id: self.entries.id() });
                 }
@@ -237,25 +234,31 @@ impl Queue {
 
     /// The monotonic time, µs, at which [`Queue::dispatch`] has something to do even if nothing else happens.
     pub fn next_deadline(&self) -> Option<u64> {
-        [self.suspects.next_deadline(), self.retries.next_deadline(), self.timers.next_deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        let (dead_letters, expired) = (self.relocations.dead_letter_queue(), self.relocations.expiry_queue());
+        [
+            self.suspects.next_deadline(),
+            dead_letters.next_deadline(),
+            expired.next_deadline(),
+            self.entries.timers().next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Its figures.
     pub fn stats(&self) -> Stats {
         let lists = || self.entries.lists();
         // A delayed entry has no age yet, and may stand before older ones.
-        let ready = lists().filter(|_| self.timers.has_delayed()).filter_map(List::peek_ready);
+        let ready = lists().filter(|_| self.entries.timers().has_delayed()).filter_map(List::peek_ready);
         let paged = lists().filter_map(|list| list.pages.arrived_ms());
         let oldest = lists().filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged)).chain(ready);
         let (prepared_in, prepared_out) = self.prepared_counts();
         Stats {
             prepared_in,
             prepared_out,
-            consumers: (self.consumers.len() + self.browsers.len()) as u64,
-            credit: self.consumers.credit() + self.browsers.credit(),
+            consumers: (self.entries.consumers().len() + self.browsers.len()) as u64,
+            credit: self.entries.consumers().credit() + self.browsers.credit(),
             oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).chain(paged).min(),
             ..self.entries.counts().with_totals().stats()
         }
@@ -266,87 +269,37 @@ impl Queue {
         self.entries.counts().of(State::Available)
     }
 
-    /// The number of consumers and the sum of their credit, without browsers.
-    pub fn consumer_demand(&self) -> (u64, u64) {
-        (self.consumers.len() as u64, self.consumers.credit())
-    }
-
     /// Credit that a consumer has left.
     pub fn credit_of(&self, consumer: ConsumerId) -> u64 {
-        match self.consumers.index(consumer) {
-            Some(index) => self.consumers.get(index).credit(),
+        match self.entries.consumers().index(consumer) {
+            Some(index) => self.entries.consumers().get(index).credit(),
             None => self.browsers.credit_of(consumer),
         }
     }
 
     /// Whether nothing is ready, or about to be loaded or returned, that this consumer could get: a drain is complete.
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
-        if self.consumers.leaving().is_some()
+        if self.entries.consumers().leaving().is_some()
             || !self.transactions.ending.is_empty()
-            || self.may_supersede()
-            || self.has_due_pages()
+            || self.entries.matching().may_supersede()
+            || self.entries.has_due_pages()
         {
             return false;
         }
-        if self.entries.counts().of(State::Available) == 0 || self.paused && self.consumers.index(consumer).is_some() {
+        if self.entries.counts().of(State::Available) == 0
+            || self.paused && self.entries.consumers().index(consumer).is_some()
+        {
             return true;
         }
-        let Some(index) = self.consumers.index(consumer) else { return self.browsers.quiet(consumer) };
-        if let Some(matcher) = self.matcher.as_ref().filter(|_| self.is_matching()) {
-            return matcher.is_quiet_for(consumer);
+        match self.entries.consumers().index(consumer) {
+            Some(index) => self.entries.has_nothing_for(consumer, index),
+            None => self.browsers.quiet(consumer),
         }
-        let Some(below) = &self.consumers.get(index).refused_below else { return false };
-        (0..10).zip(**below).all(|(level, below)| {
-            let Some(list) = self.entries.reader().list(level) else { return true };
-            let refused = |s| self.exclusions.contains(consumer, level, s);
-            !list.unrestricted_ready() && list.restricted_from(below).all(refused)
-        })
-    }
-
-    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the page and returns `None`.
-    pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
-        let mut oldest: Option<(u8, Sequence, Place)> = None;
-        for level in 0..10u8 {
-            let first = self.entries.try_list_mut(level).and_then(|list| list.first_ready(&mut 0, |_| true));
-            if let Some((sequence, place)) = first
-                && oldest.is_none_or(|(_, before, _)| sequence < before)
-            {
-                oldest = Some((level, sequence, place));
-            }
-        }
-        if let Some((barrier, level)) = self.first_barrier()
-            && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
-        {
-            self.pager().want(level, barrier);
-            return None;
-        }
-        oldest
-    }
-
-    /// The lowest number that may belong to a paged, ready entry, and its level.
-    pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
-        self.pager.as_ref()?;
-        (0..10).filter_map(|level| Some((self.entries.reader().list(level)?.pages.barrier()?, level))).min()
-    }
-
-    fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
-        let slot = self.entries.append(message, turn);
-        if slot.packed.state() == State::Available {
-            self.index_new(&slot, turn);
-        }
-        if slot.packed.persistent()
-            && self.ready() == 0
-            && self.consumers.credit() > 0
-            && slot.packed.head().due_ms().is_none()
-        {
-            self.mark(slot.sequence, turn);
-        }
-        slot.sequence
     }
 
     /// Sees to it that the range of `sequence` is marked; true if the mark is in this turn's batch.
     pub(crate) fn mark(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        self.mark_many(sequence, self.consumers.credit(), turn)
+        self.mark_many(sequence, self.entries.consumers().credit(), turn)
     }
 
     pub(crate) fn mark_many(&mut self, sequence: Sequence, soon: u64, turn: &mut Turn<'_>) -> bool {
@@ -377,25 +330,16 @@ impl Queue {
         false
     }
 
-    pub(crate) fn on_arrived(&mut self, level: u8, sequence: Sequence, event: Event, turn: &mut Turn<'_>) {
-        // Only a reservation may be ended so: what waits for a flush of its own has a ticket.
-        if let Some(place) = self.entries.find(level, sequence)
-            && self.entries.slot(level, place).packed.state() == State::Staged
-        {
-            self.transition_or_panic(level, place, event, turn);
-        }
-    }
-
     pub(crate) fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
         self.entries.set_durable(up_to);
         if let Some(marks) = self.marks.allocated() {
             marks.durable(up_to);
         }
-        self.show_staged(|ticket| ticket <= up_to, turn);
+        self.entries.show_staged(|ticket| ticket <= up_to, turn);
         while let Some((level, place)) = self.entries.pop_held() {
             // It came home over a lane.
             if self.entries.slot(level, place).packed.state() == State::Staged {
-                self.transition_or_panic(level, place, Event::Durable, turn);
+                self.entries.transition_or_panic(level, place, Event::Durable, turn);
             }
             if self.entries.slot(level, place).sequence < self.suspects.below {
                 self.mark_durable(place, level, turn);
@@ -406,16 +350,15 @@ impl Queue {
     fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>) {
         let letter = entry.overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
         let blame = entry.suspect;
-        let Slot { sequence, packed } = self.entries.recover(entry);
+        let Slot { sequence, packed } = self.entries.recover_entry(entry);
         let level = packed.level();
         if let Some(blame) = blame {
             self.recovered_suspect(level, sequence, packed.history, blame);
         }
-        self.on_ready(level, sequence, packed.head().flags);
         if let Some(letter) = letter {
-            self.resume_dead_letter(level, sequence, *letter, turn);
+            self.relocations.resume_dead_letter(&mut self.entries, level, sequence, *letter, turn);
         } else if packed.is_timed() {
-            self.start_timers(level, sequence, turn);
+            self.entries.start_timers(level, sequence, turn);
         }
     }
 
@@ -427,31 +370,21 @@ impl Queue {
             || !self.rare.purges.is_empty()
             || !self.rare.moves.is_empty()
             || self.browsers.len() > 0
-            || self.keeps_last_values()
+            || self.entries.matching().keeps_last_values()
     }
 
     /// Checks the queue against its invariants by looking at every entry; a sentence if one is broken. For tests and
     /// simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
-        let mut counted = [0u64; State::ALL.len()];
-        self.audit_pages()?;
-        let ((paged, bytes), delayed) = (self.paged(), self.paged_delayed());
-        (counted[State::Available as usize], counted[State::Scheduled as usize]) = (paged - delayed, delayed);
-        counted[State::Staged as usize] += self.audit_parts()?;
+        let (staged, relocating) = (self.audit_parts()?, self.relocations.audit(&self.entries)?);
+        self.entries.audit_indexes(staged, relocating)?;
         if self.waits() != self.awaits().is_some() {
             return Err("whether it waits is not what it waits for");
         }
-        self.entries.audit_counts(counted, bytes)?;
         if self.has_pending_work != self.compute_pending_work() {
             return Err("what is to be done in a dispatch is not known");
         }
-        let pending = self.rare.relocating.keys().filter_map(|(level, s)| self.entries.slot_at(*level, *s));
-        if self.rare.relocating_bytes != pending.map(|slot| slot.packed.length()).sum::<u64>() {
-            return Err("the bytes on their way to other queues are miscounted");
-        }
-        self.audit_lanes()?;
-        self.audit_timers()?;
-        self.consumers.audit()
+        self.audit_lanes()
     }
 
     /// Sets how many duplicate ids the queue remembers, and for how long.
@@ -472,58 +405,185 @@ impl Queue {
     }
 
     pub(crate) fn configure(&mut self, setting: Setting) {
+        let affects_matching = matches!(setting, Setting::Policy(_) | Setting::DeadLetters(_));
         self.entries.configure(setting);
+        if affects_matching {
+            let (matching, entries, consumers) = self.entries.split_matching();
+            matching.configure(entries, consumers);
+        }
         self.has_pending_work = self.compute_pending_work();
     }
 
-    /// Applies `event` to an entry, and updates every index. The caller has checked that the event fits the state.
-    pub(crate) fn transition_or_panic(&mut self, level: u8, place: Place, event: Event, turn: &mut Turn<'_>) {
-        let change = self.entries.apply(level, place, event, &mut self.timers, turn);
-        let Change { sequence, flags, .. } = change;
-        if change.is_held && self.consumers.credit() > 0 {
-            turn.batch.require_flush();
+    /// Returns the next load, which the caller passes to the store when the ticket is durable.
+    ///
+    /// Call it after each dispatch, and after every other call that searches or pins entries.
+    #[inline]
+    pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+        if self.entries.has_pager() { self.begin_page_load(window) } else { None }
+    }
+
+    #[inline(never)]
+    fn begin_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+        self.entries.paging().begin_load(window, self.relocations.expiry_queue())
+    }
+
+    /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
+    pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
+        let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else { return 0 };
+        self.restart_purge_of_delayed();
+        missing
+    }
+
+    /// Drops entries that exceed `window` from memory. Returns whether more can be done at once.
+    ///
+    /// Call it after the effects of each dispatch have run, and only with a paged store.
+    #[inline]
+    pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+        (self.entries.has_pager() || self.resident() > window.entries) && self.sweep(window, turn)
+    }
+
+    #[inline(never)]
+    fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+        let is_in_use = |entries: &Entries, &Slot { sequence, ref packed }: &Slot| {
+            packed.state() == State::Scheduled && self.relocations.contains(packed.level(), sequence)
+                || self.suspects.is_suspect(entries, sequence, packed.history)
+                || packed.history != NONE && self.lanes.handover_of(sequence).is_some()
+        };
+        self.entries.paging().sweep(window, &is_in_use, turn)
+    }
+
+    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses only the selector.
+    pub fn set_consumer_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
+        if options == ConsumerOptions::default() {
+            return;
         }
-        if change.from == State::Available
-            && let Some(matcher) = &mut self.matcher
-        {
-            matcher.on_unready(level, sequence, flags);
-        }
-        match change.to {
-            State::Available => {
-                self.on_ready(level, sequence, flags);
-                if change.is_restricted {
-                    self.consumers.look_again(level, sequence, |id| self.exclusions.contains(id, level, sequence));
-                }
-                if change.owes_backoff {
-                    self.back_off(level, place, turn);
-                } else if change.is_timed {
-                    self.start_timers(level, sequence, turn);
-                }
-            }
-            State::Gone if change.is_restricted => self.exclusions.remove_entry(level, sequence),
+        let Some(index) = self.entries.consumers().index(id) else { return self.browsers.set_options(id, options) };
+        let (matching, entries, consumers) = self.entries.split_matching();
+        matching.set_options(entries, consumers, (id, index), options);
+    }
+
+    /// Returns the options of a consumer or browser. `None` stands for the defaults.
+    pub fn consumer_options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
+        self.browsers.options(id).or_else(|| self.entries.matching().options(id))
+    }
+
+    /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable one is set aside.
+    pub fn on_prefix_loaded(&mut self, sequence: Sequence, readable: bool, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        match self.entries.find_live(sequence).filter(|_| !readable) {
+            Some((level, place, State::Available)) => self.entries.set_aside(level, place, turn, out),
+            Some((level, _, State::Acquired)) => self.browsers.skip(level, sequence),
             _ => {}
         }
-    }
-
-    /// Adds an entry to the indexes that has entered its list as ready.
-    #[inline(always)]
-    pub(crate) fn index_new(&mut self, &Slot { sequence, ref packed }: &Slot, turn: &mut Turn<'_>) {
-        self.on_ready(packed.level(), sequence, packed.head().flags);
-        if packed.is_timed() {
-            self.start_timers(packed.level(), sequence, turn);
+        if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
+            matcher.on_loaded(None);
         }
     }
 
-    /// Makes the entries ready that wait for a ticket which `is_due`.
-    #[inline(always)]
-    pub(crate) fn show_staged(&mut self, is_due: impl Fn(Ticket) -> bool, turn: &mut Turn<'_>) {
-        let mut rest = self.entries.level_bits();
-        while rest != 0 {
-            let level = rest.trailing_zeros() as u8;
-            rest &= rest - 1;
-            while let Some(place) = self.entries.pop_staged(level, &is_due) {
-                self.transition_or_panic(level, place, Event::Durable, turn);
+    /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
+    /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
+    pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
+        self.has_selector_demand()
+            .then(|| self.entries.matching().selector_demand(&self.entries, self.entries.consumers(), prefetches))?
+    }
+
+    /// Returns whether [`Queue::selector_demand`] has an answer.
+    pub fn has_selector_demand(&self) -> bool {
+        !self.paused && self.entries.matching().has_selector_demand()
+    }
+
+    /// As [`Queue::leave`], within the [demand](IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
+    pub fn leave_matching(
+        &mut self,
+        departure: Departure,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Departed> {
+        let mut departed = Vec::new();
+        if !self.entries.matching().restricts(departure.lane.peer) {
+            self.leave(departure, cursor, eligible, &mut departed, turn, out);
+        } else if let Some(mut merge) =
+            Merge::begin(&mut self.entries, departure.lane.peer, cursor, eligible, contents, turn)
+        {
+            self.leave_each(departure, &mut departed, turn, out, |queue, _, out| merge.next(&mut queue.entries, out));
+        }
+        departed
+    }
+
+    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the next dispatch will tell.
+    pub fn backlog_matching(
+        &mut self,
+        peer: BrokerId,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        contents: &mut dyn Contents,
+        turn: &Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Backlog {
+        if !self.entries.matching().restricts(peer) {
+            return self.backlog(cursor, eligible);
+        }
+        let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
+        merge.and_then(|mut merge| merge.next(&mut self.entries, out).err()).unwrap_or(Backlog::Ready)
+    }
+
+    /// Returns how many expired entries wait because the expiry queue cannot take them.
+    pub fn waiting_for_expiry_queue(&self) -> u64 {
+        self.relocations.expiry_queue().blocked()
+    }
+
+    /// Whether its dead-letter queue had no room the last time it was asked.
+    pub fn jammed(&self) -> bool {
+        self.relocations.dead_letter_queue().is_full()
+    }
+
+    /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
+    pub fn is_doomed(&self, sequence: Sequence) -> bool {
+        (0..10).any(|level| self.relocations.contains(level, sequence))
+    }
+
+    /// How many entries wait because their dead-letter queue cannot take them.
+    pub fn waiting_for_room(&self) -> u64 {
+        self.relocations.dead_letter_queue().blocked()
+    }
+
+    /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.
+    pub fn leaves_for(&self, entry: &EntryView<'_>) -> Option<Reason> {
+        self.relocations.reason(entry.head.level(), entry.sequence)
+    }
+
+    /// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
+    pub(crate) fn run_timers(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+        self.entries.set_timer_clock(turn);
+        while self.entries.timers().is_due(turn) {
+            if *work == 0 {
+                return false;
+            }
+            *work -= 1;
+            if let Some((level, sequence)) = self.entries.run_next_timer(turn) {
+                self.relocations.expire(&mut self.entries, level, sequence, turn);
             }
         }
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.offer_expired(&mut self.entries, turn, out);
+        }
+        true
+    }
+
+    fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
+        let slot = self.entries.append(message, turn);
+        if slot.packed.state() == State::Available {
+            self.entries.index_new(&slot, turn);
+        }
+        if slot.packed.persistent()
+            && self.ready() == 0
+            && self.entries.consumers().credit() > 0
+            && slot.packed.head().due_ms().is_none()
+        {
+            self.mark(slot.sequence, turn);
+        }
+        slot.sequence
     }
 }

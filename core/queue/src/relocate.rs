@@ -6,21 +6,25 @@
 //! Nothing of this way is durable before that record: after a crash the entry is ready here again, and nothing is lost. But what a
 //! committed transaction has rejected is on its way again after a start, for the commit's record says so.
 
+mod expiry;
 mod retries;
 
-pub(crate) use retries::Retries;
-
+use crate::entries::Entries;
 use crate::entry::{Event, State};
+use crate::footprint::Empty;
+use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
+use crate::limits::Capacity;
 use crate::list::Place;
 use crate::operator::MoveKind;
-use crate::queue::Queue;
 use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, planted};
 use packhorse_store::Op;
+use retries::Retries;
 
 /// How long an entry that the dead-letter queue could not take waits before it is offered again, µs.
 pub const RETRY_US: u64 = 1_000_000;
@@ -34,150 +38,168 @@ pub(crate) enum Cause {
     /// For the dead-letter queue.
     Letter { reason: Reason, detail: String },
     /// For the queue that an operator named.
-    Move { token: u64 },
+    Move { token: u64, kind: MoveKind },
 }
 
 /// An entry on its way to another queue.
 #[derive(Debug)]
-pub(crate) struct PendingRelocation {
+struct PendingRelocation {
     epoch: u32,
     cause: Cause,
 }
 
-impl PendingRelocation {
-    /// Returns `None` for an operator's move.
-    pub(crate) fn reason(&self) -> Option<Reason> {
-        if let Cause::Letter { reason, .. } = self.cause { Some(reason) } else { None }
+/// The dead-letter queue or the expiry queue, as this queue sees it.
+#[derive(Debug, Default)]
+pub(crate) struct Target {
+    retries: Retries,
+    /// It refused the last entry that it was offered.
+    is_full: bool,
+}
+
+impl Target {
+    const EMPTY: Target = Target { retries: Retries::new(), is_full: false };
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// The number of entries that wait for an offer.
+    pub(crate) fn waiting(&self) -> u64 {
+        self.retries.waiting() as u64
+    }
+
+    /// The number of entries that wait because the target is full.
+    pub(crate) fn blocked(&self) -> u64 {
+        if self.is_full { self.waiting() } else { 0 }
+    }
+
+    /// The monotonic time of the next offer, in microseconds.
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        self.retries.next_deadline()
     }
 }
 
-impl Queue {
+/// The entries that are on their way to other queues.
+#[derive(Debug, Default)]
+pub(crate) struct Relocations {
+    pending: BTreeMap<(u8, Sequence), PendingRelocation>,
+    /// The length of their contents.
+    bytes: u64,
+    /// The two targets are apart, so that neither blocks the other.
+    dead_letters: Target,
+    expired: Target,
+}
+
+impl Empty for Relocations {
+    const EMPTY: &'static Relocations =
+        &Relocations { pending: BTreeMap::new(), bytes: 0, dead_letters: Target::EMPTY, expired: Target::EMPTY };
+}
+
+impl Relocations {
     /// Sends a ready entry on its way to another queue.
     pub(crate) fn divert(
         &mut self,
+        entries: &mut IndexedEntries,
         level: u8,
-        sequence: Sequence,
         place: Place,
         cause: Cause,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        self.transition_or_panic(level, place, Event::Divert, turn);
-        let key = DeliveryKey { sequence, epoch: self.entries.next_epoch(), level };
-        self.begin_relocation(key, place, cause, out);
+        entries.transition_or_panic(level, place, Event::Divert, turn);
+        let key = DeliveryKey { sequence: entries.slot(level, place).sequence, epoch: entries.next_epoch(), level };
+        self.begin_relocation(entries, key, place, cause, out);
     }
 
     /// A start found an entry that was on its way to the dead-letter queue: the way begins again with the first dispatch.
     #[cold]
     pub(crate) fn resume_dead_letter(
         &mut self,
+        entries: &mut IndexedEntries,
         level: u8,
         sequence: Sequence,
         letter: DeadLetter,
         turn: &mut Turn<'_>,
     ) {
-        let place = self.entries.find(level, sequence).expect("it was just put in");
-        self.entries.slot_mut(level, place).packed.set_delayed(false);
-        self.divert_later(level, place, letter.reason, letter.detail, turn);
-        self.retries.schedule((sequence, level), turn.now.mono_us);
+        let place = entries.find(level, sequence).expect("it was just put in");
+        entries.slot_mut(level, place).packed.set_delayed(false);
+        self.divert_later(entries, level, place, letter.reason, letter.detail, turn);
+        self.dead_letters.retries.schedule((sequence, level), turn.now.mono_us);
     }
 
-    /// As [`Queue::divert`], but the caller schedules the offer.
-    pub(crate) fn divert_later(
+    /// As [`Relocations::divert`], but the caller schedules the offer.
+    fn divert_later(
         &mut self,
+        entries: &mut IndexedEntries,
         level: u8,
         place: Place,
         reason: Reason,
         detail: String,
         turn: &mut Turn<'_>,
     ) {
-        self.transition_or_panic(level, place, Event::Divert, turn);
-        let sequence = self.entries.slot(level, place).sequence;
-        let pending = PendingRelocation { epoch: self.entries.next_epoch(), cause: Cause::Letter { reason, detail } };
-        self.rare.relocating_bytes += self.entries.slot(level, place).packed.length();
-        self.rare.relocating.insert((level, sequence), pending);
+        entries.transition_or_panic(level, place, Event::Divert, turn);
+        let sequence = entries.slot(level, place).sequence;
+        let pending = PendingRelocation { epoch: entries.next_epoch(), cause: Cause::Letter { reason, detail } };
+        self.bytes += entries.slot(level, place).packed.length();
+        self.pending.insert((level, sequence), pending);
     }
 
     /// Begins the way to another queue of an entry that nobody holds.
-    pub(crate) fn begin_relocation(&mut self, key: DeliveryKey, place: Place, cause: Cause, out: &mut Vec<Effect>) {
-        let pending = PendingRelocation { epoch: key.epoch, cause };
-        let relocation = self.relocation(key, place, &pending);
-        self.rare.relocating.insert((key.level, key.sequence), pending);
-        self.rare.relocating_bytes += relocation.content.length();
+    pub(crate) fn begin_relocation(
+        &mut self,
+        entries: &Entries,
+        key: DeliveryKey,
+        place: Place,
+        cause: Cause,
+        out: &mut Vec<Effect>,
+    ) {
+        let relocation = relocation(entries, key, place, &cause);
+        self.pending.insert((key.level, key.sequence), PendingRelocation { epoch: key.epoch, cause });
+        self.bytes += relocation.content.length();
         out.push(Effect::Relocate(Box::new(relocation)));
     }
 
-    /// It is no longer on its way, if it was.
-    pub(crate) fn end_relocation(&mut self, level: u8, sequence: Sequence, place: Place) -> Option<PendingRelocation> {
-        let pending = self.rare.relocating.remove(&(level, sequence))?;
-        self.retries.remove((sequence, level));
-        self.timers.expired.remove((sequence, level));
-        self.rare.relocating_bytes -= self.entries.slot(level, place).packed.length();
-        Some(pending)
+    /// Forgets that an entry is on its way, if it is.
+    pub(crate) fn end_relocation(
+        &mut self,
+        entries: &Entries,
+        level: u8,
+        sequence: Sequence,
+        place: Place,
+    ) -> Option<Cause> {
+        let pending = self.pending.remove(&(level, sequence))?;
+        self.dead_letters.retries.remove((sequence, level));
+        self.expired.retries.remove((sequence, level));
+        self.bytes -= entries.slot(level, place).packed.length();
+        Some(pending.cause)
     }
 
-    fn relocation(&self, key: DeliveryKey, place: Place, pending: &PendingRelocation) -> Relocation {
-        let slot @ Slot { packed, .. } = self.entries.slot(key.level, place);
-        // One that was never delivered has none.
-        let history = self.entries.history_of(slot);
-        let mut overlay = history.and_then(|h| h.overlay.clone()).unwrap_or_default();
-        let mut deliveries = history.map_or(0, |h| h.deliveries);
-        let mut head = packed.head();
-        let mut token = None;
-        match &pending.cause {
-            Cause::Letter { reason, detail } => {
-                // The delivery that ended here counts; those that ended in a crash are counted, and who overflows had none.
-                let ended =
-                    !matches!(reason, Reason::BrokerCrash | Reason::Overflow | Reason::Refused | Reason::Expired);
-                overlay.dead_letter = Some(Box::new(DeadLetter {
-                    reason: *reason,
-                    detail: detail.clone(),
-                    address: self.entries.name().clone(),
-                    sequence: key.sequence,
-                    deliveries: deliveries.saturating_add(u32::from(ended)),
-                    leaving: false,
-                }));
-                deliveries = 0;
-                head.ttl_ms = 0;
-            }
-            Cause::Move { token: by } => {
-                token = Some(*by);
-                match self.move_kind(*by) {
-                    MoveKind::Plain { strip_ttl: false } => {}
-                    MoveKind::Plain { strip_ttl: true } => head.ttl_ms = 0,
-                    MoveKind::Retry { at_ms } => (head.arrived_ms, deliveries, overlay.dead_letter) = (at_ms, 0, None),
-                }
-            }
-        }
-        Relocation {
-            key,
-            token,
-            head,
-            content: packed.content(),
-            stored: packed.has(Flag::Stored),
-            deliveries,
-            overlay,
-        }
-    }
-
-    fn pending_place(&self, key: DeliveryKey) -> Option<Place> {
-        let pending = self.rare.relocating.get(&(key.level, key.sequence))?;
+    fn pending_place(&self, entries: &Entries, key: DeliveryKey) -> Option<Place> {
+        let pending = self.pending.get(&(key.level, key.sequence))?;
         if pending.epoch != key.epoch {
             return None;
         }
-        self.entries.find(key.level, key.sequence)
+        entries.find(key.level, key.sequence)
     }
 
-    pub(crate) fn relocate(&mut self, key: DeliveryKey, to: EntryKey, stored: bool, turn: &mut Turn<'_>) -> bool {
-        let Some(place) = self.pending_place(key) else { return false };
-        let pending = self.end_relocation(key.level, key.sequence, place).expect("it was just found");
-        let relocation = self.relocation(key, place, &pending);
+    /// Handles [`crate::Input::Relocate`]. Returns why the entry has left, or `None` if it was not on its way.
+    pub(crate) fn relocate(
+        &mut self,
+        entries: &mut IndexedEntries,
+        key: DeliveryKey,
+        to: EntryKey,
+        stored: bool,
+        turn: &mut Turn<'_>,
+    ) -> Option<Cause> {
+        let place = self.pending_place(entries, key)?;
+        let cause = self.end_relocation(entries, key.level, key.sequence, place).expect("it was just found");
+        let relocation = relocation(entries, key, place, &cause);
         if relocation.stored && (!stored || planted(Planted::ForgetDeadLetterHalf)) {
             // It was spilled while it was under way, and its body went along without the store: the copy there is of no use.
-            turn.batch.acknowledge(self.entries.id(), key.sequence);
+            turn.batch.acknowledge(entries.id(), key.sequence);
         } else if relocation.stored {
             turn.batch.push(Op::Relocate {
-                from: EntryKey { queue: self.entries.id(), sequence: key.sequence },
+                from: EntryKey { queue: entries.id(), sequence: key.sequence },
                 to,
                 head: relocation.head,
                 deliveries: relocation.deliveries,
@@ -185,60 +207,143 @@ impl Queue {
                 overlay: relocation.overlay,
             });
         }
-        match pending.cause {
+        match cause {
             Cause::Letter { reason: Reason::Expired, .. } => {
-                self.timers.expiry_queue_full = false;
-                self.transition_or_panic(key.level, place, Event::Expire, turn);
+                self.expired.is_full = false;
+                entries.transition_or_panic(key.level, place, Event::Expire, turn);
             }
             Cause::Letter { .. } => {
-                self.dead_letter_queue_full = false;
-                let held = self.entries.slot(key.level, place).packed.state() == State::Acquired;
+                self.dead_letters.is_full = false;
+                let held = entries.slot(key.level, place).packed.state() == State::Acquired;
                 let event = if held && planted(Planted::KeepSource) { Event::ReturnSeen } else { Event::DeadLetter };
-                self.transition_or_panic(key.level, place, event, turn);
+                entries.transition_or_panic(key.level, place, event, turn);
             }
-            Cause::Move { token } => {
-                self.move_answered(token, true);
-                self.transition_or_panic(key.level, place, Event::Move, turn);
-            }
+            Cause::Move { .. } => entries.transition_or_panic(key.level, place, Event::Move, turn),
         }
-        true
+        Some(cause)
     }
 
-    pub(crate) fn postpone(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
-        let Some(place) = self.pending_place(key) else { return };
-        if let Cause::Move { token } = self.rare.relocating[&(key.level, key.sequence)].cause {
-            self.end_relocation(key.level, key.sequence, place);
-            self.move_answered(token, false);
-            self.transition_or_panic(key.level, place, Event::Stay, turn);
-            return;
+    /// Handles [`crate::Input::RelocateFailed`]. Returns the token of the move that fails with it, if there is one.
+    pub(crate) fn postpone(
+        &mut self,
+        entries: &mut IndexedEntries,
+        key: DeliveryKey,
+        turn: &mut Turn<'_>,
+    ) -> Option<u64> {
+        let place = self.pending_place(entries, key)?;
+        if let Cause::Move { token, .. } = self.pending[&(key.level, key.sequence)].cause {
+            self.end_relocation(entries, key.level, key.sequence, place);
+            entries.transition_or_panic(key.level, place, Event::Stay, turn);
+            return Some(token);
         }
-        if self.entries.slot(key.level, place).packed.state() == State::Acquired {
-            self.transition_or_panic(key.level, place, Event::Postpone, turn);
+        if entries.slot(key.level, place).packed.state() == State::Acquired {
+            entries.transition_or_panic(key.level, place, Event::Postpone, turn);
         }
-        let (retries, is_full) = match self.rare.relocating[&(key.level, key.sequence)].cause {
-            Cause::Letter { reason: Reason::Expired, .. } => {
-                let timers = &mut *self.timers;
-                (&mut timers.expired, &mut timers.expiry_queue_full)
-            }
-            _ => (&mut *self.retries, &mut self.dead_letter_queue_full),
-        };
-        retries.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
-        *is_full = true;
+        let is_expired = self.reason(key.level, key.sequence) == Some(Reason::Expired);
+        let target = if is_expired { &mut self.expired } else { &mut self.dead_letters };
+        target.retries.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
+        target.is_full = true;
+        None
     }
 
     /// Offers again what had no room, when its time has come.
-    pub(crate) fn retry_dead_letters(&mut self, turn: &Turn<'_>, out: &mut Vec<Effect>) {
-        while let Some((sequence, level)) =
-            self.retries.allocated().and_then(|retries| retries.pop_due(turn.now.mono_us))
-        {
-            self.offer_relocation(level, sequence, out);
+    pub(crate) fn retry_dead_letters(&mut self, entries: &Entries, turn: &Turn<'_>, out: &mut Vec<Effect>) {
+        while let Some((sequence, level)) = self.dead_letters.retries.pop_due(turn.now.mono_us) {
+            self.offer_relocation(entries, level, sequence, out);
         }
     }
 
-    pub(crate) fn offer_relocation(&self, level: u8, sequence: Sequence, out: &mut Vec<Effect>) {
-        let pending = &self.rare.relocating[&(level, sequence)];
+    fn offer_relocation(&self, entries: &Entries, level: u8, sequence: Sequence, out: &mut Vec<Effect>) {
+        let pending = &self.pending[&(level, sequence)];
         let key = DeliveryKey { sequence, epoch: pending.epoch, level };
-        let place = self.entries.find(level, sequence).expect("a postponed entry is in its list");
-        out.push(Effect::Relocate(Box::new(self.relocation(key, place, pending))));
+        let place = entries.find(level, sequence).expect("a postponed entry is in its list");
+        out.push(Effect::Relocate(Box::new(relocation(entries, key, place, &pending.cause))));
     }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(crate) fn contains(&self, level: u8, sequence: Sequence) -> bool {
+        self.pending.contains_key(&(level, sequence))
+    }
+
+    /// Returns why an entry is on its way to the dead-letter or expiry queue. An operator's move has no reason.
+    pub(crate) fn reason(&self, level: u8, sequence: Sequence) -> Option<Reason> {
+        if let Cause::Letter { reason, .. } = self.pending.get(&(level, sequence))?.cause { Some(reason) } else { None }
+    }
+
+    pub(crate) fn dead_letter_queue(&self) -> &Target {
+        &self.dead_letters
+    }
+
+    pub(crate) fn expiry_queue(&self) -> &Target {
+        &self.expired
+    }
+
+    /// Whether the dead-letter queue cannot take what is dropped, or the expiry queue what has expired.
+    pub(crate) fn is_target_full(&self) -> bool {
+        (self.dead_letters.is_full && !self.is_empty()) || self.expired.blocked() > 0
+    }
+
+    /// Returns whether the queue must drop an entry, and can.
+    pub(crate) fn may_drop(&self, capacity: &Capacity) -> bool {
+        capacity.overflows((self.pending.len() as u64, self.bytes)) && !self.is_target_full()
+    }
+
+    /// Returns an entry below `below` that waits for an offer.
+    pub(crate) fn waiting_below(&self, below: Sequence) -> Option<(Sequence, u8)> {
+        [&self.dead_letters, &self.expired].iter().find_map(|target| target.retries.waiting_below(below))
+    }
+
+    /// Returns whether nothing is left to remember. An empty queue forgets that its expiry queue was full.
+    pub(crate) fn prepare_release(&mut self, is_queue_empty: bool) -> bool {
+        self.expired.is_full &= !is_queue_empty;
+        self.is_empty() && !self.dead_letters.is_full && !self.expired.is_full
+    }
+
+    /// Checks the sum of bytes. Returns how many of the entries are scheduled.
+    pub(crate) fn audit(&self, entries: &Entries) -> Result<usize, &'static str> {
+        let slots = || self.pending.keys().filter_map(|&(level, sequence)| entries.slot_at(level, sequence));
+        if self.bytes != slots().map(|slot| slot.packed.length()).sum::<u64>() {
+            return Err("the bytes on their way to other queues are miscounted");
+        }
+        Ok(slots().filter(|slot| slot.packed.state() == State::Scheduled).count())
+    }
+}
+
+/// Describes an entry as the other queue is to get it.
+fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) -> Relocation {
+    let slot @ Slot { packed, .. } = entries.slot(key.level, place);
+    // One that was never delivered has none.
+    let history = entries.history_of(slot);
+    let mut overlay = history.and_then(|h| h.overlay.clone()).unwrap_or_default();
+    let mut deliveries = history.map_or(0, |h| h.deliveries);
+    let mut head = packed.head();
+    let mut token = None;
+    match cause {
+        Cause::Letter { reason, detail } => {
+            // The delivery that ended here counts; those that ended in a crash are counted, and who overflows had none.
+            let ended = !matches!(reason, Reason::BrokerCrash | Reason::Overflow | Reason::Refused | Reason::Expired);
+            overlay.dead_letter = Some(Box::new(DeadLetter {
+                reason: *reason,
+                detail: detail.clone(),
+                address: entries.name().clone(),
+                sequence: key.sequence,
+                deliveries: deliveries.saturating_add(u32::from(ended)),
+                leaving: false,
+            }));
+            deliveries = 0;
+            head.ttl_ms = 0;
+        }
+        Cause::Move { token: by, kind } => {
+            token = Some(*by);
+            match *kind {
+                MoveKind::Plain { strip_ttl: false } => {}
+                MoveKind::Plain { strip_ttl: true } => head.ttl_ms = 0,
+                MoveKind::Retry { at_ms } => (head.arrived_ms, deliveries, overlay.dead_letter) = (at_ms, 0, None),
+            }
+        }
+    }
+    Relocation { key, token, head, content: packed.content(), stored: packed.has(Flag::Stored), deliveries, overlay }
 }

@@ -18,7 +18,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use packhorse_model::{Outcome, Overlay, Reason, Sequence};
+use packhorse_model::{Outcome, Overlay, Reason};
 
 /// How an entry comes back.
 struct Return {
@@ -55,12 +55,18 @@ impl Queue {
         match self.verdict(outcome) {
             Verdict::Acknowledged => {
                 self.release_delivery(key.level, place);
-                self.transition_or_panic(key.level, place, Event::Acknowledge, turn);
+                self.entries.transition_or_panic(key.level, place, Event::Acknowledge, turn);
             }
             Verdict::Back(back) => self.return_delivery(key, place, back, turn, out),
             Verdict::Rejected(detail) => {
                 self.release_delivery(key.level, place);
-                self.begin_relocation(key, place, Cause::Letter { reason: Reason::Rejected, detail }, out);
+                self.relocations.begin_relocation(
+                    &self.entries,
+                    key,
+                    place,
+                    Cause::Letter { reason: Reason::Rejected, detail },
+                    out,
+                );
             }
         }
         true
@@ -113,12 +119,12 @@ impl Queue {
                 });
                 match event {
                     Event::ReturnUnseen | Event::ReturnModified => {
-                        let refused_by = undeliverable_here.then(|| self.consumers.get(history.consumer).id);
+                        let refused_by = undeliverable_here.then(|| self.entries.consumers().get(history.consumer).id);
                         OnCommit { destination: Destination::Back(Event::CommitUnseen), overlay, refused_by }
                     }
                     _ if self.is_exhausted(index) => letter(Reason::DeliveryLimit, detail, overlay),
                     _ => {
-                        let refused_by = undeliverable_here.then(|| self.consumers.get(history.consumer).id);
+                        let refused_by = undeliverable_here.then(|| self.entries.consumers().get(history.consumer).id);
                         OnCommit { destination: Destination::Back(Event::CommitSeen), overlay, refused_by }
                     }
                 }
@@ -130,7 +136,6 @@ impl Queue {
     pub(crate) fn commit_outcome(
         &mut self,
         level: u8,
-        sequence: Sequence,
         place: Place,
         on_commit: OnCommit,
         turn: &mut Turn<'_>,
@@ -144,18 +149,16 @@ impl Queue {
         }
         let event = match destination {
             Destination::Letter { reason, detail } => {
-                self.divert(level, sequence, place, Cause::Letter { reason, detail }, turn, out);
+                self.relocations.divert(&mut self.entries, level, place, Cause::Letter { reason, detail }, turn, out);
                 return;
             }
             Destination::Back(event) => event,
         };
         // A consumer that has left does not come again.
-        if let Some((id, consumer)) = refused_by.and_then(|id| Some((id, self.consumers.index(id)?))) {
-            self.exclusions.add(id, level, sequence);
-            self.consumers.track_refusals(consumer);
-            self.entries.slot_mut(level, place).packed.set(Flag::Restricted, true);
+        if let Some(consumer) = refused_by.and_then(|id| self.entries.consumers().index(id)) {
+            self.entries.exclude(consumer, level, place);
         }
-        self.transition_or_panic(level, place, event, turn);
+        self.entries.transition_or_panic(level, place, event, turn);
         if !self.entries.histories().get(index).matters() {
             self.entries.drop_history(level, place);
         }
@@ -165,7 +168,7 @@ impl Queue {
     pub(crate) fn unreadable(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
         let Some(place) = self.delivery(key) else { return false };
         self.release_delivery(key.level, place);
-        self.set_aside(key.level, place, turn, out);
+        self.entries.set_aside(key.level, place, turn, out);
         true
     }
 
@@ -186,9 +189,8 @@ impl Queue {
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
         let slot = self.entries.slot(level, place);
         let (index, sequence) = (slot.packed.history, slot.sequence);
-        let history = self.entries.histories_mut().get_mut(index);
-        let consumer = core::mem::replace(&mut history.consumer, NOBODY);
-        self.entries.histories_mut().unlink(&mut self.consumers.get_mut(consumer).chain, index);
+        let (consumers, histories) = self.entries.split_consumers();
+        consumers.detach(histories, index);
         if self.suspects.wait() {
             self.suspects.back(level, sequence);
         }
@@ -213,31 +215,27 @@ impl Queue {
         }
         if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: back.detail };
-            self.begin_relocation(key, place, cause, out);
+            self.relocations.begin_relocation(&self.entries, key, place, cause, out);
             return;
         }
         if back.undeliverable_here {
-            let id = self.consumers.get(consumer).id;
-            self.exclusions.add(id, level, key.sequence);
-            self.consumers.track_refusals(consumer);
+            self.entries.exclude(consumer, level, place);
         }
         let matters = back.event != Event::ReturnUnseen || self.entries.histories().get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
         let event = match back.event {
-            Event::ReturnUnseen if self.suspected(key.sequence, index) => Event::ReturnModified,
+            Event::ReturnUnseen if self.suspects.is_suspect(&self.entries, key.sequence, index) => {
+                Event::ReturnModified
+            }
             event => event,
         };
-        let slot = self.entries.slot_mut(level, place);
-        if back.undeliverable_here {
-            slot.packed.set(Flag::Restricted, true);
-        }
         if changed {
-            slot.packed.set(Flag::Overlay, true);
+            self.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
         }
         if !matters {
             self.entries.drop_history(level, place);
         }
-        self.transition_or_panic(level, place, event, turn);
+        self.entries.transition_or_panic(level, place, event, turn);
     }
 
     /// Whether one more attempt is one too many.
@@ -251,15 +249,15 @@ impl Queue {
     /// Takes back what consumers that left still hold, oldest first, as far as `work` goes; true when nothing is left. The
     /// oldest delivery of a lost consumer is the one its application was working on.
     pub(crate) fn return_abandoned(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        while let Some(index) = self.consumers.leaving() {
+        while let Some(index) = self.entries.consumers().leaving() {
             loop {
-                let consumer = self.consumers.get(index);
+                let consumer = self.entries.consumers().get(index);
                 let (id, leaving) = (consumer.id, consumer.leaving.expect("it is leaving"));
                 if consumer.chain.first == NONE {
                     if *work == 0 {
                         return false;
                     }
-                    if !self.exclusions.forget_one_of(id) {
+                    if !self.entries.forget_exclusion(id) {
                         break;
                     }
                     *work -= 1;
@@ -278,10 +276,9 @@ impl Queue {
                 };
                 let place = self.delivery(key).expect("what a consumer holds is acquired");
                 self.return_delivery(key, place, Return::plain(event), turn, out);
-                self.consumers.get_mut(index).leaving =
-                    Some(crate::consumers::Leaving { oldest_is_back: true, ..leaving });
+                self.entries.consumers_mut().on_oldest_returned(index);
             }
-            self.consumers.left();
+            self.entries.consumers_mut().left();
         }
         true
     }

@@ -8,12 +8,6 @@ use crate::slot::Flag;
 use packhorse_model::{Content, Head, Resident, Sequence};
 
 impl Queue {
-    /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
-    pub fn unpaged(&self) -> (u64, u64) {
-        let (live, paged) = (self.entries.counts().live(), self.paged());
-        (live.0 - paged.0, live.1 - paged.1)
-    }
-
     /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the entry may still need
     /// the buffer, because a relocation or a commit in progress refers to it too.
     pub fn vacate(
@@ -24,7 +18,7 @@ impl Queue {
         copy: &mut dyn FnMut(Resident) -> Resident,
     ) -> bool {
         let Some(place) = self.entries.find(level, sequence) else { return self.transactions.ending.is_empty() };
-        if self.rare.relocating.contains_key(&(level, sequence)) {
+        if self.relocations.contains(level, sequence) {
             return false;
         }
         let packed = &mut self.entries.slot_mut(level, place).packed;
@@ -54,7 +48,7 @@ impl Queue {
         }
         packed.set(Flag::Stored, true);
         let head = packed.head();
-        if let Some(pager) = &mut self.pager {
+        if let Some(pager) = self.entries.pager_mut() {
             pager.on_spilled();
         }
         Some((head, body))

@@ -6,6 +6,7 @@
 //! probation while all others wait, and one that was blamed twice goes alone; so the next crash is blamed on few, and the one after
 //! that on one.
 
+use crate::entries::Entries;
 use crate::entry::State;
 use crate::footprint::Empty;
 use crate::history::NONE;
@@ -106,6 +107,10 @@ impl Suspects {
     pub(crate) fn back(&mut self, level: u8, sequence: Sequence) {
         self.out.retain(|(l, s, _)| (*l, *s) != (level, sequence));
     }
+
+    pub(crate) fn is_suspect(&self, entries: &Entries, sequence: Sequence, history: u32) -> bool {
+        sequence < self.below && is_doubted(entries, history)
+    }
 }
 
 impl Queue {
@@ -119,16 +124,6 @@ impl Queue {
         if blame.crashes() >= CRASHES {
             self.suspects.to_quarantine.push((level, sequence));
         }
-    }
-
-    /// Whether this entry is a suspect.
-    pub(crate) fn suspected(&self, sequence: Sequence, history: u32) -> bool {
-        sequence < self.suspects.below && self.doubted(history)
-    }
-
-    #[cold]
-    fn doubted(&self, history: u32) -> bool {
-        history != NONE && self.entries.histories().get(history).doubt != Doubt::No
     }
 
     /// What comes before each dispatch of a queue that has or had suspects.
@@ -206,12 +201,14 @@ impl Queue {
     /// Marks the suspects from this one on, as many as there is credit for: those that were never blamed, or a group of those that
     /// were blamed once, or one that was blamed more often.
     fn mark_suspects(&mut self, level: u8, from: Sequence, turn: &mut Turn<'_>) {
-        let window = self.consumers.credit().clamp(1, WINDOW) as usize;
+        let window = self.entries.consumers().credit().clamp(1, WINDOW) as usize;
         let mut chosen: Vec<(Sequence, u32)> = Vec::new();
         let mut alike = None;
         let ready = self.entries.list(level).from(from).filter(|s| s.packed.state() == State::Available);
         for slot in ready.take(window) {
-            if slot.packed.has(Flag::Held) || !self.suspected(slot.sequence, slot.packed.history) {
+            if slot.packed.has(Flag::Held)
+                || !self.suspects.is_suspect(&self.entries, slot.sequence, slot.packed.history)
+            {
                 continue;
             }
             let h = self.entries.histories().get(slot.packed.history);
@@ -272,7 +269,7 @@ impl Queue {
         let h = self.entries.histories().get(history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
-            let share_us = ROUND_US / (1 + self.consumers.others(h.consumer) as u64);
+            let share_us = ROUND_US / (1 + self.entries.consumers().others(h.consumer) as u64);
             self.suspects.out.push((level, sequence, turn.broker_ms));
             self.suspects.until_us = turn.now.mono_us + probation_us.min(share_us);
             self.suspects.over = false;
@@ -288,9 +285,14 @@ impl Queue {
                 continue;
             }
             let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };
-            self.divert(level, sequence, place, cause, turn, out);
+            self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
         }
     }
+}
+
+#[cold]
+fn is_doubted(entries: &Entries, history: u32) -> bool {
+    history != NONE && entries.histories().get(history).doubt != Doubt::No
 }
 
 /// Monotonic time in whole seconds.

@@ -4,21 +4,19 @@
 //! that a consumer, transaction or lane holds expires when it returns, and no delay lasts beyond the expiry time.
 
 mod backoff;
-mod expiry;
 mod paged;
 
 pub use backoff::{BACKOFF_KIND, Backoff};
 pub(crate) use paged::Horizon;
 
-use crate::entry::{Event, State};
+use crate::entries::Entries;
+use crate::entry::State;
 use crate::footprint::Empty;
-use crate::input::{Effect, Turn};
+use crate::input::Turn;
 use crate::list::Place;
-use crate::queue::Queue;
-use crate::relocate::Retries;
+use crate::paging::Pager;
 use crate::slot::Slot;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
 use packhorse_model::{QueueId, Sequence};
 
 /// A load includes the bodies of scheduled entries that are due within this time.
@@ -29,6 +27,12 @@ const MAX_READ_AMPLIFICATION: u32 = 4;
 /// Broker time in milliseconds, sequence number and priority level.
 pub(crate) type Timer = (u64, Sequence, u8);
 
+pub(crate) enum TimerKind {
+    Delay,
+    Page,
+    Expiry,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     /// Scheduled entries, by the end of their delay or back-off.
@@ -38,11 +42,7 @@ pub(crate) struct Timers {
     /// Ready entries, by expiry time.
     expiring: BTreeSet<Timer>,
     /// Pages by the first timer of their entries, with their last sequence number.
-    pub(crate) pages: BTreeSet<Timer>,
-    /// Expired entries on their way out. They are apart from dead letters, so that neither target blocks the other.
-    pub(crate) expired: Retries,
-    /// The expiry queue refused the last entry that it was offered.
-    pub(crate) expiry_queue_full: bool,
+    pages: BTreeSet<Timer>,
     /// Monotonic time minus broker time.
     offset_ms: i64,
     /// Broker time when a timer was last started or run.
@@ -55,8 +55,7 @@ impl Empty for Timers {
         backoffs: BTreeMap::new(),
         expiring: BTreeSet::new(),
         pages: BTreeSet::new(),
-        expired: Retries::new(),
-        expiry_queue_full: false,
+
         offset_ms: 0,
         now_ms: 0,
     };
@@ -82,8 +81,7 @@ impl Timers {
 
     /// Returns the monotonic time of the next work, in microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let timer = self.next_ms().map(|at_ms| at_ms.saturating_add_signed(self.offset_ms).saturating_mul(1000));
-        timer.into_iter().chain(self.expired.next_deadline()).min()
+        self.next_ms().map(|at_ms| at_ms.saturating_add_signed(self.offset_ms).saturating_mul(1000))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -104,7 +102,7 @@ impl Timers {
         (self.offset_ms, self.now_ms) = (turn.now.mono_ms().wrapping_sub(turn.broker_ms) as i64, turn.broker_ms);
     }
 
-    fn due_ms(&self, slot: &Slot) -> Option<u64> {
+    fn delay_end(&self, slot: &Slot) -> Option<u64> {
         let from_head = slot.packed.head().due_ms()?;
         Some(self.backoffs.get(&slot.sequence).copied().unwrap_or(from_head))
     }
@@ -118,7 +116,7 @@ impl Timers {
         {
             self.expiring.remove(&(at_ms, sequence, level));
         } else if from == State::Scheduled
-            && let Some(at_ms) = self.due_ms(slot)
+            && let Some(at_ms) = self.delay_end(slot)
         {
             self.delayed.remove(&(at_ms, sequence, level));
             slot.packed.set_delayed(false);
@@ -127,87 +125,54 @@ impl Timers {
             }
         }
     }
-}
 
-impl Queue {
-    /// Returns the broker time at which the next delay or back-off ends. Visits every page.
-    pub fn next_due_ms(&self) -> Option<u64> {
-        let pages = self.entries.lists().flat_map(|list| list.pages.summaries()).filter(|page| page.delayed > 0);
-        pages.map(|page| page.first_due_ms).chain(self.timers.delayed.first().map(|timer| timer.0)).min()
+    pub(crate) fn add_delay(&mut self, timer: Timer, turn: &Turn<'_>) {
+        self.set_time(turn);
+        self.delayed.insert(timer);
     }
 
-    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
-    pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
-        let slot = self.entries.slot_at(level, sequence)?;
-        self.timers.due_ms(slot).filter(|_| slot.packed.state() == State::Scheduled)
-    }
-
-    /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches its expiry time.
-    #[inline(never)]
-    pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
-        if !self.entries.runs_timers() {
-            return;
-        }
-        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
-        let head = self.entries.slot(level, place).packed.head();
-        if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
-            return self.schedule((due_ms, sequence, level), place, turn);
-        }
-        self.entries.slot_mut(level, place).packed.set_delayed(false);
-        if let Some(at_ms) = head.expires_ms().filter(|_| self.entries.policy().expiry.is_some()) {
-            self.timers.set_time(turn);
-            self.timers.expiring.insert((at_ms, sequence, level));
+    /// Starts the expiry timer of a ready entry whose delay, if it had one, is over.
+    pub(crate) fn watch_expiry(&mut self, entries: &mut Entries, level: u8, place: Place, turn: &Turn<'_>) {
+        let expires = entries.policy().expiry.is_some();
+        let Slot { sequence, packed } = entries.slot_mut(level, place);
+        packed.set_delayed(false);
+        if let Some(at_ms) = packed.head().expires_ms().filter(|_| expires) {
+            self.set_time(turn);
+            self.expiring.insert((at_ms, *sequence, level));
         }
     }
 
-    fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
-        self.entries.slot_mut(level, place).packed.set_delayed(true);
-        self.transition_or_panic(level, place, Event::Delay, turn);
-        self.timers.set_time(turn);
-        self.timers.delayed.insert(timer);
-    }
-
-    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever the clock says now.
-    pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
-        if let Some((level, place, _)) = self.entries.find_live(sequence)
-            && self.due_ms(level, sequence).is_some()
-        {
-            self.transition_or_panic(level, place, Event::Due, turn);
+    /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay until the caller
+    /// has handled them.
+    pub(crate) fn take_due(&mut self, turn: &Turn<'_>) -> Option<(TimerKind, Timer)> {
+        let due = |timers: &BTreeSet<Timer>| timers.first().copied().filter(|timer| timer.0 <= turn.broker_ms);
+        match (due(&self.delayed), due(&self.pages)) {
+            (Some(timer), _) => Some((TimerKind::Delay, timer)),
+            (None, Some(timer)) => Some((TimerKind::Page, timer)),
+            (None, None) => Some((TimerKind::Expiry, self.expiring.pop_first()?)),
         }
     }
 
-    /// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
-    pub(crate) fn run_timers(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        self.timers.set_time(turn);
-        while self.timers.is_due(turn) {
-            if *work == 0 {
-                return false;
-            }
-            *work -= 1;
-            if let Some(&(_, sequence, level)) = self.timers.delayed.first().filter(|timer| timer.0 <= turn.broker_ms) {
-                let place = self.entries.find(level, sequence).expect("a scheduled entry is in its list");
-                self.transition_or_panic(level, place, Event::Due, turn);
-            } else if let Some(&(_, last, level)) = self.timers.pages.first().filter(|timer| timer.0 <= turn.broker_ms)
-            {
-                self.on_page_timer(level, last, turn);
-            } else if let Some((_, sequence, level)) = self.timers.expiring.pop_first() {
-                self.expire(level, sequence, turn);
-            }
-        }
-        self.offer_expired(turn, out);
-        true
+    pub(crate) fn next_due_ms(&self, entries: &Entries) -> Option<u64> {
+        let pages = entries.lists().flat_map(|list| list.pages.summaries()).filter(|page| page.delayed > 0);
+        pages.map(|page| page.first_due_ms).chain(self.delayed.first().map(|timer| timer.0)).min()
+    }
+
+    pub(crate) fn due_ms(&self, entries: &Entries, level: u8, sequence: Sequence) -> Option<u64> {
+        let slot = entries.slot_at(level, sequence)?;
+        self.delay_end(slot).filter(|_| slot.packed.state() == State::Scheduled)
     }
 
     /// Returns how many bodies to load at `from`, up to `max`. Entries that become due in random order would otherwise
     /// cost a full load each.
-    pub(crate) fn useful_load(&self, level: u8, from: Sequence, max: u32) -> u32 {
-        if !self.timers.has_delayed() {
+    pub(crate) fn useful_load(&self, entries: &Entries, level: u8, from: Sequence, max: u32) -> u32 {
+        if !self.has_delayed() {
             return max;
         }
-        let live = self.entries.list(level).from(from).filter(|slot| slot.packed.state() != State::Gone);
+        let live = entries.list(level).from(from).filter(|slot| slot.packed.state() != State::Gone);
         let (mut needed, mut useful) = (0, 1);
         for (count, slot) in (1..=max).zip(live) {
-            if self.timers.due_ms(slot).is_none_or(|due_ms| due_ms <= self.timers.now_ms + LOAD_AHEAD_MS) {
+            if self.delay_end(slot).is_none_or(|due_ms| due_ms <= self.now_ms + LOAD_AHEAD_MS) {
                 needed += 1;
                 useful = if count <= needed * MAX_READ_AMPLIFICATION { count } else { useful };
             }
@@ -215,16 +180,14 @@ impl Queue {
         useful
     }
 
-    pub(crate) fn audit_timers(&self) -> Result<(), &'static str> {
-        let Timers { delayed, backoffs, expiring, .. } = &*self.timers;
-        let slot = |level, sequence| self.entries.slot_at(level, sequence).map(|slot| slot.packed);
-        let is_scheduled =
-            |&&(level, sequence): &&_| slot(level, sequence).is_some_and(|s| s.state() == State::Scheduled);
-        if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(level, sequence) != Some(at_ms))
-            || (delayed.len() + self.rare.relocating.keys().filter(is_scheduled).count()) as u64 + self.paged_delayed()
-                != self.entries.counts().of(State::Scheduled)
+    /// `relocating` counts the scheduled entries that are on their way to other queues.
+    pub(crate) fn audit(&self, entries: &Entries, pager: &Pager, relocating: usize) -> Result<(), &'static str> {
+        let Timers { delayed, backoffs, expiring, .. } = self;
+        let slot = |level, sequence| entries.slot_at(level, sequence).map(|slot| slot.packed);
+        if delayed.iter().any(|&(at_ms, sequence, level)| self.due_ms(entries, level, sequence) != Some(at_ms))
+            || (delayed.len() + relocating) as u64 + Pager::delayed(entries) != entries.counts().of(State::Scheduled)
             || delayed.iter().filter(|timer| backoffs.contains_key(&timer.1)).count()
-                != backoffs.keys().filter(|sequence| !self.is_paged(**sequence)).count()
+                != backoffs.keys().filter(|sequence| !pager.contains(**sequence)).count()
         {
             return Err("scheduled entries and their timers differ");
         }

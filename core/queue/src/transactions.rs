@@ -201,11 +201,12 @@ impl Queue {
         let ended = self.delivery(key).map(|place| {
             let on_commit = self.on_commit(key, place, outcome);
             let consumer = self
-                .consumers
+                .entries
+                .consumers()
                 .get(self.entries.histories().get(self.entries.slot(key.level, place).packed.history).consumer);
             let holder = consumer.retains.then_some(consumer.id);
             self.release_delivery(key.level, place);
-            self.transition_or_panic(key.level, place, Event::Remove, turn);
+            self.entries.transition_or_panic(key.level, place, Event::Remove, turn);
             let DeliveryKey { sequence, level, .. } = key;
             let packed = self.entries.slot(level, place).packed;
             let history = self.entries.histories().get(packed.history);
@@ -426,7 +427,7 @@ impl Queue {
                 part.identities.push(Identity::Id(id));
             }
             RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {
-                self.end_delay(sequence, turn);
+                self.entries.end_delay(sequence, turn);
                 // One that is not there did not survive, and the branch has nothing to do with it.
                 let Some((level, place)) = self.find_ready(sequence) else { return };
                 let before = deliveries.saturating_sub(1);
@@ -435,7 +436,7 @@ impl Queue {
                 // They rise again when it comes back.
                 let history = self.entries.ensure_history(level, place);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
-                self.transition_or_panic(level, place, Event::Remove, turn);
+                self.entries.transition_or_panic(level, place, Event::Remove, turn);
             }
         }
     }

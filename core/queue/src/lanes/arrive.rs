@@ -101,7 +101,7 @@ impl Queue {
                     != (message.head.level(), message.content.length(), message.head.persistent())
         });
         if is_other_message
-            || self.is_paged(sequence)
+            || self.entries.is_paged(sequence)
             || sequence >= self.entries.next_sequence()
             || self.is_drawn_for_commit(sequence)
         {
@@ -109,14 +109,16 @@ impl Queue {
         }
         // A late answer to any handover of this entry must not remove what may now be the only copy.
         let mut was_in_doubt = false;
-        while let Some((lane, epoch, number)) = self.handover_of(sequence) {
+        while let Some((lane, epoch, number)) = self.lanes.handover_of(sequence) {
             let released = self.release(lane, epoch, number..number + 1, turn);
             was_in_doubt |= released.iter().any(|run| run.tag == Handover::InDoubt);
         }
         // The copy that was reclaimed may have been delivered.
         *deliveries = deliveries.saturating_add(u32::from(was_in_doubt));
         match occupant {
-            Some((level, place, State::Moving)) => _ = self.transition_or_panic(level, place, Event::Left, turn),
+            Some((level, place, State::Moving)) => {
+                _ = self.entries.transition_or_panic(level, place, Event::Left, turn)
+            }
             Some((.., state)) if was_in_doubt && state != State::Damaged => return None,
             Some(_) => return Some(Position::Tail),
             None => {}
@@ -127,12 +129,6 @@ impl Queue {
     /// Returns whether a commit in progress may still add an entry with this sequence number.
     fn is_drawn_for_commit(&self, sequence: Sequence) -> bool {
         self.transactions.drawn.first().is_some_and(|first| *first <= sequence)
-    }
-
-    pub(crate) fn handover_of(&self, sequence: Sequence) -> Option<(LaneId, u64, u64)> {
-        self.lanes.handovers.iter().find_map(|(&(lane, epoch), runs)| {
-            runs.iter_from(0).find_map(|run| run.key_of(sequence)).map(|number| (lane, epoch, number))
-        })
     }
 
     /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it were delivered before the
@@ -171,7 +167,7 @@ impl Queue {
         }
         self.entries.init_history(&mut slot, deliveries, attempts, overlay);
         self.entries.counts_mut().born(State::Staged, content.length());
-        if let Some(matcher) = &mut self.matcher {
+        if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
             matcher.on_arrival(level, sequence, head.flags);
         }
         match position {
@@ -180,13 +176,14 @@ impl Queue {
         };
         if self.entries.id().is_transient() {
             // There is no record to wait for.
-            self.on_arrived(level, sequence, Event::Durable, turn);
+            self.entries.end_reservation(level, sequence, Event::Durable, turn);
         } else if position == Position::Tail {
             self.entries.stage(level, sequence, turn);
         } else {
             self.entries.hold(level, sequence, turn);
         }
-        if head.persistent() && self.entries.counts().of(State::Available) == 0 && self.consumers.credit() > 0 {
+        if head.persistent() && self.entries.counts().of(State::Available) == 0 && self.entries.consumers().credit() > 0
+        {
             self.mark(sequence, turn);
         }
         sequence

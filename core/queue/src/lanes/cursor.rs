@@ -167,8 +167,11 @@ impl Queue {
             let cursor = cursor.level(level);
             let is_eligible =
                 |slot: &Slot| eligible(slot.sequence, slot.packed.length(), reader.origin(slot.sequence).as_ref());
-            let want = |sequence| self.pager.get_or_insert_default().want(level, sequence);
-            let found = cursor.seek(list, budget, is_eligible, want);
+            let mut wanted = None;
+            let found = cursor.seek(list, budget, is_eligible, |sequence| wanted = Some(sequence));
+            if let Some(sequence) = wanted {
+                self.entries.want_page(level, sequence);
+            }
             // The caller may advance past the entry that was found.
             let horizon = &mut self.entries.list_mut(level).returns.horizon;
             *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));

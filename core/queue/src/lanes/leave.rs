@@ -83,11 +83,11 @@ impl Queue {
         let Departure { lane, epoch, first_number, max_count, max_bytes } = departure;
         // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
         let paused = self.paused
-            || self.consumers.leaving().is_some()
+            || self.entries.consumers().leaving().is_some()
             || self.is_ending_part()
             || self.move_is_open()
-            || self.may_supersede()
-            || self.timers.is_due(turn);
+            || self.entries.matching().may_supersede()
+            || self.entries.timers().is_due(turn);
         let (mut number, mut bytes, mut previous) = (first_number, 0, None);
         let (mut persistent, mut volatile) = (Vec::new(), Vec::new());
         let backlog = loop {
@@ -98,12 +98,12 @@ impl Queue {
             };
             let slot = *self.entries.slot(level, place);
             if !slot.packed.resident(turn.oldest_resident) {
-                self.load(level, slot.sequence, out);
+                self.entries.load(level, slot.sequence, out);
                 break Backlog::Ready;
             }
-            self.transition_or_panic(level, place, Event::Leave, turn);
+            self.entries.transition_or_panic(level, place, Event::Leave, turn);
             previous = Some((level, slot.sequence));
-            self.load_ahead(level, slot.sequence, turn.oldest_resident, out);
+            self.entries.load_ahead(level, slot.sequence, turn.oldest_resident, out);
             departed.push(self.departed(number, &slot));
             let runs = if slot.packed.persistent() { &mut persistent } else { &mut volatile };
             Run::single(number, slot.sequence, Handover::Moving).append_to(runs);

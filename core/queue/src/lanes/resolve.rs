@@ -49,7 +49,7 @@ impl Queue {
                 let (level, place) = match (run.tag, self.entries.find_live(sequence)) {
                     (Handover::Moving, _) => self.find_moving(sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
-                        self.transition_or_panic(level, place, Event::Leave, turn);
+                        self.entries.transition_or_panic(level, place, Event::Leave, turn);
                         (level, place)
                     }
                     (Handover::InDoubt, _) => {
@@ -59,7 +59,7 @@ impl Queue {
                 };
                 resolved.count += 1;
                 resolved.bytes += self.entries.slot(level, place).packed.length();
-                self.transition_or_panic(level, place, Event::Left, turn);
+                self.entries.transition_or_panic(level, place, Event::Left, turn);
             }
         }
         resolved
@@ -102,16 +102,16 @@ impl Queue {
         let slot = *self.entries.slot(level, place);
         if how == Reclaim::InDoubt {
             self.entries.ensure_history(level, place);
-            self.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
+            self.entries.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
             return;
         }
-        self.transition_or_panic(level, place, Event::Reclaim, turn);
+        self.entries.transition_or_panic(level, place, Event::Reclaim, turn);
         match how {
             Reclaim::Refused(detail) if !self.entries.dead_letters() => {
                 let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
-                self.divert(level, slot.sequence, place, cause, turn, out);
+                self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
             }
-            Reclaim::Unreadable => self.set_aside(level, place, turn, out),
+            Reclaim::Unreadable => self.entries.set_aside(level, place, turn, out),
             _ if self.entries.id().is_transient() => {}
             // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
             _ => self.entries.hold(level, slot.sequence, turn),

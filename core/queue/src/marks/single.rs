@@ -33,7 +33,7 @@ impl Queue {
         is_resident: bool,
         turn: &mut Turn<'_>,
     ) -> Option<bool> {
-        let consumer = self.consumers.get(consumer);
+        let consumer = self.entries.consumers().get(consumer);
         if !consumer.retains || consumer.credit() != 1 {
             return None;
         }

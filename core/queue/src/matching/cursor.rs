@@ -2,7 +2,9 @@
 
 use super::fingerprints::Probe;
 use super::scan::{Pause, Scan};
+use crate::entries::Entries;
 use crate::entry::State;
+use crate::list::Place;
 use alloc::collections::{BTreeSet, VecDeque};
 use packhorse_model::Sequence;
 
@@ -29,6 +31,11 @@ impl Position {
 
     pub(super) fn sequence(self) -> Sequence {
         self.0 & ((1 << SEQUENCE_BITS) - 1)
+    }
+
+    /// The place of the ready entry at this position.
+    pub(super) fn place_in(self, entries: &Entries) -> Place {
+        entries.find(self.level(), self.sequence()).expect("a ready entry is in its list")
     }
 }
 

@@ -1,16 +1,16 @@
 //! Finds each consumer's next message and delivers it.
 
-use super::Matcher;
 use super::cursor::{Position, earlier};
 use super::groups::{Membership, Owner};
 use super::members::Member;
 use super::scan::{Contents, Pause, SCAN_STEPS, Scan, cost, matches};
 use super::searches::SearchId;
-use crate::consumers::ConsumerId;
+use super::{Matcher, Matching};
+use crate::consumers::{ConsumerId, Consumers};
 use crate::dispatch::Offer;
+use crate::entries::Entries;
 use crate::entry::State;
 use crate::input::{Effect, Turn};
-use crate::list::Place;
 use crate::queue::Queue;
 use crate::slot::Slot;
 use alloc::vec::Vec;
@@ -139,7 +139,7 @@ impl Matcher {
     }
 
     /// Returns whether no ready entry is left for a consumer.
-    pub(crate) fn is_quiet_for(&self, id: ConsumerId) -> bool {
+    pub(super) fn is_quiet_for(&self, id: ConsumerId) -> bool {
         let is_complete = |member: &Member| self.searches.is_complete(member.search);
         let is_current = !self.has_news && !self.groups.is_releasing();
         self.members.is_standby(id)
@@ -147,45 +147,23 @@ impl Matcher {
     }
 }
 
-impl Queue {
-    /// Makes up to `work` deliveries if the queue [is matching](Queue::is_matching). Returns whether more can be done.
-    #[inline(never)]
-    pub(crate) fn dispatch_matching(
-        &mut self,
-        mut work: u32,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        self.drop_unused_matcher(turn.now.mono_ms());
-        let (mut steps, depth) = (SCAN_STEPS, self.entries.counts().live().0);
-        let (Some(matcher), mut scan) = self.scan(contents, turn.oldest_resident, &mut steps) else { return false };
-        let has_more = matcher.prepare(depth, &mut scan, out);
-        steps = SCAN_STEPS;
-        while self.ready() > 0
-            && !self.paused
-            && self.is_matching()
-            && let Some((id, index, search)) = self.next_member()
-        {
-            if work == 0 {
-                return true;
-            }
-            match self.serve((id, index, search), contents, &mut steps, turn, out) {
-                Served::Delivered => work -= 1,
-                Served::Passed => {}
-                Served::Yielded => return true,
-                Served::Blocked => break,
-            }
-        }
-        has_more || self.require_matcher().groups.is_releasing()
+impl Matching {
+    pub(super) fn claim_group(&mut self, entries: &Entries, found: Found, owner: Owner) {
+        let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else { return };
+        matcher.groups.claim(membership, owner, found.position, |position| {
+            let list = entries.reader().list(position.level());
+            let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
+            slot.is_some_and(|slot| slot.packed.state() != State::Gone)
+                || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
+        });
     }
 
     /// Returns the next consumer that can take a message, with its index and its search.
-    fn next_member(&mut self) -> Option<(ConsumerId, u32, SearchId)> {
+    fn next_member(&mut self, consumers: &Consumers) -> Option<(ConsumerId, u32, SearchId)> {
         let Matcher { members, searches, groups, .. } = self.matcher.as_deref_mut()?;
         while !groups.is_releasing() {
             let (id, &Member { index, search, further, .. }) = members.next(searches.is_indexing())?;
-            let consumer = self.consumers.get(index);
+            let consumer = consumers.get(index);
             if consumer.credit() == 0 || members.is_standby(id) {
                 members.withdraw(index);
                 if further > 0 && !members.is_standby(id) {
@@ -200,6 +178,56 @@ impl Queue {
         None
     }
 
+    fn drop_unused_matcher(&mut self, entries: &Entries, is_matching: bool, now_ms: u64) {
+        let is_used = is_matching || self.has_groups() || self.keeps_last_values() || entries.policy().exclusive;
+        let Some(matcher) = &mut self.matcher else { return };
+        if is_used || !matcher.peers.is_empty() {
+            matcher.unused_since_ms = None;
+        } else if entries.counts().live().0 == 0 || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
+        {
+            self.matcher = None;
+        }
+    }
+}
+
+impl Queue {
+    /// Makes up to `work` deliveries if the queue [is matching](Queue::is_matching). Returns whether more can be done.
+    #[inline(never)]
+    pub(crate) fn dispatch_matching(
+        &mut self,
+        mut work: u32,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let is_matching = self.entries.is_matching();
+        let (matching, entries, _) = self.entries.split_matching();
+        matching.drop_unused_matcher(entries, is_matching, turn.now.mono_ms());
+        let (mut steps, depth) = (SCAN_STEPS, self.entries.counts().live().0);
+        let (Some(matcher), mut scan) = self.entries.scan(contents, turn.oldest_resident, &mut steps) else {
+            return false;
+        };
+        let has_more = matcher.prepare(depth, &mut scan, out);
+        steps = SCAN_STEPS;
+        while self.ready() > 0
+            && !self.paused
+            && self.entries.is_matching()
+            && let (matching, _, consumers) = self.entries.split_matching()
+            && let Some((id, index, search)) = matching.next_member(consumers)
+        {
+            if work == 0 {
+                return true;
+            }
+            match self.serve((id, index, search), contents, &mut steps, turn, out) {
+                Served::Delivered => work -= 1,
+                Served::Passed => {}
+                Served::Yielded => return true,
+                Served::Blocked => break,
+            }
+        }
+        has_more || self.entries.matching_mut().active().groups.is_releasing()
+    }
+
     fn serve(
         &mut self,
         (id, index, search): (ConsumerId, u32, SearchId),
@@ -208,7 +236,7 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Served {
-        let (Some(matcher), mut scan) = self.scan(contents, turn.oldest_resident, steps) else {
+        let (Some(matcher), mut scan) = self.entries.scan(contents, turn.oldest_resident, steps) else {
             return Served::Blocked;
         };
         let exclusions = scan.exclusions;
@@ -221,7 +249,7 @@ impl Queue {
             Err(Pause::Prefix) => matcher.members.stall(index),
             Err(Pause::Body(position)) => {
                 matcher.members.stall(index);
-                self.load(position.level(), position.sequence(), out);
+                self.entries.load(position.level(), position.sequence(), out);
             }
             Err(Pause::Yield) => {
                 matcher.members.rotate(index, search);
@@ -239,39 +267,13 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Served {
         let (level, sequence, place) =
-            (found.position.level(), found.position.sequence(), self.place_of(found.position));
+            (found.position.level(), found.position.sequence(), found.position.place_in(&self.entries));
         if self.offer_entry(index, level, sequence, place, turn, out) == Offer::Nothing {
             return Served::Blocked;
         }
-        self.claim_group(found, Owner::Consumer(id));
-        self.require_matcher().members.rotate(index, search);
+        let (matching, entries, _) = self.entries.split_matching();
+        matching.claim_group(entries, found, Owner::Consumer(id));
+        matching.active().members.rotate(index, search);
         Served::Delivered
-    }
-
-    pub(super) fn claim_group(&mut self, found: Found, owner: Owner) {
-        let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else { return };
-        matcher.groups.claim(membership, owner, found.position, |position| {
-            let list = self.entries.reader().list(position.level());
-            let slot = list.and_then(|list| Some(list.slot(list.find(position.sequence())?)));
-            slot.is_some_and(|slot| slot.packed.state() != State::Gone)
-                || list.is_some_and(|list| list.pages.may_be_ready(position.sequence()))
-        });
-    }
-
-    pub(super) fn place_of(&self, position: Position) -> Place {
-        self.entries.find(position.level(), position.sequence()).expect("a ready entry is in its list")
-    }
-
-    fn drop_unused_matcher(&mut self, now_ms: u64) {
-        let is_used =
-            self.is_matching() || self.has_groups() || self.keeps_last_values() || self.entries.policy().exclusive;
-        let Some(matcher) = &mut self.matcher else { return };
-        if is_used || !matcher.peers.is_empty() {
-            matcher.unused_since_ms = None;
-        } else if self.entries.counts().live().0 == 0
-            || now_ms >= *matcher.unused_since_ms.get_or_insert(now_ms) + RETAIN_MS
-        {
-            self.matcher = None;
-        }
     }
 }

@@ -5,7 +5,7 @@ use super::cursor::{Cursor, Position, ReadyLog};
 use super::fingerprints::{Fingerprints, Probe};
 use super::scan::{Pause, Scan, cost};
 use super::sets::SetsByDigest;
-use crate::dispatch::{LOAD_BYTES, LOAD_COUNT};
+use crate::indexed::{LOAD_BYTES, LOAD_COUNT};
 use crate::input::Effect;
 use crate::paging::Window;
 use alloc::collections::BTreeMap;

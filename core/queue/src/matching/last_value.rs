@@ -3,11 +3,13 @@
 use super::cursor::Position;
 use super::index::Index;
 use super::scan::{Contents, Pause, SCAN_STEPS};
-use super::{Digest, Matcher};
+use super::{Digest, Matcher, Matching};
+use crate::consumers::Consumers;
 use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
+use crate::entries::Entries;
+use crate::indexed::IndexedEntries;
 use crate::input::{Effect, Turn};
-use crate::queue::Queue;
 use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::{QueueKind, Seed};
@@ -31,7 +33,7 @@ fn digest(seed: Seed, value: Value<'_>) -> Option<Digest> {
     })
 }
 
-impl Queue {
+impl Matching {
     fn last_values(&self) -> Option<&LastValues> {
         self.matcher.as_ref()?.last_values.as_ref()
     }
@@ -45,43 +47,42 @@ impl Queue {
         self.last_values().is_some_and(|last_values| last_values.index.frontier().is_some())
     }
 
-    pub(super) fn configure_last_values(&mut self) {
-        let applies = !self.entries.dead_letters()
-            && matches!(self.entries.id().kind(), QueueKind::Queue | QueueKind::Subscription);
-        let key = self.entries.policy().last_value_key.clone().filter(|_| applies);
+    pub(super) fn configure_last_values(&mut self, entries: &Entries, consumers: &Consumers) {
+        let applies =
+            !entries.dead_letters() && matches!(entries.id().kind(), QueueKind::Queue | QueueKind::Subscription);
+        let key = entries.policy().last_value_key.clone().filter(|_| applies);
         if key.as_ref() != self.last_values().map(|last_values| &last_values.key) {
             let mut index = Index::default();
             index.invalidate();
-            self.require_matcher().last_values = key.map(|key| LastValues { key, index });
-            self.has_pending_work = self.compute_pending_work();
+            self.require_matcher(entries, consumers).last_values = key.map(|key| LastValues { key, index });
         }
     }
+}
 
-    /// Removes superseded messages. Nothing may be delivered before that is complete.
-    ///
-    /// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
-    pub(crate) fn supersede(
-        &mut self,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Progress {
-        let (mut steps, seed) = (SCAN_STEPS, self.seed);
-        while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, .. }), mut scan) =
-            self.scan(contents, turn.oldest_resident, &mut steps)
-        {
-            let field = Field::header(key).unwrap_or(Field::Property(key));
-            let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, out) {
-                Ok(Some(added)) => added,
-                Ok(None) => break,
-                Err(Pause::Yield) => return Progress::OutOfBudget,
-                Err(_) => return Progress::Blocked,
-            };
-            let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
-            let older = if other.sequence() < added.sequence() { other } else { added };
-            self.discard(older.level(), self.place_of(older), DiscardReason::Superseded, turn);
-            self.entries.counts_mut().superseded += 1;
-        }
-        Progress::Done
+/// Removes superseded messages. Nothing may be delivered before that is complete.
+///
+/// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
+pub(crate) fn supersede(
+    entries: &mut IndexedEntries,
+    contents: &mut dyn Contents,
+    turn: &mut Turn<'_>,
+    out: &mut Vec<Effect>,
+) -> Progress {
+    let (mut steps, seed) = (SCAN_STEPS, entries.matching().seed());
+    while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, .. }), mut scan) =
+        entries.scan(contents, turn.oldest_resident, &mut steps)
+    {
+        let field = Field::header(key).unwrap_or(Field::Property(key));
+        let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, out) {
+            Ok(Some(added)) => added,
+            Ok(None) => break,
+            Err(Pause::Yield) => return Progress::OutOfBudget,
+            Err(_) => return Progress::Blocked,
+        };
+        let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
+        let older = if other.sequence() < added.sequence() { other } else { added };
+        entries.discard(older.level(), older.place_in(entries), DiscardReason::Superseded, turn);
+        entries.counts_mut().superseded += 1;
     }
+    Progress::Done
 }

@@ -5,10 +5,14 @@ use super::dispatch::Found;
 use super::groups::Owner;
 use super::scan::{Contents, Pause, SCAN_STEPS, Scan};
 use super::searches::{SearchId, text};
-use super::{Digest, Matcher};
+use super::{Digest, Matcher, Matching};
+use crate::consumers::Consumers;
+use crate::entries::Entries;
+use crate::entry::State;
+use crate::indexed::IndexedEntries;
 use crate::input::{Effect, Turn};
-use crate::lanes::{Backlog, Departed, Departure, LaneCursor};
-use crate::queue::Queue;
+use crate::lanes::{Backlog, LaneCursor};
+use crate::list::Place;
 use crate::slot::Slot;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -51,7 +55,7 @@ impl Peer {
 }
 
 /// Merges a peer's searches in queue order.
-struct Merge<'a, F> {
+pub(crate) struct Merge<'a, F> {
     peer: BrokerId,
     /// Each search with credit, under a position that its next match is not before.
     heads: BTreeSet<(Position, SearchId)>,
@@ -62,37 +66,62 @@ struct Merge<'a, F> {
     steps: u32,
 }
 
-impl<F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'_, F> {
+impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
+    /// Returns `None` until the local consumers have had their turn.
+    pub(crate) fn begin(
+        entries: &mut IndexedEntries,
+        id: BrokerId,
+        cursor: &mut LaneCursor,
+        eligible: F,
+        contents: &'a mut dyn Contents,
+        turn: &Turn<'_>,
+    ) -> Option<Self> {
+        let (is_serving, matcher) =
+            (entries.is_matching() && entries.counts().of(State::Available) > 0, entries.matching_mut().matcher_mut()?);
+        if matcher.has_news || matcher.groups.is_releasing() || is_serving && matcher.members.any_awake() {
+            return None;
+        }
+        let peer = matcher.peers.get_mut(&id)?;
+        if !core::mem::replace(&mut cursor.has_matched, true) {
+            peer.awake.extend(peer.credit.keys());
+            peer.awake.iter().for_each(|search| matcher.searches.get_mut(*search).cursor = Cursor::default());
+        }
+        let heads = peer.awake.iter().filter(|s| peer.has_credit(**s)).map(|s| (Position::FIRST, *s)).collect();
+        let oldest_resident = turn.oldest_resident;
+        Some(Merge { peer: id, heads, found: None, eligible, contents, oldest_resident, steps: LANE_STEPS })
+    }
+
     /// Returns the next entry. The one before it must have left.
-    fn next(&mut self, queue: &mut Queue, out: &mut Vec<Effect>) -> Result<Position, Backlog> {
+    pub(crate) fn next(&mut self, entries: &mut IndexedEntries, out: &mut Vec<Effect>) -> Result<(u8, Place), Backlog> {
         if let Some((found, search)) = self.found.take() {
-            queue.claim_for_peer(found, self.peer, search);
-            let peer = queue.require_matcher().peer(self.peer);
+            let (matching, entries, _) = entries.split_matching();
+            matching.claim_for_peer(entries, found, self.peer, search);
+            let peer = matching.active().peer(self.peer);
             *peer.sent.entry(search).or_default() += 1;
             self.heads.extend(peer.has_credit(search).then_some((found.position, search)));
         }
-        let result = self.seek(queue);
-        let matcher = queue.require_matcher();
+        let result = self.seek(entries);
+        let matcher = entries.matching_mut().active();
         matcher.wants_dispatch |= matcher.groups.is_releasing() || matcher.members.any_awake() && matcher.grouped > 0;
         match result {
-            Ok(Some(position)) => Ok(position),
+            Ok(Some(position)) => Ok((position.level(), position.place_in(entries))),
             Ok(None) if !matcher.searches.is_indexing() => Err(Backlog::Empty),
             Err(Pause::Yield) => Err(Backlog::Searching),
             Err(Pause::Body(position)) => {
-                queue.load(position.level(), position.sequence(), out);
+                entries.load(position.level(), position.sequence(), out);
                 Err(Backlog::Ready)
             }
             Ok(None) | Err(Pause::Index | Pause::Prefix | Pause::Shared) => Err(Backlog::Ready),
         }
     }
 
-    fn seek(&mut self, queue: &mut Queue) -> Result<Option<Position>, Pause> {
-        let (Some(matcher), mut scan) = queue.scan(self.contents, self.oldest_resident, &mut self.steps) else {
+    fn seek(&mut self, entries: &mut IndexedEntries) -> Result<Option<Position>, Pause> {
+        let (Some(matcher), mut scan) = entries.scan(self.contents, self.oldest_resident, &mut self.steps) else {
             return Ok(None);
         };
-        let entries = scan.entries;
+        let reader = scan.entries;
         let mut eligible =
-            |s: &Slot| (self.eligible)(s.sequence, s.packed.length(), entries.origin(s.sequence).as_ref());
+            |s: &Slot| (self.eligible)(s.sequence, s.packed.length(), reader.origin(s.sequence).as_ref());
         while let Some((_, search)) = self.heads.pop_first() {
             let found = matcher.find(search, Owner::Peer(self.peer, Digest::default()), &mut eligible, &mut scan);
             let position = match found {
@@ -134,30 +163,44 @@ impl Matcher {
     }
 }
 
-impl Queue {
-    /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
-    /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
-    pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
-        let Matcher { members, searches, .. } = self.matcher.as_deref().filter(|_| self.has_selector_demand())?;
-        let mut demand = BTreeMap::new();
-        for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
-            let credit = self.consumers.get(member.index).credit() + u64::from(member.further);
-            let least = prefetches && (self.ready() == 0 || searches.is_complete(member.search));
-            *demand.entry(text(member.options.selector.as_ref())).or_default() += credit.max(least.into());
+impl Matching {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = BrokerId> {
+        self.matcher.iter().flat_map(|matcher| matcher.peers.keys().copied())
+    }
+
+    pub(crate) fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
+        self.matcher.as_ref()?.peers.get(&id)?.orphaned_ms
+    }
+
+    pub(crate) fn release_orphaned_groups(&mut self, id: BrokerId) {
+        let Some(matcher) = self.matcher.as_deref_mut() else { return };
+        let Some(peer) = matcher.peers.get_mut(&id) else { return };
+        if peer.orphaned_ms.take().is_some() {
+            for text in Vec::from_iter(peer.orphans().cloned()) {
+                matcher.groups.disown(Owner::Peer(id, self.seed.digest(&text)));
+                peer.claims.remove(&text);
+            }
+            matcher.wants_dispatch = true;
         }
-        Some(demand)
+        if peer.demand.is_empty() {
+            matcher.peers.remove(&id);
+        }
     }
 
-    /// Returns whether [`Queue::selector_demand`] has an answer.
-    pub fn has_selector_demand(&self) -> bool {
-        !self.paused
-            && self.matcher.as_ref().is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
+    pub(crate) fn take_dispatch_request(&mut self) -> bool {
+        self.matcher.as_mut().is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
     }
 
-    /// Restricts what [`Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
-    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
-    pub fn set_peer_demand(&mut self, id: BrokerId, demand: &[(String, u64)], is_confirmed: bool, now_ms: u64) {
-        let (seed, matcher) = (self.seed, self.require_matcher());
+    pub(crate) fn set_peer_demand(
+        &mut self,
+        entries: &Entries,
+        consumers: &Consumers,
+        id: BrokerId,
+        demand: &[(String, u64)],
+        is_confirmed: bool,
+        now_ms: u64,
+    ) {
+        let (seed, matcher) = (self.seed, self.require_matcher(entries, consumers));
         let peer = matcher.peers.entry(id).or_default();
         if is_confirmed {
             peer.sent.clear();
@@ -186,33 +229,28 @@ impl Queue {
         peer.orphaned_ms = has_orphans.then(|| peer.orphaned_ms.unwrap_or(now_ms));
     }
 
-    /// Returns the peers that were given to [`Queue::set_peer_demand`] and not yet removed.
-    pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
-        self.matcher.iter().flat_map(|matcher| matcher.peers.keys().copied())
-    }
-
-    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
-    pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
-        self.matcher.as_ref()?.peers.get(&id)?.orphaned_ms
-    }
-
-    /// Releases those groups, and removes the peer if it has no demand.
-    pub fn release_orphaned_groups(&mut self, id: BrokerId) {
-        let Some(matcher) = self.matcher.as_deref_mut() else { return };
-        let Some(peer) = matcher.peers.get_mut(&id) else { return };
-        if peer.orphaned_ms.take().is_some() {
-            for text in Vec::from_iter(peer.orphans().cloned()) {
-                matcher.groups.disown(Owner::Peer(id, self.seed.digest(&text)));
-                peer.claims.remove(&text);
-            }
-            matcher.wants_dispatch = true;
+    pub(crate) fn selector_demand(
+        &self,
+        entries: &Entries,
+        consumers: &Consumers,
+        prefetches: bool,
+    ) -> Option<BTreeMap<&str, u64>> {
+        let Matcher { members, searches, .. } = self.matcher.as_deref()?;
+        let mut demand = BTreeMap::new();
+        for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
+            let credit = consumers.get(member.index).credit() + u64::from(member.further);
+            let least =
+                prefetches && (entries.counts().of(State::Available) == 0 || searches.is_complete(member.search));
+            *demand.entry(text(member.options.selector.as_ref())).or_default() += credit.max(least.into());
         }
-        if peer.demand.is_empty() {
-            matcher.peers.remove(&id);
-        }
+        Some(demand)
     }
 
-    fn claim_for_peer(&mut self, found: Found, id: BrokerId, search: SearchId) {
+    pub(crate) fn has_selector_demand(&self) -> bool {
+        self.matcher.as_ref().is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
+    }
+
+    fn claim_for_peer(&mut self, entries: &Entries, found: Found, id: BrokerId, search: SearchId) {
         let Some(matcher) = self.matcher.as_deref_mut().filter(|_| found.membership.is_some()) else { return };
         let peer = matcher.peers.entry(id).or_default();
         let selector =
@@ -221,76 +259,10 @@ impl Queue {
             peer.claims.insert(selector.into());
         }
         let owner = Owner::Peer(id, self.seed.digest(selector));
-        self.claim_group(found, owner);
+        self.claim_group(entries, found, owner);
     }
 
-    /// Returns true once after a call for a peer has left work for [`Queue::dispatch_with`].
-    pub fn take_dispatch_request(&mut self) -> bool {
-        self.matcher.as_mut().is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
-    }
-
-    /// As [`Queue::leave`], within the [demand](Queue::set_peer_demand) of the lane's peer. Returns the entries.
-    pub fn leave_matching(
-        &mut self,
-        departure: Departure,
-        cursor: &mut LaneCursor,
-        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Vec<Departed> {
-        let mut departed = Vec::new();
-        if !self.restricts(departure.lane.peer) {
-            self.leave(departure, cursor, eligible, &mut departed, turn, out);
-        } else if let Some(mut merge) = self.merge(departure.lane.peer, cursor, eligible, contents, turn) {
-            self.leave_each(departure, &mut departed, turn, out, |queue, _, out| {
-                merge.next(queue, out).map(|position| (position.level(), queue.place_of(position)))
-            });
-        }
-        departed
-    }
-
-    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the next dispatch will tell.
-    pub fn backlog_matching(
-        &mut self,
-        peer: BrokerId,
-        cursor: &mut LaneCursor,
-        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-        contents: &mut dyn Contents,
-        turn: &Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Backlog {
-        if !self.restricts(peer) {
-            return self.backlog(cursor, eligible);
-        }
-        let merge = self.merge(peer, cursor, eligible, contents, turn);
-        merge.and_then(|mut merge| merge.next(self, out).err()).unwrap_or(Backlog::Ready)
-    }
-
-    fn restricts(&self, peer: BrokerId) -> bool {
+    pub(crate) fn restricts(&self, peer: BrokerId) -> bool {
         self.matcher.as_ref().and_then(|matcher| matcher.peers.get(&peer)).is_some_and(|peer| !peer.demand.is_empty())
-    }
-
-    /// Returns `None` until the local consumers have had their turn.
-    fn merge<'a, F>(
-        &mut self,
-        id: BrokerId,
-        cursor: &mut LaneCursor,
-        eligible: F,
-        contents: &'a mut dyn Contents,
-        turn: &Turn<'_>,
-    ) -> Option<Merge<'a, F>> {
-        let (is_serving, matcher) = (self.is_matching() && self.ready() > 0, self.matcher.as_deref_mut()?);
-        if matcher.has_news || matcher.groups.is_releasing() || is_serving && matcher.members.any_awake() {
-            return None;
-        }
-        let peer = matcher.peers.get_mut(&id)?;
-        if !core::mem::replace(&mut cursor.has_matched, true) {
-            peer.awake.extend(peer.credit.keys());
-            peer.awake.iter().for_each(|search| matcher.searches.get_mut(*search).cursor = Cursor::default());
-        }
-        let heads = peer.awake.iter().filter(|s| peer.has_credit(**s)).map(|s| (Position::FIRST, *s)).collect();
-        let oldest_resident = turn.oldest_resident;
-        Some(Merge { peer: id, heads, found: None, eligible, contents, oldest_resident, steps: LANE_STEPS })
     }
 }

@@ -1,18 +1,13 @@
 //! Read access to entries and to the fields of their messages, within a budget.
 
-use super::Matcher;
 use super::cursor::Position;
-use crate::entries::Reader;
-use crate::entry::State;
+use crate::entries::{Entries, Reader};
 use crate::exclusions::Exclusions;
-use crate::input::{Effect, Turn};
+use crate::footprint::Lazy;
 use crate::list::List;
 use crate::paging::Pager;
-use crate::queue::Queue;
 use crate::slot::Slot;
-use alloc::boxed::Box;
-use alloc::vec::Vec;
-use packhorse_model::{BrokerId, Content, EntryKey, Head, Origin, Overlay, QueueId, Seed, Sequence};
+use packhorse_model::{BrokerId, Content, EntryKey, Head, Origin, Overlay, QueueId, Seed};
 use packhorse_selector::{Field, Fields, Selector, Value};
 
 /// The budget of one scan. Passing an entry without reading its message takes one step.
@@ -24,7 +19,7 @@ const SELECTOR_BYTES_PER_STEP: usize = 8;
 /// Decodes what is opaque to a queue.
 pub trait Contents {
     /// Calls `read` with the fields of a message. For a large message it may instead begin to read the file, and call
-    /// [`Queue::on_prefix_loaded`] later.
+    /// [`crate::Queue::on_prefix_loaded`] later.
     fn inspect(&mut self, message: Inspected<'_>, read: &mut dyn FnMut(&dyn Fields));
 
     /// Returns whether a message with this origin has been at `broker`.
@@ -81,7 +76,7 @@ pub(super) enum Pause {
     Shared,
 }
 
-pub(super) struct Scan<'a> {
+pub(crate) struct Scan<'a> {
     pub(super) queue: QueueId,
     pub(super) seed: Seed,
     pub(super) exclusions: &'a Exclusions,
@@ -89,11 +84,32 @@ pub(super) struct Scan<'a> {
     pub(super) contents: &'a mut dyn Contents,
     pub(super) steps: &'a mut u32,
     oldest_resident: u64,
-    pager: &'a mut Option<Box<Pager>>,
+    pager: &'a mut Lazy<Pager>,
     examined: &'a mut u64,
 }
 
 impl<'a> Scan<'a> {
+    pub(crate) fn new(
+        entries: &'a mut Entries,
+        exclusions: &'a Exclusions,
+        pager: &'a mut Lazy<Pager>,
+        seed: Seed,
+        contents: &'a mut dyn Contents,
+        oldest_resident: u64,
+        steps: &'a mut u32,
+    ) -> Scan<'a> {
+        let (queue, (entries, examined)) = (entries.id(), entries.counting_reader());
+        Scan { queue, seed, exclusions, entries, contents, steps, oldest_resident, pager, examined }
+    }
+
+    /// Evaluates a browser's selector for a resident entry. `None` means that its file is being read.
+    /// A browser's steps count entries, and a long selector takes further ones.
+    pub(crate) fn evaluate(&mut self, selector: &Selector, slot: &Slot) -> Option<bool> {
+        let is_match = self.read(slot, |fields| matches(selector, fields)).ok()?;
+        *self.steps = self.steps.saturating_sub(cost(Some(selector)) / READ_STEPS - 1);
+        Some(is_match)
+    }
+
     pub(super) fn list(&self, level: u8) -> Option<&'a List> {
         self.entries.list(level)
     }
@@ -109,13 +125,13 @@ impl<'a> Scan<'a> {
     }
 
     pub(super) fn want_page(&mut self, position: Position) -> Pause {
-        self.pager.get_or_insert_default().want(position.level(), position.sequence());
+        self.pager.want(position.level(), position.sequence());
         Pause::Body(position)
     }
 
     /// Returns how many entries of groups may be parked.
     pub(super) fn parking_limit(&self) -> u64 {
-        self.pager.as_ref().map_or(u64::MAX, |pager| pager.window_entries / 2)
+        self.pager.if_allocated().map_or(u64::MAX, |pager| pager.window_entries() / 2)
     }
 
     /// Charges for work that is done, so that every scan makes progress.
@@ -157,44 +173,4 @@ pub(super) fn matches(selector: &Selector, fields: &dyn Fields) -> bool {
         }
     }
     selector.matches(&Dynamic(fields))
-}
-
-impl Queue {
-    /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable one is set aside.
-    pub fn on_prefix_loaded(&mut self, sequence: Sequence, readable: bool, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        match self.entries.find_live(sequence).filter(|_| !readable) {
-            Some((level, place, State::Available)) => self.set_aside(level, place, turn, out),
-            Some((level, _, State::Acquired)) => self.browsers.skip(level, sequence),
-            _ => {}
-        }
-        if let Some(matcher) = &mut self.matcher {
-            matcher.on_loaded(None);
-        }
-    }
-
-    /// Evaluates a browser's selector for a resident entry. `None` means that its file is being read.
-    /// `steps` counts entries, and a long selector takes further ones.
-    pub(crate) fn evaluate(
-        &mut self,
-        selector: &Selector,
-        slot: &Slot,
-        contents: &mut dyn Contents,
-        steps: &mut u32,
-    ) -> Option<bool> {
-        let is_match = self.scan(contents, 0, steps).1.read(slot, |fields| matches(selector, fields)).ok()?;
-        *steps = steps.saturating_sub(cost(Some(selector)) / READ_STEPS - 1);
-        Some(is_match)
-    }
-
-    pub(super) fn scan<'a>(
-        &'a mut self,
-        contents: &'a mut dyn Contents,
-        oldest_resident: u64,
-        steps: &'a mut u32,
-    ) -> (Option<&'a mut Matcher>, Scan<'a>) {
-        let Queue { matcher, exclusions, entries, pager, seed, .. } = self;
-        let (queue, (entries, examined)) = (entries.id(), entries.counting_reader());
-        let scan = Scan { queue, seed: *seed, exclusions, entries, contents, steps, oldest_resident, pager, examined };
-        (matcher.as_deref_mut(), scan)
-    }
 }

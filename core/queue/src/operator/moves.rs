@@ -77,17 +77,17 @@ impl Queue {
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
                 self.mover(token).under_way += 1;
-                self.divert(level, sequence, place, Cause::Move { token }, turn, out);
+                self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
             }
         }
     }
 
     /// Goes on with moves as far as `work` goes.
     pub(crate) fn run_moves(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Progress {
-        while let Some(&Mover { token, below, left, window, under_way, moved, .. }) = self.rare.moves.front() {
-            let oldest = self.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
+        while let Some(&Mover { token, below, left, window, under_way, moved, kind }) = self.rare.moves.front() {
+            let oldest = self.entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
-                if left > 0 && self.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
+                if left > 0 && self.entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
                     return Progress::Blocked;
                 }
                 if under_way > 0 {
@@ -114,7 +114,7 @@ impl Queue {
             *work -= 1;
             let mover = self.mover(token);
             (mover.left, mover.window, mover.under_way) = (left - 1, window - 1, under_way + 1);
-            self.divert(level, sequence, place, Cause::Move { token }, turn, out);
+            self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
         }
         Progress::Done
     }
@@ -126,10 +126,6 @@ impl Queue {
 
     fn mover(&mut self, token: u64) -> &mut Mover {
         self.rare.moves.iter_mut().find(|m| m.token == token).expect("it is under way")
-    }
-
-    pub(crate) fn move_kind(&self, token: u64) -> MoveKind {
-        self.rare.moves.iter().find(|mover| mover.token == token).expect("a move outlasts its entries").kind
     }
 
     /// An entry that was offered is there now, or cannot be taken: then the move ends.

@@ -61,11 +61,11 @@ impl Queue {
                     return Progress::OutOfBudget;
                 }
                 *work -= 1;
-                self.end_relocation(level, sequence, place);
-                self.discard(level, place, DiscardReason::Purged, turn);
+                self.relocations.end_relocation(&self.entries, level, sequence, place);
+                self.entries.discard(level, place, DiscardReason::Purged, turn);
                 self.rare.purges.front_mut().expect("it is under way").count += 1;
             }
-            if self.want_page_below(purge.below) {
+            if self.entries.want_page_below(purge.below) {
                 return Progress::Blocked;
             }
             let done = self.rare.purges.pop_front().expect("it is under way");
@@ -83,11 +83,11 @@ impl Queue {
 
     /// An entry below `below` that nobody holds and nobody waits for.
     fn purgeable(&mut self, below: Sequence) -> Option<(u8, Sequence)> {
-        if let Some((level, sequence, _)) = self.oldest_ready().filter(|(_, sequence, _)| *sequence < below) {
+        if let Some((level, sequence, _)) = self.entries.oldest_ready().filter(|(_, sequence, _)| *sequence < below) {
             return Some((level, sequence));
         }
-        let delayed = self.timers.delayed_below(below, &mut self.rare.purges.front_mut()?.delayed);
-        let leaving = || [&*self.retries, &self.timers.expired].iter().find_map(|retries| retries.waiting_below(below));
+        let delayed = self.entries.timers().delayed_below(below, &mut self.rare.purges.front_mut()?.delayed);
+        let leaving = || self.relocations.waiting_below(below);
         let scheduled = delayed.or_else(leaving).map(|(sequence, level)| (level, sequence));
         scheduled.or_else(|| self.entries.damaged_below(below))
     }

@@ -1,56 +1,52 @@
 //! Loads paged entries. A queue has one load in flight, which takes entries from the front of a page.
 
-use super::Window;
+use super::{Pager, Paging, Window};
+use crate::entries::Entries;
 use crate::entry::State;
 use crate::input::Turn;
-use crate::queue::Queue;
+use crate::relocate::Target;
 use crate::slot::Slot;
 use packhorse_model::{HeadFlags, Sequence};
 use packhorse_store::{LoadEntries, LoadedEntries, RecoveredEntry, Summary, Ticket};
 
-impl Queue {
-    /// Returns the next load, which the caller passes to the store when the ticket is durable.
-    ///
-    /// Call it after each dispatch, and after every other call that searches or pins entries.
-    #[inline]
-    pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
-        if self.pager.as_ref()?.loading.is_some() { None } else { self.begin_page_load(window) }
-    }
-
-    #[inline(never)]
-    fn begin_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+impl Paging<'_> {
+    /// Returns the next load, unless one is in flight.
+    pub(crate) fn begin_load(&mut self, window: Window, expiry_queue: &Target) -> Option<(LoadEntries, Ticket)> {
+        if self.pager.loading.is_some() {
+            return None;
+        }
         // Expired entries stay in memory until the expiry queue has them, and are loaded faster than it takes them.
-        let expiry_lags = self.timers.expired.waiting() as u64 > window.load_entries();
-        if expiry_lags && !self.timers.expiry_queue_full {
+        let expiry_lags = expiry_queue.waiting() > window.load_entries();
+        if expiry_lags && !expiry_queue.is_full() {
             return None;
         }
         // A damaged store may have lost such an entry.
-        while let Some(&sequence) = self.pager().needed.first()
+        while let Some(&sequence) = self.pager.needed.first()
             && !self.is_in_a_page(sequence)
         {
-            self.pager().needed.pop_first();
-            self.pager().paged.remove(sequence);
+            self.pager.needed.pop_first();
+            self.pager.paged.remove(sequence);
         }
-        if let Some(&sequence) = self.pager().needed.first() {
+        if let Some(&sequence) = self.pager.needed.first() {
             let used = self.entries.level_bits();
             // The entry's level is unknown.
             for level in (0..10).filter(|level| used & (1 << level) != 0) {
-                self.pager().want(level, sequence);
+                self.pager.want(level, sequence);
             }
         }
-        if let Some(&(only_expires, last, level)) = self.pager().overdue.first()
+        if let Some(&(only_expires, last, level)) = self.pager.overdue.first()
             && !(only_expires && expiry_lags)
         {
             let first = self.entries.list(level).pages.covering(last)?.summary.first;
-            self.pager().want(level, first);
+            self.pager.want(level, first);
         }
         loop {
-            let (level, sequence) = self.pager().wanted.pop_front()?;
+            let (level, sequence) = self.pager.wanted.pop_front()?;
             let Some(&page) = self.entries.list(level).pages.covering(sequence) else { continue };
             let Summary { first, last, .. } = page.summary;
             let count = (sequence - first + window.load_entries()).min(window.page_entries) as u32;
             let load = LoadEntries { queue: self.entries.id(), level, first, last, count };
-            self.pager().loading = Some(load);
+            self.pager.loading = Some(load);
             return Some((load, page.stored_by));
         }
     }
@@ -59,35 +55,36 @@ impl Queue {
         self.entries.lists().any(|list| list.pages.covering(sequence).is_some())
     }
 
-    /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
-    pub fn on_page_loaded(&mut self, LoadedEntries { load, entries }: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
-        if self.pager().loading.take_if(|loading| *loading == load).is_none() {
-            return 0;
-        }
+    /// Takes the store's answer. Returns how many entries it lacks, or `None` if no such load is in flight.
+    pub(crate) fn on_loaded(
+        &mut self,
+        LoadedEntries { load, entries }: LoadedEntries,
+        turn: &mut Turn<'_>,
+    ) -> Option<u64> {
+        self.pager.loading.take_if(|loading| *loading == load)?;
         let mut page = self.take_page(load.level, load.last);
         let end = entries
             .last()
             .filter(|_| entries.len() >= load.count as usize)
             .map_or(load.last, |entry| entry.key.sequence);
         for entry in entries {
-            if page.summary.count > 0 && self.pager().paged.remove(entry.key.sequence) {
+            if page.summary.count > 0 && self.pager.paged.remove(entry.key.sequence) {
                 self.restore(entry, &mut page.summary, turn);
             }
         }
         self.entries.list_mut(load.level).pages.touch(load.first..=end);
-        self.restart_purge_of_delayed();
-        if let Some(matcher) = &mut self.matcher {
+        if let Some(matcher) = self.matching.matcher_mut() {
             matcher.on_page_loaded();
         }
-        match self.first_paged(end + 1).filter(|first| *first <= load.last) {
+        match self.pager.first_from(end + 1).filter(|first| *first <= load.last) {
             _ if page.summary.count == 0 => {}
             Some(first) => {
                 page.summary.first = first;
                 self.put_page(page, turn);
             }
-            None => return self.write_off(&page.summary),
+            None => return Some(self.write_off(&page.summary)),
         }
-        0
+        Some(0)
     }
 
     /// Moves an entry from its page into its list.
@@ -102,7 +99,7 @@ impl Queue {
         if head.due_ms().is_none() {
             page.arrived_ms = head.arrived_ms;
         }
-        let is_delayed = self.resume_delay(sequence, &head, turn);
+        let is_delayed = self.timers.resume_delay(self.entries, sequence, &head, turn);
         let state = |is_delayed| if is_delayed { State::Scheduled } else { State::Available };
         self.entries.counts_mut().shift(state(counts_as_delayed), state(is_delayed), 1);
         let Slot { mut packed, .. } = self.entries.unpack(RecoveredEntry { suspect: None, ..entry }, state(is_delayed));
@@ -110,16 +107,17 @@ impl Queue {
             packed.set_delayed(true);
         }
         self.entries.list_mut(page.level).page_in(Slot { sequence, packed });
-        self.pager().needed.remove(&sequence);
+        self.pager.needed.remove(&sequence);
         if is_delayed {
             return;
         }
-        self.on_paged_in(head.flags);
+        self.matching.on_paged_in(self.entries, self.consumers, head.flags);
         if was_delayed || counts_as_delayed {
             self.recall_cursors(page.level, sequence);
         }
-        if packed.is_timed() {
-            self.start_timers(page.level, sequence, turn);
+        if packed.is_timed() && self.entries.runs_timers() {
+            let place = self.entries.find(page.level, sequence).expect("a ready entry is in its list");
+            self.timers.watch_expiry(self.entries, page.level, place, turn);
         }
     }
 
@@ -128,46 +126,47 @@ impl Queue {
     fn write_off(&mut self, page: &Summary) -> u64 {
         self.entries.on_missing(page);
         let mut from = 0;
-        while let Some(sequence) = self.first_paged(from).filter(|sequence| *sequence <= page.last) {
+        while let Some(sequence) = self.pager.first_from(from).filter(|sequence| *sequence <= page.last) {
             from = sequence + 1;
             if !self.is_in_a_page(sequence) {
-                self.pager().paged.remove(sequence);
+                self.pager.paged.remove(sequence);
             }
             if self.entries.list(page.level).pages.covering(sequence).is_none()
-                && let Some(matcher) = &mut self.matcher
+                && let Some(matcher) = self.matching.matcher_mut()
             {
                 matcher.on_unready(page.level, sequence, HeadFlags::default());
             }
         }
         page.count
     }
+}
 
+impl Pager {
     /// Returns how many bodies to load at `from`, up to `max`, and keeps their entries in memory meanwhile.
     /// If the entry itself must be loaded first, asks for that and returns `None`.
-    pub(crate) fn resident_run(&mut self, level: u8, from: Sequence, max: u32) -> Option<u32> {
-        let Some(pager) = &mut self.pager else { return Some(max) };
-        let list = self.entries.try_list_mut(level)?;
+    pub(crate) fn resident_run(&mut self, entries: &mut Entries, level: u8, from: Sequence, max: u32) -> Option<u32> {
+        let list = entries.try_list_mut(level)?;
         let state = list.find(from).map(|place| list.slot(place).packed.state());
         if !matches!(state, Some(State::Available | State::Acquired)) {
-            pager.want(level, from);
+            self.want(level, from);
             return None;
         }
         let barrier = list.pages.barrier_from(from).unwrap_or(Sequence::MAX);
         let run = list.from(from).take_while(|slot| slot.sequence <= barrier);
-        let (count, last) = (1..=max.min(pager.load_entries.max(1) as u32)).zip(run).last()?;
+        let (count, last) = (1..=max.min(self.load_entries.max(1) as u32)).zip(run).last()?;
         let last = last.sequence;
         list.pages.touch(from..=last);
         Some(count)
     }
 
     /// Keeps the entries whose bodies have arrived, and asks for the next page if their reader is close to it.
-    pub(crate) fn read_ahead(&mut self, level: u8, from: Sequence) {
-        let (Some(pager), Some(list)) = (&mut self.pager, self.entries.try_list_mut(level)) else { return };
+    pub(crate) fn read_ahead(&mut self, entries: &mut Entries, level: u8, from: Sequence) {
+        let Some(list) = entries.try_list_mut(level) else { return };
         list.pages.touch(from..=from);
         if let Some(barrier) = list.pages.barrier_from(from)
-            && list.from(from).nth(pager.load_entries as usize).is_none_or(|slot| slot.sequence >= barrier)
+            && list.from(from).nth(self.load_entries as usize).is_none_or(|slot| slot.sequence >= barrier)
         {
-            pager.want(level, barrier);
+            self.want(level, barrier);
         }
     }
 }

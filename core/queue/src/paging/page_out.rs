@@ -1,13 +1,13 @@
 //! Drops entries from memory. A *sweep* visits all resident entries in slices, and leaves those that are in use or
 //! will be soon.
 
-use super::Window;
 use super::pages::Page;
+use super::{Paging, Window};
+use crate::entries::Entries;
 use crate::entry::State;
 use crate::history::NONE;
 use crate::input::Turn;
 use crate::list::List;
-use crate::queue::Queue;
 use crate::slot::{Flag, Slot};
 use crate::timers::Horizon;
 use alloc::vec::Vec;
@@ -28,20 +28,17 @@ pub(super) struct Sweep {
     horizon: Horizon,
 }
 
-impl Queue {
-    /// Drops entries that exceed `window` from memory. Returns whether more can be done at once.
-    ///
-    /// Call it after the effects of each dispatch have run, and only with a paged store.
-    #[inline]
-    pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        (self.pager.is_some() || self.resident() > window.entries) && self.sweep(window, turn)
-    }
-
-    #[inline(never)]
-    fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+impl Paging<'_> {
+    /// Drops entries that exceed `window`, except those that `is_in_use`. Returns whether more can be done at once.
+    pub(crate) fn sweep(
+        &mut self,
+        window: Window,
+        is_in_use: &impl Fn(&Entries, &Slot) -> bool,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         // The index of last values needs every entry.
-        let resident = if self.keeps_last_values() { 0 } else { self.resident() };
-        let pager = self.pager();
+        let resident = if self.matching.keeps_last_values() { 0 } else { self.pager.resident(self.entries) };
+        let pager = &mut **self.pager;
         pager.left = pager.left.min(resident);
         (pager.window_entries, pager.load_entries) = (window.entries, window.load_entries());
         // The margin keeps the cost of sweeps proportional to new entries, however many must stay.
@@ -50,24 +47,24 @@ impl Queue {
             Some(sweep) if resident > 0 => sweep,
             _ if resident > window.entries && is_worthwhile => self.begin_sweep(window),
             _ => {
-                self.pager.take_if(|pager| pager.count == 0 && pager.pins.is_empty() && resident <= window.entries);
+                self.pager.release_if(|pager| pager.count == 0 && pager.pins.is_empty() && resident <= window.entries);
                 return false;
             }
         };
-        if !self.sweep_slice(&mut sweep, window, turn) {
+        if !self.sweep_slice(&mut sweep, window, is_in_use, turn) {
             let higher = self.entries.level_bits() >> (sweep.level + 1);
             if higher == 0 {
                 return true;
             }
             sweep = Sweep { level: sweep.level + 1 + higher.trailing_zeros() as u8, from: 0, head: 0, ..sweep };
         }
-        self.pager().sweep = Some(sweep);
+        self.pager.sweep = Some(sweep);
         true
     }
 
     fn begin_sweep(&mut self, window: Window) -> Sweep {
-        self.pager().left = self.resident();
-        let has_shrunk = core::mem::replace(&mut self.pager().swept_for, window.entries) > window.entries;
+        self.pager.left = self.pager.resident(self.entries);
+        let has_shrunk = core::mem::replace(&mut self.pager.swept_for, window.entries) > window.entries;
         let ranges = 2 * window.part() / window.load_entries() / u64::from(self.entries.level_bits().count_ones());
         for level in 0..10 {
             let Some(List { pages, .. }) = self.entries.try_list_mut(level) else { continue };
@@ -79,7 +76,13 @@ impl Queue {
     }
 
     /// Returns whether the level has more to visit.
-    fn sweep_slice(&mut self, sweep: &mut Sweep, window: Window, turn: &mut Turn<'_>) -> bool {
+    fn sweep_slice(
+        &mut self,
+        sweep: &mut Sweep,
+        window: Window,
+        is_in_use: &impl Fn(&Entries, &Slot) -> bool,
+        turn: &mut Turn<'_>,
+    ) -> bool {
         let (list, head) =
             (self.entries.list(sweep.level), window.part().div_ceil(self.entries.level_bits().count_ones().into()));
         let (mut victims, mut recent, start) = (Vec::new(), 0, sweep.from);
@@ -90,7 +93,11 @@ impl Queue {
             }
             if slot.packed.state() == State::Available && sweep.head < head {
                 sweep.head += 1;
-            } else if slot.sequence < recent && self.may_page(slot) && !self.timers.is_near(slot, sweep.horizon, turn) {
+            } else if slot.sequence < recent
+                && self.may_page(slot)
+                && !is_in_use(self.entries, slot)
+                && !self.timers.is_near(slot, sweep.horizon, turn)
+            {
                 victims.push(*slot);
             }
         }
@@ -101,26 +108,22 @@ impl Queue {
         sweep.from > start
     }
 
-    /// Returns whether the store can restore an entry, and nothing else refers to its slot.
+    /// Returns whether the store can restore an entry, and neither a flag, a back-off nor a pin keeps its slot.
     fn may_page(&self, &Slot { sequence, ref packed }: &Slot) -> bool {
         let is_waiting = match packed.state() {
             State::Available => true,
-            State::Scheduled => {
-                !self.rare.relocating.contains_key(&(packed.level(), sequence)) && !self.timers.backs_off(sequence)
-            }
+            State::Scheduled => !self.timers.backs_off(sequence),
             _ => false,
         };
         is_waiting
             && packed.has(Flag::Stored)
             && ![Flag::Large, Flag::Held, Flag::Restricted].into_iter().any(|flag| packed.has(flag))
-            && !self.suspected(sequence, packed.history)
-            && (packed.history == NONE || self.handover_of(sequence).is_none())
-            && !self.pager.iter().flat_map(|pager| pager.pins.values()).any(|pinned| pinned.contains(sequence))
+            && !self.pager.pins.values().any(|pinned| pinned.contains(sequence))
     }
 
     /// Moves the first of `victims` into one page. Returns how many it has dealt with.
     fn fill_page(&mut self, level: u8, victims: &[Slot], window: Window, turn: &mut Turn<'_>) -> usize {
-        let loading = self.pager().loading.filter(|load| load.level == level).map(|load| load.last);
+        let loading = self.pager.loading.filter(|load| load.level == level).map(|load| load.last);
         let is_busy = |page: &Page| page.is_overdue || Some(page.summary.last) == loading;
         let (pages, first) = (&self.entries.list(level).pages, victims[0].sequence);
         let below = |end| victims.partition_point(|slot| slot.sequence < end);
@@ -161,11 +164,11 @@ impl Queue {
                 turn.batch.push(Op::Redeliver { entry, deliveries, attempts, overlay });
             }
         }
-        if let Some(matcher) = self.matcher.as_mut().filter(|_| packed.state() == State::Available) {
+        if let Some(matcher) = self.matching.matcher_mut().filter(|_| packed.state() == State::Available) {
             matcher.on_paged_out(packed.level(), sequence, packed.head().flags, window);
         }
         self.entries.list_mut(packed.level()).page_out(sequence);
-        let pager = self.pager();
+        let pager = &mut **self.pager;
         pager.paged.insert(sequence..sequence + 1);
         pager.left = pager.left.saturating_sub(1);
     }

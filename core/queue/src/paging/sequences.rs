@@ -45,6 +45,8 @@ impl Bitmap {
 pub(super) struct SequenceSet(BTreeMap<u64, Bitmap>);
 
 impl SequenceSet {
+    pub(super) const EMPTY: SequenceSet = SequenceSet(BTreeMap::new());
+
     pub(super) fn insert(&mut self, Range { mut start, end }: Range<Sequence>) {
         while start < end {
             let count = (end - start).min(64 - start % 64);

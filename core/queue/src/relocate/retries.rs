@@ -3,7 +3,6 @@
 //! At most [`ACTIVE_MAX`] entries are retried on a timer. The rest wait in a backlog, oldest first, and become
 //! active as others leave. A full dead-letter queue therefore costs the same however many entries wait for it.
 
-use crate::footprint::Empty;
 use alloc::collections::{BTreeMap, BTreeSet};
 use packhorse_model::Sequence;
 
@@ -14,24 +13,20 @@ const ACTIVE_MAX: usize = 256;
 type Entry = (Sequence, u8);
 
 #[derive(Debug, Default)]
-pub(crate) struct Retries {
+pub(super) struct Retries {
     /// Time of each active entry's next offer, in microseconds; `None` while an offer awaits its answer.
     active: BTreeMap<Entry, Option<u64>>,
     timers: BTreeSet<(u64, Entry)>,
     backlog: BTreeSet<Entry>,
 }
 
-impl Empty for Retries {
-    const EMPTY: &'static Retries = &Retries::new();
-}
-
 impl Retries {
-    pub(crate) const fn new() -> Retries {
+    pub(super) const fn new() -> Retries {
         Retries { active: BTreeMap::new(), timers: BTreeSet::new(), backlog: BTreeSet::new() }
     }
 
     /// Schedules an offer for `at_us`, or puts the entry in the backlog.
-    pub(crate) fn schedule(&mut self, entry: Entry, at_us: u64) {
+    pub(super) fn schedule(&mut self, entry: Entry, at_us: u64) {
         let was_active = self.remove(entry);
         if was_active || (self.backlog.is_empty() && self.active.len() < ACTIVE_MAX) {
             self.active.insert(entry, Some(at_us));
@@ -42,12 +37,12 @@ impl Retries {
     }
 
     /// Adds a new entry to the backlog.
-    pub(crate) fn defer(&mut self, entry: Entry) {
+    pub(super) fn defer(&mut self, entry: Entry) {
         self.backlog.insert(entry);
     }
 
     /// Forgets an entry. Returns whether it was active.
-    pub(crate) fn remove(&mut self, entry: Entry) -> bool {
+    pub(super) fn remove(&mut self, entry: Entry) -> bool {
         self.backlog.remove(&entry);
         let timer = self.active.remove(&entry);
         if let Some(Some(at_us)) = timer {
@@ -57,7 +52,7 @@ impl Retries {
     }
 
     /// Returns the next entry to offer now. The entry stays active until it is removed.
-    pub(crate) fn pop_due(&mut self, now_us: u64) -> Option<Entry> {
+    pub(super) fn pop_due(&mut self, now_us: u64) -> Option<Entry> {
         let entry = if self.timers.first().is_some_and(|(at_us, _)| *at_us <= now_us) {
             self.timers.pop_first()?.1
         } else if self.can_activate() {
@@ -73,18 +68,18 @@ impl Retries {
         !self.backlog.is_empty() && self.active.len() < ACTIVE_MAX
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_deadline(&self) -> Option<u64> {
         if self.can_activate() { Some(0) } else { self.timers.first().map(|(at_us, _)| *at_us) }
     }
 
     /// Number of entries that wait for an offer.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(super) fn waiting(&self) -> usize {
         self.timers.len() + self.backlog.len()
     }
 
     /// Returns a waiting entry with a sequence below `below`. The backlog comes first: a purge that removed active
     /// entries first would activate others and then miss them while they are being offered.
-    pub(crate) fn waiting_below(&self, below: Sequence) -> Option<Entry> {
+    pub(super) fn waiting_below(&self, below: Sequence) -> Option<Entry> {
         let timed = self.timers.iter().map(|(_, entry)| entry);
         self.backlog.first().into_iter().chain(timed).copied().find(|(sequence, _)| *sequence < below)
     }

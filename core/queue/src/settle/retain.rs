@@ -3,7 +3,6 @@
 //! A rollback gives such a consumer its deliveries back under their old keys, and nothing is dispatched. The delivery
 //! limit applies only when an entry returns to the queue.
 
-use crate::consumers::ConsumerId;
 use crate::entry::{Event, State};
 use crate::input::{DeliveryKey, Effect, Turn};
 use crate::queue::Queue;
@@ -24,13 +23,6 @@ pub struct Past {
 }
 
 impl Queue {
-    #[cold]
-    pub(crate) fn begin_retaining(&mut self, id: ConsumerId) {
-        if let Some(index) = self.consumers.index(id) {
-            self.consumers.get_mut(index).retains = true;
-        }
-    }
-
     /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
     ///
     /// This is not sliced, because the client may settle the entries again as soon as the rollback is answered.
@@ -38,12 +30,12 @@ impl Queue {
     pub(crate) fn restore_retained(&mut self, part: &mut Part, turn: &mut Turn<'_>) {
         let event = if part.prepared { Event::DecideRetain } else { Event::Retain };
         part.removes.retain(|&Remove { level, sequence, holder, .. }| {
-            let Some(consumer) = holder.and_then(|id| self.consumers.index(id)) else { return true };
+            let Some(consumer) = holder.and_then(|id| self.entries.consumers().index(id)) else { return true };
             let place = self.entries.find(level, sequence).expect("an entry that is being removed is in its list");
             let history = self.entries.slot(level, place).packed.history;
-            self.transition_or_panic(level, place, event, turn);
-            self.entries.histories_mut().get_mut(history).consumer = consumer;
-            self.entries.histories_mut().link(&mut self.consumers.get_mut(consumer).chain, history);
+            self.entries.transition_or_panic(level, place, event, turn);
+            let (consumers, histories) = self.entries.split_consumers();
+            consumers.attach(histories, consumer, history);
             false
         });
     }
@@ -51,13 +43,13 @@ impl Queue {
     #[cold]
     pub(crate) fn count_redelivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
         if let Some(place) = self.delivery(key) {
-            self.transition_or_panic(key.level, place, Event::Retain, turn);
+            self.entries.transition_or_panic(key.level, place, Event::Retain, turn);
         }
     }
 
     /// Returns whether a delivery has used up its attempts while its consumer retained it.
     pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
-        self.consumers.get(consumer).retains
+        self.entries.consumers().get(consumer).retains
             && (1..=self.entries.histories().get(history).attempts).contains(&self.entries.settings().delivery_limit)
             && !self.entries.dead_letters()
     }
@@ -74,7 +66,7 @@ impl Queue {
         self.entries.histories_mut().get_mut(history).owes_backoff = false;
         self.settle(key, Outcome::ReturnUnseen, turn, out);
         if self.entries.slot(key.level, place).packed.state() == State::Available {
-            self.expire(key.level, key.sequence, turn);
+            self.relocations.expire(&mut self.entries, key.level, key.sequence, turn);
         }
     }
 }

@@ -1,9 +1,13 @@
 //! The delay after a failed delivery. The store keeps its end as a keyed value for as long as the entry waits.
 
+use super::{Timer, Timers};
+use crate::entries::Entries;
 use crate::entry::State;
+use crate::footprint::Lazy;
 use crate::input::Turn;
 use crate::list::Place;
-use crate::queue::Queue;
+use crate::paging::Pager;
+use crate::slot::Slot;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, QueueId, Sequence};
 use packhorse_store::{Meta, MetaKind, Op};
@@ -35,49 +39,52 @@ pub(super) fn record(queue: QueueId, sequence: Sequence, due_ms: Option<u64>) ->
     Op::meta(MetaKind::Backoff, key, value)
 }
 
-impl Queue {
-    /// Starts the timers of an entry that is ready again after a failed delivery.
-    #[cold]
-    pub(crate) fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
-        let slot = *self.entries.slot(level, place);
-        let delay_ms = self.entries.policy().backoff_ms(self.entries.histories().get(slot.packed.history).attempts);
+impl Timers {
+    /// Records the back-off of an entry whose delivery has failed. Returns when it ends, or `None` if there is none.
+    pub(crate) fn begin_backoff(&mut self, entries: &Entries, slot: &Slot, turn: &mut Turn<'_>) -> Option<u64> {
+        let delay_ms = entries.policy().backoff_ms(entries.histories().get(slot.packed.history).attempts);
         if delay_ms == 0 {
-            return self.start_timers(level, slot.sequence, turn);
+            return None;
         }
         // Part of the current millisecond has passed.
         let due_ms = (turn.broker_ms + 1 + delay_ms).min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));
         if slot.packed.persistent() {
-            turn.batch.push(record(self.entries.id(), slot.sequence, Some(due_ms)));
+            turn.batch.push(record(entries.id(), slot.sequence, Some(due_ms)));
         }
-        self.timers.backoffs.insert(slot.sequence, due_ms);
-        self.schedule((due_ms, slot.sequence, level), place, turn);
+        self.backoffs.insert(slot.sequence, due_ms);
+        Some(due_ms)
     }
 
-    /// Restores a redelivery delay, after all entries, branches and lanes.
-    pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
+    /// Restores a back-off. Returns its timer if the entry is resident, so that the caller schedules it.
+    pub(crate) fn recover_backoff(
+        &mut self,
+        entries: &Entries,
+        pager: &mut Lazy<Pager>,
+        backoff: Backoff,
+        turn: &mut Turn<'_>,
+    ) -> Option<(Timer, Place)> {
         let Backoff { entry: EntryKey { sequence, .. }, due_ms } = backoff;
-        self.end_delay(sequence, turn);
-        if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
-            self.timers.backoffs.insert(sequence, due_ms);
-            self.schedule((due_ms, sequence, level), place, turn);
-        } else if self.is_paged(sequence) {
-            self.timers.backoffs.insert(sequence, due_ms);
-            self.need(sequence);
+        if let Some((level, place, State::Available)) = entries.find_live(sequence) {
+            self.backoffs.insert(sequence, due_ms);
+            return Some(((due_ms, sequence, level), place));
+        } else if pager.contains(sequence) {
+            self.backoffs.insert(sequence, due_ms);
+            pager.need(sequence);
         } else {
             // Another shard's transaction record took the entry before the end of its delay was durable.
-            turn.batch.push(record(self.entries.id(), sequence, None));
+            turn.batch.push(record(entries.id(), sequence, None));
         }
+        None
     }
 
     /// Deletes the stored delays along with the queue.
-    pub(crate) fn delete_backoffs(&self, turn: &mut Turn<'_>) {
-        for &sequence in self.timers.backoffs.keys() {
-            if self
-                .entries
+    pub(crate) fn delete_backoffs(&self, entries: &Entries, turn: &mut Turn<'_>) {
+        for &sequence in self.backoffs.keys() {
+            if entries
                 .find_live(sequence)
-                .is_none_or(|(level, place, _)| self.entries.slot(level, place).packed.persistent())
+                .is_none_or(|(level, place, _)| entries.slot(level, place).packed.persistent())
             {
-                turn.batch.push(record(self.entries.id(), sequence, None));
+                turn.batch.push(record(entries.id(), sequence, None));
             }
         }
     }

@@ -1,9 +1,9 @@
 //! The timers of entries that are paged out and in.
 
 use super::{Timer, Timers};
+use crate::entries::Entries;
 use crate::entry::State;
 use crate::input::Turn;
-use crate::queue::Queue;
 use crate::slot::Slot;
 use packhorse_model::{Head, Sequence};
 
@@ -51,15 +51,21 @@ impl Timers {
         packed.set_delayed(is_delayed);
         packed.head()
     }
-}
 
-impl Queue {
     /// Starts the timer of a loaded entry whose delay or back-off continues. Returns whether it does.
-    pub(crate) fn resume_delay(&mut self, sequence: Sequence, head: &Head, turn: &Turn<'_>) -> bool {
-        let delay = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms && self.entries.runs_timers());
-        let Some(due_ms) = self.timers.backoffs.get(&sequence).copied().or(delay) else { return false };
-        self.timers.set_time(turn);
-        self.timers.delayed.insert((due_ms, sequence, head.level()));
+    pub(crate) fn resume_delay(&mut self, entries: &Entries, sequence: Sequence, head: &Head, turn: &Turn<'_>) -> bool {
+        let delay = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms && entries.runs_timers());
+        let Some(due_ms) = self.backoffs.get(&sequence).copied().or(delay) else { return false };
+        self.add_delay((due_ms, sequence, head.level()), turn);
         true
+    }
+
+    pub(crate) fn add_page(&mut self, timer: Timer, turn: &Turn<'_>) {
+        self.set_time(turn);
+        self.pages.insert(timer);
+    }
+
+    pub(crate) fn remove_page(&mut self, timer: Timer) {
+        self.pages.remove(&timer);
     }
 }

@@ -55,7 +55,7 @@ impl Ending {
 impl Queue {
     /// Stops charging attempts for rollbacks, because the broker is about to end all open transactions.
     pub fn excuse_rollbacks(&mut self) {
-        if self.consumers.len() > 0 || !self.transactions.is_empty() {
+        if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
             self.transactions.is_stopping = true;
         }
     }
@@ -134,7 +134,7 @@ impl Queue {
         let come = slot.apply(Event::Commit).expect("what is added is staged");
         self.entries.counts_mut().changed(&come, packed.length(), 0);
         self.entries.ensure_list(packed.level()).insert(slot);
-        self.index_new(&slot, turn);
+        self.entries.index_new(&slot, turn);
     }
 
     fn end_remove(
@@ -149,16 +149,16 @@ impl Queue {
         let place = self.entries.find(level, sequence).expect("what is being removed is in its list");
         let history = self.entries.slot(level, place).packed.history;
         if !commit && !prepared && self.transactions.is_stopping {
-            self.transition_or_panic(level, place, Event::ReturnLost, turn);
+            self.entries.transition_or_panic(level, place, Event::ReturnLost, turn);
             return;
         }
         if !commit && self.is_exhausted(history) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: String::new() };
-            self.divert(level, sequence, place, cause, turn, out);
+            self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
             return;
         }
         if let Some(on_commit) = remove.on_commit.as_deref().filter(|_| commit) {
-            self.commit_outcome(level, sequence, place, on_commit.clone(), turn, out);
+            self.commit_outcome(level, place, on_commit.clone(), turn, out);
             return;
         }
         let event = match (commit, prepared) {
@@ -166,7 +166,7 @@ impl Queue {
             (false, true) => Event::DecideRollback,
             (false, false) => Event::Rollback,
         };
-        self.transition_or_panic(level, place, event, turn);
+        self.entries.transition_or_panic(level, place, event, turn);
     }
 
     /// [`Queue::spill`] of a message that was committed and is not in its list yet.

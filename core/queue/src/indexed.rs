@@ -1,0 +1,724 @@
+//! The entries together with the indexes that must follow each change of state: timers, matcher, pager, and the
+//! consumers' positions.
+//!
+//! Must not know: why an entry changes. Each index is an owner with private state that borrows the entries; this layer
+//! only calls them in the right order.
+
+use crate::consumers::{ConsumerId, Consumers, Leaving};
+use crate::discard::DiscardReason;
+use crate::entries::{Change, Entries};
+use crate::entry::{Event, State};
+use crate::exclusions::Exclusions;
+use crate::footprint::Lazy;
+use crate::history::Histories;
+use crate::input::{Effect, Turn};
+use crate::inspect::EntryView;
+use crate::list::{List, Place};
+use crate::matching::{Contents, Matcher, Matching, MatchingStats, Scan};
+use crate::options::ConsumerOptions;
+use crate::paging::{Pager, Paging};
+use crate::slot::{Flag, Slot};
+use crate::timers::{Backoff, Timer, TimerKind, Timers};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::{Deref, DerefMut};
+use packhorse_model::{BrokerId, Content, Head, Seed, Sequence};
+use packhorse_store::{Load, Loaded, RecoveredEntry, RecoveredPage, Ticket};
+
+/// Most entries of one load.
+pub(crate) const LOAD_COUNT: u32 = 256;
+/// Most bytes of one load.
+pub(crate) const LOAD_BYTES: u32 = 256 << 10;
+
+/// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's indexes.
+const HISTORY_BYTES: u64 = 192;
+const TIMER_BYTES: u64 = 48;
+const MATCHER_BYTES: u64 = 96;
+
+/// The [`Entries`] of a queue with everything that finds them: by consumer, by time, by selector and by page.
+///
+/// A [`crate::Queue`] dereferences to this layer, and this layer to its [`Entries`].
+#[derive(Debug)]
+pub struct IndexedEntries {
+    entries: Entries,
+    consumers: Lazy<Consumers>,
+    exclusions: Lazy<Exclusions>,
+    timers: Lazy<Timers>,
+    matching: Matching,
+    pager: Lazy<Pager>,
+}
+
+impl Deref for IndexedEntries {
+    type Target = Entries;
+
+    #[inline(always)]
+    fn deref(&self) -> &Entries {
+        &self.entries
+    }
+}
+
+impl DerefMut for IndexedEntries {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Entries {
+        &mut self.entries
+    }
+}
+
+impl IndexedEntries {
+    pub(crate) fn new(entries: Entries) -> IndexedEntries {
+        IndexedEntries {
+            entries,
+            consumers: Lazy::default(),
+            exclusions: Lazy::default(),
+            timers: Lazy::default(),
+            matching: Matching::default(),
+            pager: Lazy::default(),
+        }
+    }
+
+    /// Returns the broker time at which the next delay or back-off ends. Visits every page.
+    pub fn next_due_ms(&self) -> Option<u64> {
+        self.timers.next_due_ms(&self.entries)
+    }
+
+    /// Returns the broker time at which an entry's delay or back-off ends, or `None` if it waits for neither.
+    pub fn due_ms(&self, level: u8, sequence: Sequence) -> Option<u64> {
+        self.timers.due_ms(&self.entries, level, sequence)
+    }
+
+    /// Restores a redelivery delay, after all entries, branches and lanes.
+    pub fn recover_backoff(&mut self, backoff: Backoff, turn: &mut Turn<'_>) {
+        self.end_delay(backoff.entry.sequence, turn);
+        if let Some((timer, place)) = self.timers.recover_backoff(&self.entries, &mut self.pager, backoff, turn) {
+            self.schedule(timer, place, turn);
+        }
+    }
+
+    /// Returns the number of entries that only the store has, and the length of their contents.
+    pub fn paged(&self) -> (u64, u64) {
+        self.pager.totals()
+    }
+
+    /// Returns the number of ready and scheduled entries in memory, which is what a [`Window`] limits.
+    #[inline]
+    pub fn resident(&self) -> u64 {
+        self.pager.resident(&self.entries)
+    }
+
+    /// Returns the first paged entry at or above `from`. Methods that list or name entries see only resident ones.
+    pub fn first_paged(&self, from: Sequence) -> Option<Sequence> {
+        self.pager.first_from(from)
+    }
+
+    /// Returns whether only the store has this entry.
+    pub fn is_paged(&self, sequence: Sequence) -> bool {
+        self.pager.contains(sequence)
+    }
+
+    /// Loads entries, and keeps them in memory until [`IndexedEntries::unpin`].
+    pub fn pin(&mut self, token: u64, sequences: impl IntoIterator<Item = Sequence>) {
+        sequences.into_iter().for_each(|sequence| self.pager.pin(token, sequence));
+    }
+
+    /// Releases the entries that were pinned with this token.
+    pub fn unpin(&mut self, token: u64) {
+        if let Some(pager) = self.pager.allocated() {
+            pager.unpin(token);
+        }
+    }
+
+    /// Returns whether a pinned entry may not be loaded yet.
+    pub fn is_loading_pins(&self) -> bool {
+        self.pager.has_needed()
+    }
+
+    /// Returns the number of entries in memory, in any state, and the bytes of their bodies.
+    pub fn unpaged(&self) -> (u64, u64) {
+        let (live, paged) = (self.entries.counts().live(), self.paged());
+        (live.0 - paged.0, live.1 - paged.1)
+    }
+
+    /// Restores entries that stay in the store.
+    pub fn recover_page(&mut self, page: RecoveredPage, turn: &Turn<'_>) {
+        self.paging().recover_page(page, turn);
+    }
+
+    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
+    pub fn set_seed(&mut self, seed: Seed) {
+        self.matching.set_seed(seed)
+    }
+
+    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used. Consumers with a
+    /// lower priority wait for it.
+    #[inline]
+    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
+        self.matching.expect_credit(id, further)
+    }
+
+    /// Returns the consumer that all others wait for.
+    pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
+        self.matching.exclusive_consumer()
+    }
+
+    /// Returns the consumer that gets the messages of a group.
+    pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
+        self.matching.group_owner(group)
+    }
+
+    /// Returns the broker that a group has moved to.
+    pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
+        self.matching.group_peer(group)
+    }
+
+    /// Returns whether a group has an owner or a ready message.
+    pub fn has_groups(&self) -> bool {
+        self.matching.has_groups()
+    }
+
+    /// Returns the statistics of selectors, groups and last values.
+    pub fn matching_stats(&self) -> MatchingStats {
+        self.matching.matching_stats(&self.entries)
+    }
+
+    /// Returns whether consumers are matched with messages, rather than taking turns for the first one.
+    #[inline]
+    pub fn is_matching(&self) -> bool {
+        self.matching.is_matching(&self.exclusions)
+    }
+
+    /// Returns the peers that were given to [`IndexedEntries::set_peer_demand`] and not yet removed.
+    pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
+        self.matching.peers()
+    }
+
+    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
+    pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
+        self.matching.orphaned_groups_ms(id)
+    }
+
+    /// Releases those groups, and removes the peer if it has no demand.
+    pub fn release_orphaned_groups(&mut self, id: BrokerId) {
+        self.matching.release_orphaned_groups(id)
+    }
+
+    /// Returns true once after a call for a peer has left work for [`crate::Queue::dispatch_with`].
+    pub fn take_dispatch_request(&mut self) -> bool {
+        self.matching.take_dispatch_request()
+    }
+
+    /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
+    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
+    pub fn set_peer_demand(&mut self, id: BrokerId, demand: &[(String, u64)], is_confirmed: bool, now_ms: u64) {
+        self.matching.set_peer_demand(&self.entries, &self.consumers, id, demand, is_confirmed, now_ms)
+    }
+
+    /// Returns the resident entries of all priorities in sequence order, beginning at `from`.
+    pub fn entries(&self, from: Sequence) -> impl Iterator<Item = EntryView<'_>> {
+        let is_live = |slot: &&Slot| slot.packed.state() != State::Gone;
+        let mut levels: Vec<_> = self.entries.lists().map(|list| list.from(from).filter(is_live).peekable()).collect();
+        core::iter::from_fn(move || {
+            let fronts = levels.iter_mut().filter_map(|slots| Some((slots.peek()?.sequence, slots)));
+            fronts
+                .min_by_key(|(sequence, _)| *sequence)?
+                .1
+                .next()
+                .map(|slot| EntryView::new(&self.entries, &self.consumers, slot))
+        })
+    }
+
+    /// Returns the entry with this sequence number, unless it is gone or paged.
+    pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
+        self.entries
+            .find_live(sequence)
+            .map(|(level, place, _)| EntryView::new(&self.entries, &self.consumers, self.entries.slot(level, place)))
+    }
+
+    /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.
+    pub fn first_ready(&mut self) -> Option<Sequence> {
+        self.oldest_ready().map(|(_, sequence, _)| sequence).or(self.first_barrier().map(|(barrier, _)| barrier))
+    }
+
+    /// Returns when the oldest unsettled delivery began, in milliseconds of broker time. Visits every consumer.
+    pub fn oldest_acquired_ms(&self) -> Option<u64> {
+        self.consumers.oldest_delivery(self.entries.histories()).map(|history| history.acquired_ms)
+    }
+
+    /// Returns the entry that has been unsettled for the longest time. Visits every consumer.
+    pub fn longest_held(&self) -> Option<EntryView<'_>> {
+        self.entry(self.consumers.oldest_delivery(self.entries.histories())?.sequence)
+    }
+
+    /// Returns the attached consumers, without browsers.
+    pub fn consumer_ids(&self) -> impl Iterator<Item = ConsumerId> {
+        self.consumers.attached().map(|consumer| consumer.id)
+    }
+
+    /// Returns whether a consumer has asked not to get an entry again.
+    pub fn has_refused(&self, consumer: ConsumerId, entry: &EntryView<'_>) -> bool {
+        self.exclusions.contains(consumer, entry.head.level(), entry.sequence)
+    }
+
+    /// The number of consumers and the sum of their credit, without browsers.
+    pub fn consumer_demand(&self) -> (u64, u64) {
+        (self.consumers.len() as u64, self.consumers.credit())
+    }
+
+    /// Returns the number of ready entries if consumers have refused them all or take only some, and otherwise 0.
+    pub fn unwanted(&self) -> u64 {
+        if self.matching.is_selective(&self.exclusions) || self.consumers.credit() > 0 && !self.has_deliverable() {
+            self.entries.counts().of(State::Available)
+        } else {
+            0
+        }
+    }
+
+    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe because their
+    /// persistent copies wait for a later one, and it lets a busy topic catch up with its publishers.
+    pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
+        let current = turn.ticket;
+        self.show_staged(|ticket| ticket < current, turn);
+    }
+
+    /// Returns the oldest ready entry. If its body is not resident, requests that and returns `None`.
+    pub fn next_to_pass_on(&mut self, turn: &Turn<'_>, out: &mut Vec<Effect>) -> Option<(Sequence, Head, Content)> {
+        let (level, sequence, place) = self.oldest_ready()?;
+        let packed = self.entries.slot(level, place).packed;
+        if !packed.resident(turn.oldest_resident) {
+            self.load(level, sequence, out);
+            return None;
+        }
+        self.load_ahead(level, sequence, turn.oldest_resident, out);
+        Some((sequence, packed.head(), packed.content()))
+    }
+
+    /// Removes the entry that [`IndexedEntries::next_to_pass_on`] returned. Its copies must be in the turn's batch already.
+    pub fn remove_passed_on(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
+        self.transition_or_panic(level, place, Event::Purge, turn);
+        // The message lives on in its copies. The caller reports one that has none.
+        self.entries.counts_mut().unreported -= 1;
+    }
+
+    /// Estimates the memory of the entries and their indexes, without bodies.
+    #[inline]
+    pub fn index_bytes(&self) -> u64 {
+        let each = size_of::<Slot>() as u64 + if self.matching.has_matcher() { MATCHER_BYTES } else { 0 };
+        let paged = self.paged().0;
+        (self.entries.counts().live().0 - paged) * each
+            + paged / 2
+            + self.entries.histories().len() as u64 * HISTORY_BYTES
+            + self.timers.len() as u64 * TIMER_BYTES
+    }
+
+    // Transitions.
+
+    /// Applies `event` to an entry, and updates every index. The caller has checked that the event fits the state.
+    pub(crate) fn transition_or_panic(&mut self, level: u8, place: Place, event: Event, turn: &mut Turn<'_>) {
+        let change = self.entries.apply(level, place, event, &mut self.timers, turn);
+        let Change { sequence, flags, .. } = change;
+        if change.is_held && self.consumers.credit() > 0 {
+            turn.batch.require_flush();
+        }
+        if change.from == State::Available
+            && let Some(matcher) = self.matching.matcher_mut()
+        {
+            matcher.on_unready(level, sequence, flags);
+        }
+        match change.to {
+            State::Available => {
+                self.matching.on_ready(&self.entries, &self.consumers, level, sequence, flags);
+                if change.is_restricted {
+                    self.consumers.look_again(level, sequence, |id| self.exclusions.contains(id, level, sequence));
+                }
+                if change.owes_backoff {
+                    self.back_off(level, place, turn);
+                } else if change.is_timed {
+                    self.start_timers(level, sequence, turn);
+                }
+            }
+            State::Gone if change.is_restricted => self.exclusions.remove_entry(level, sequence),
+            _ => {}
+        }
+    }
+
+    /// Adds an entry to the indexes that has entered its list as ready.
+    #[inline(always)]
+    pub(crate) fn index_new(&mut self, &Slot { sequence, ref packed }: &Slot, turn: &mut Turn<'_>) {
+        self.matching.on_ready(&self.entries, &self.consumers, packed.level(), sequence, packed.head().flags);
+        if packed.is_timed() {
+            self.start_timers(packed.level(), sequence, turn);
+        }
+    }
+
+    /// Makes the entries ready that wait for a ticket which `is_due`.
+    #[inline(always)]
+    pub(crate) fn show_staged(&mut self, is_due: impl Fn(Ticket) -> bool, turn: &mut Turn<'_>) {
+        let mut rest = self.entries.level_bits();
+        while rest != 0 {
+            let level = rest.trailing_zeros() as u8;
+            rest &= rest - 1;
+            while let Some(place) = self.entries.pop_staged(level, &is_due) {
+                self.transition_or_panic(level, place, Event::Durable, turn);
+            }
+        }
+    }
+
+    /// Removes an entry that nobody holds.
+    pub(crate) fn discard(&mut self, level: u8, place: Place, reason: DiscardReason, turn: &mut Turn<'_>) {
+        let event = if reason == DiscardReason::Expired { Event::Discard } else { Event::Purge };
+        let sequence = self.entries.slot(level, place).sequence;
+        self.transition_or_panic(level, place, event, turn);
+        self.entries.on_discarded(level, sequence, reason);
+    }
+
+    pub(crate) fn set_aside(&mut self, level: u8, place: Place, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        let sequence = self.entries.slot(level, place).sequence;
+        self.transition_or_panic(level, place, Event::Damage, turn);
+        self.entries.on_damaged(level, sequence);
+        out.push(Effect::Damaged { level, sequence });
+    }
+
+    /// Adds an entry from before this start. The caller starts its timers, or sends it on its way.
+    pub(crate) fn recover_entry(&mut self, entry: RecoveredEntry) -> Slot {
+        let slot @ Slot { sequence, packed } = self.entries.recover(entry);
+        self.matching.on_ready(&self.entries, &self.consumers, packed.level(), sequence, packed.head().flags);
+        slot
+    }
+
+    /// Ends a reservation with [`Event::Durable`] or [`Event::Abandon`].
+    pub(crate) fn end_reservation(&mut self, level: u8, sequence: Sequence, event: Event, turn: &mut Turn<'_>) {
+        // Only a reservation may be ended so: what waits for a flush of its own has a ticket.
+        if let Some(place) = self.entries.find(level, sequence)
+            && self.entries.slot(level, place).packed.state() == State::Staged
+        {
+            self.transition_or_panic(level, place, event, turn);
+        }
+    }
+
+    // Ready entries.
+
+    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the page and returns `None`.
+    pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
+        let mut oldest: Option<(u8, Sequence, Place)> = None;
+        for level in 0..10u8 {
+            let first = self.entries.try_list_mut(level).and_then(|list| list.first_ready(&mut 0, |_| true));
+            if let Some((sequence, place)) = first
+                && oldest.is_none_or(|(_, before, _)| sequence < before)
+            {
+                oldest = Some((level, sequence, place));
+            }
+        }
+        if let Some((barrier, level)) = self.first_barrier()
+            && oldest.is_none_or(|(_, sequence, _)| barrier < sequence)
+        {
+            self.pager.want(level, barrier);
+            return None;
+        }
+        oldest
+    }
+
+    /// The lowest number that may belong to a paged, ready entry, and its level.
+    pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
+        self.pager.if_allocated()?;
+        (0..10).filter_map(|level| Some((self.entries.reader().list(level)?.pages.barrier()?, level))).min()
+    }
+
+    /// Returns whether an entry is ready that some consumer with credit is not known to have refused.
+    #[inline]
+    pub(crate) fn has_deliverable(&self) -> bool {
+        self.entries.counts().of(State::Available) > 0
+            && (!self.consumers.all_refuse() || self.entries.lists().any(List::unrestricted_ready))
+    }
+
+    /// Returns the first ready entry of a level that a consumer may get.
+    #[inline]
+    pub(crate) fn candidate(&mut self, index: u32, level: u8) -> Option<(Sequence, Place)> {
+        let list = self.entries.try_list_mut(level).filter(|list| list.ready() > 0)?;
+        self.consumers.first_ready(index, level, list, &self.exclusions)
+    }
+
+    /// Returns whether no ready entry is left for a consumer.
+    pub(crate) fn has_nothing_for(&self, id: ConsumerId, index: u32) -> bool {
+        if self.is_matching() {
+            return self.matching.is_quiet_for(id);
+        }
+        let Some(below) = &self.consumers.get(index).refused_below else { return false };
+        (0..10).zip(**below).all(|(level, below)| {
+            let Some(list) = self.entries.reader().list(level) else { return true };
+            !list.unrestricted_ready() && list.restricted_from(below).all(|s| self.exclusions.contains(id, level, s))
+        })
+    }
+
+    // Consumers.
+
+    #[inline]
+    pub(crate) fn consumers(&self) -> &Consumers {
+        &self.consumers
+    }
+
+    #[inline]
+    pub(crate) fn consumers_mut(&mut self) -> &mut Consumers {
+        &mut self.consumers
+    }
+
+    #[inline]
+    pub(crate) fn split_consumers(&mut self) -> (&mut Consumers, &mut Histories) {
+        (&mut self.consumers, self.entries.histories_mut())
+    }
+
+    pub(crate) fn subscribe(&mut self, id: ConsumerId, pre_settled: bool) {
+        let index = self.consumers.add(id, pre_settled);
+        self.matching.add_member(&self.entries, id, index, ConsumerOptions::default());
+    }
+
+    pub(crate) fn unsubscribe(&mut self, id: ConsumerId, leaving: Leaving) {
+        self.consumers.leave(id, leaving);
+        self.matching.remove_member(&self.entries, id);
+    }
+
+    pub(crate) fn has_exclusions(&self) -> bool {
+        !self.exclusions.is_empty()
+    }
+
+    /// Keeps an entry that is about to return from a consumer.
+    pub(crate) fn exclude(&mut self, consumer: u32, level: u8, place: Place) {
+        let slot = self.entries.slot_mut(level, place);
+        slot.packed.set(Flag::Restricted, true);
+        self.exclusions.add(self.consumers.get(consumer).id, level, slot.sequence);
+        self.consumers.track_refusals(consumer);
+    }
+
+    /// Forgets one exclusion of a consumer that has left. Returns whether there was one.
+    pub(crate) fn forget_exclusion(&mut self, id: ConsumerId) -> bool {
+        self.exclusions.forget_one_of(id)
+    }
+
+    // Timers.
+
+    #[inline]
+    pub(crate) fn timers(&self) -> &Timers {
+        &self.timers
+    }
+
+    pub(crate) fn set_timer_clock(&mut self, turn: &Turn<'_>) {
+        self.timers.set_time(turn);
+    }
+
+    /// Handles one timer that has run out. Returns an entry that has expired, which the caller must remove.
+    pub(crate) fn run_next_timer(&mut self, turn: &mut Turn<'_>) -> Option<(u8, Sequence)> {
+        let (kind, (_, sequence, level)) = self.timers.take_due(turn)?;
+        match kind {
+            TimerKind::Delay => {
+                let place = self.entries.find(level, sequence).expect("a scheduled entry is in its list");
+                self.transition_or_panic(level, place, Event::Due, turn);
+            }
+            TimerKind::Page => self.paging().on_page_timer(level, sequence, turn),
+            TimerKind::Expiry => return Some((level, sequence)),
+        }
+        None
+    }
+
+    /// Schedules an entry that has just become ready if it is not due yet, and otherwise watches its expiry time.
+    #[inline(never)]
+    pub(crate) fn start_timers(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        if !self.entries.runs_timers() {
+            return;
+        }
+        let place = self.entries.find(level, sequence).expect("a ready entry is in its list");
+        let head = self.entries.slot(level, place).packed.head();
+        if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
+            return self.schedule((due_ms, sequence, level), place, turn);
+        }
+        self.timers.watch_expiry(&mut self.entries, level, place, turn);
+    }
+
+    fn schedule(&mut self, timer @ (.., level): Timer, place: Place, turn: &mut Turn<'_>) {
+        self.entries.slot_mut(level, place).packed.set_delayed(true);
+        self.transition_or_panic(level, place, Event::Delay, turn);
+        self.timers.add_delay(timer, turn);
+    }
+
+    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever the clock says now.
+    pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
+        if let Some((level, place, _)) = self.entries.find_live(sequence)
+            && self.due_ms(level, sequence).is_some()
+        {
+            self.transition_or_panic(level, place, Event::Due, turn);
+        }
+    }
+
+    /// Starts the timers of an entry that is ready again after a failed delivery.
+    #[cold]
+    fn back_off(&mut self, level: u8, place: Place, turn: &mut Turn<'_>) {
+        let slot = *self.entries.slot(level, place);
+        match self.timers.begin_backoff(&self.entries, &slot, turn) {
+            Some(due_ms) => self.schedule((due_ms, slot.sequence, level), place, turn),
+            None => self.start_timers(level, slot.sequence, turn),
+        }
+    }
+
+    // Matching.
+
+    #[inline]
+    pub(crate) fn matching(&self) -> &Matching {
+        &self.matching
+    }
+
+    #[inline]
+    pub(crate) fn matching_mut(&mut self) -> &mut Matching {
+        &mut self.matching
+    }
+
+    pub(crate) fn split_matching(&mut self) -> (&mut Matching, &Entries, &Consumers) {
+        (&mut self.matching, &self.entries, &self.consumers)
+    }
+
+    pub(crate) fn scan<'a>(
+        &'a mut self,
+        contents: &'a mut dyn Contents,
+        oldest_resident: u64,
+        steps: &'a mut u32,
+    ) -> (Option<&'a mut Matcher>, Scan<'a>) {
+        let IndexedEntries { entries, exclusions, matching, pager, .. } = self;
+        let scan = Scan::new(entries, exclusions, pager, matching.seed(), contents, oldest_resident, steps);
+        (matching.matcher_mut(), scan)
+    }
+
+    // Pages and bodies.
+
+    #[inline]
+    pub(crate) fn has_pager(&self) -> bool {
+        self.pager.if_allocated().is_some()
+    }
+
+    pub(crate) fn has_due_pages(&self) -> bool {
+        self.pager.has_due_pages()
+    }
+
+    pub(crate) fn paging(&mut self) -> Paging<'_> {
+        let IndexedEntries { entries, consumers, timers, matching, pager, .. } = self;
+        Paging { pager, entries, timers, matching, consumers }
+    }
+
+    /// Asks for the page that covers a position.
+    pub(crate) fn want_page(&mut self, level: u8, sequence: Sequence) {
+        self.pager.want(level, sequence);
+    }
+
+    /// Asks for a page that begins below `below`. Returns whether there is one.
+    pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
+        self.pager.allocated().is_some_and(|pager| pager.want_below(&self.entries, below))
+    }
+
+    /// The pager, if the queue has one.
+    pub(crate) fn pager_mut(&mut self) -> Option<&mut Pager> {
+        self.pager.allocated()
+    }
+
+    /// Asks for the bodies from a ready or acquired entry on, or first for its page.
+    pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
+        if !self.entries.is_loading(level)
+            && let Some(count) = self
+                .pager
+                .allocated()
+                .map_or(Some(LOAD_COUNT), |pager| pager.resident_run(&mut self.entries, level, from, LOAD_COUNT))
+        {
+            let count = self.timers.useful_load(&self.entries, level, from, count);
+            let load = Load { queue: self.entries.id(), level, from, count, bytes: LOAD_BYTES };
+            self.entries.begin_load(load);
+            out.push(Effect::Load(load));
+        }
+    }
+
+    /// Asks for the bodies behind those that came last, once half of these are given.
+    #[inline(always)]
+    pub(crate) fn load_ahead(&mut self, level: u8, given: Sequence, oldest_resident: u64, out: &mut Vec<Effect>) {
+        if let Some(from) = self.entries.take_read_ahead(level, given, oldest_resident) {
+            self.load(level, from, out);
+        }
+    }
+
+    /// Handles [`crate::Input::Loaded`]. Calls `skip` with each acquired entry whose body cannot be read.
+    pub(crate) fn on_loaded(
+        &mut self,
+        buffer: u64,
+        loaded: &Loaded,
+        mut skip: impl FnMut(Sequence),
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let (level, from) = (loaded.load.level, loaded.load.from);
+        self.entries.end_load(loaded);
+        if let Some(matcher) = self.matching.matcher_mut() {
+            matcher.on_loaded(Some(loaded.load));
+        }
+        if let Some(pager) = self.pager.allocated() {
+            pager.read_ahead(&mut self.entries, level, from);
+        }
+        for body in &loaded.bodies {
+            // Some have gone meanwhile.
+            let Some(place) = self.entries.find(level, body.sequence) else { continue };
+            match body.range {
+                Some((offset, length)) => {
+                    let packed = &mut self.entries.slot_mut(level, place).packed;
+                    if !packed.resident(turn.oldest_resident) {
+                        packed.place(buffer, offset, length);
+                    }
+                }
+                None => self.damage(level, place, &mut skip, turn, out),
+            }
+        }
+        if loaded.bodies.first().is_none_or(|b| b.sequence != from)
+            && let Some(place) = self.entries.find(level, from)
+            && !self.entries.slot(level, place).packed.resident(turn.oldest_resident)
+            && !self.entries.volatile_pending()
+        {
+            // The store knows nothing of an entry that is here.
+            self.damage(level, place, &mut skip, turn, out);
+        }
+    }
+
+    /// Sets an entry aside whose body cannot be read. One that a consumer holds has been read before, and stays with it.
+    fn damage(
+        &mut self,
+        level: u8,
+        place: Place,
+        skip: &mut impl FnMut(Sequence),
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let slot = self.entries.slot(level, place);
+        let sequence = slot.sequence;
+        match slot.packed.state() {
+            _ if slot.packed.resident(turn.oldest_resident) => {}
+            State::Available => self.set_aside(level, place, turn, out),
+            State::Acquired => skip(sequence),
+            _ => {}
+        }
+    }
+
+    // Upkeep.
+
+    /// Frees the memory that is kept for reuse. Returns whether the queue has no entries and no pager.
+    pub(crate) fn release_memory(&mut self) -> bool {
+        let is_empty = self.entries.counts().live().0 == 0 && !self.has_pager();
+        self.entries.release_memory(is_empty);
+        self.consumers.release_if(|consumers| consumers.len() == 0 && consumers.leaving().is_none());
+        self.exclusions.release_if(|exclusions| exclusions.is_empty());
+        self.timers.release_if(|_| is_empty);
+        is_empty
+    }
+
+    /// Checks the entries and every index. Transactions have `staged` entries that are in no list yet, and `relocating`
+    /// entries are scheduled without a timer.
+    pub(crate) fn audit_indexes(&self, staged: u64, relocating: usize) -> Result<(), &'static str> {
+        self.pager.audit(&self.entries)?;
+        let ((paged, bytes), delayed) = (self.paged(), Pager::delayed(&self.entries));
+        let mut counted = [0; State::ALL.len()];
+        counted[State::Staged as usize] = staged;
+        (counted[State::Available as usize], counted[State::Scheduled as usize]) = (paged - delayed, delayed);
+        self.entries.audit_counts(counted, bytes)?;
+        self.timers.audit(&self.entries, &self.pager, relocating)?;
+        self.consumers.audit()
+    }
+}
