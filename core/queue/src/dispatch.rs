@@ -70,7 +70,7 @@ impl Queue {
         let mut work = budget;
         self.show_early(turn);
         if self.suspects.any() {
-            self.before_suspects(turn, out);
+            self.suspects.before_dispatch(&mut self.entries, &mut self.relocations, turn, out);
         }
         if let Some(relocations) = self.relocations.allocated() {
             relocations.retry_dead_letters(&self.entries, turn, out);
@@ -151,18 +151,23 @@ impl Queue {
             Progress::Blocked => return PendingWork::Unknown { more: false },
             Progress::Done | Progress::Yielded => {}
         }
-        let taken = match self.purge(work, turn, out) {
-            Progress::Done => self.run_moves(work, turn, out),
-            waits => waits,
-        };
-        if taken == Progress::OutOfBudget || !self.overflow(work, turn, out) {
+        let Queue { entries, marks, relocations, commands, .. } = self;
+        let progress = commands.allocated().map_or(Progress::Done, |commands| {
+            match commands.run_purges(entries, marks, relocations, work, turn, out) {
+                Progress::Done => commands.run_moves(entries, marks, relocations, work, turn, out),
+                unfinished => unfinished,
+            }
+        });
+        if progress == Progress::OutOfBudget
+            || relocations.may_drop(entries) && !relocations.drop_overflow(entries, marks, work, turn, out)
+        {
             return PendingWork::First;
         }
         self.has_pending_work = self.compute_pending_work();
         let more = self.show_browsers(contents, turn, out);
-        if self.move_is_open() {
+        if self.commands.move_is_open() {
             PendingWork::Unknown { more }
-        } else if more || taken == Progress::Yielded {
+        } else if more || progress == Progress::Yielded {
             PendingWork::More
         } else {
             PendingWork::Done
@@ -201,7 +206,7 @@ impl Queue {
         let (held, persistent) = (slot.packed.has(Flag::Held), slot.packed.persistent());
         let (resident, history) = (slot.packed.resident(turn.oldest_resident), slot.packed.history);
         let suspect = self.suspects.is_suspect(&self.entries, sequence, history);
-        if self.suspects.wait() && self.waits_for_probation(level, sequence, suspect, turn) {
+        if self.suspects.wait() && self.suspects.waits_for_probation(&self.entries, level, sequence, suspect, turn) {
             return Offer::Nothing;
         }
         if held {
@@ -215,17 +220,20 @@ impl Queue {
         }
         let marked = if suspect {
             // Only when nothing else keeps it: its mark is to tell when it went.
-            resident && self.try_release_suspect(level, sequence, history, turn)
+            resident && self.suspects.try_release_suspect(&mut self.entries, level, sequence, history, turn)
         } else {
             let marked = !persistent || self.marks.cover(sequence);
-            if !marked && let Some(is_ready) = self.mark_single(index, level, sequence, resident, turn) {
+            if !marked
+                && let Some(is_ready) =
+                    self.marks.mark_single(&mut self.entries, index, level, sequence, resident, turn)
+            {
                 if !is_ready {
                     return Offer::Nothing;
                 }
                 self.give(index, level, place, turn, out);
                 return Offer::Given;
             }
-            if !marked && self.mark(sequence, turn) {
+            if !marked && self.marks.mark(&self.entries, sequence, turn) {
                 turn.batch.require_flush();
             }
             marked
@@ -235,20 +243,11 @@ impl Queue {
         }
         let settles = self.give(index, level, place, turn, out);
         if suspect && settles {
-            self.begin_probation(level, sequence, history, turn);
+            self.suspects.begin_probation(&self.entries, level, sequence, history, turn);
         }
         self.entries.load_ahead(level, sequence, turn.oldest_resident, out);
-        if persistent
-            && !suspect
-            && self.marks.passes_middle(sequence)
-            && let (next, soon) = self.marks.look_ahead(sequence, self.entries.next_sequence(), turn.now.mono_us)
-            && self.entries.counts().of(State::Available) > 0
-            && !self.marks.cover(next)
-            && self.mark_many(next, soon.max(self.entries.consumers().credit()), turn)
-            && self.entries.counts().of(State::Available) >= next - sequence
-        {
-            // The backlog reaches into that range, and there may be no producer whose flush would carry the mark.
-            turn.batch.require_flush();
+        if persistent && !suspect {
+            self.marks.mark_ahead(&self.entries, sequence, turn);
         }
         Offer::Given
     }

@@ -29,7 +29,6 @@ impl Queue {
         self.entries.counts().of(State::Removing) > 0
             || self.transactions().next().is_some()
             || !self.relocations.is_empty()
-            || !self.rare.purges.is_empty()
-            || !self.rare.moves.is_empty()
+            || !self.commands.is_empty()
     }
 }

@@ -1,7 +1,6 @@
 //! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
 
-use crate::operator::Mover;
-use crate::operator::Purge;
+use crate::operator::Commands;
 use crate::queue::Queue;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -73,24 +72,6 @@ impl<T: Empty> DerefMut for Lazy<T> {
     }
 }
 
-/// The collections of a queue that are empty while messages simply flow. They share one allocation.
-#[derive(Debug, Default)]
-pub(crate) struct Rare {
-    pub(crate) purges: VecDeque<Purge>,
-    pub(crate) moves: VecDeque<Mover>,
-}
-
-impl Empty for Rare {
-    const EMPTY: &'static Rare = &Rare { purges: VecDeque::new(), moves: VecDeque::new() };
-}
-
-impl Rare {
-    fn is_empty(&self) -> bool {
-        let Rare { purges, moves } = self;
-        purges.len() + moves.len() == 0
-    }
-}
-
 const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
 
 impl Queue {
@@ -100,11 +81,13 @@ impl Queue {
         self.browsers.release_if(|browsers| browsers.len() == 0);
         self.transactions.release_if(|transactions| transactions.is_empty());
         self.lanes.release_if(|lanes| lanes.is_empty());
-        self.marks.release_if(|marks| is_empty && self.entries.consumers().len() == 0 && marks.awaits().is_none());
+        if is_empty && self.entries.consumers().len() == 0 {
+            self.marks.release_memory();
+        }
         if self.relocations.allocated().is_some_and(|relocations| relocations.prepare_release(is_empty)) {
             self.relocations = Lazy::default();
         }
         self.suspects.release_if(|_| is_empty);
-        self.rare.release_if(Rare::is_empty);
+        self.commands.release_if(Commands::is_empty);
     }
 }

@@ -5,13 +5,9 @@
 //! dropped. Nothing here is asked for each message of a queue without limits.
 
 use crate::counts::PackedCounts;
-use crate::input::{Effect, Turn};
 use crate::latency::Latency;
 use crate::queue::Queue;
-use crate::relocate::Cause;
-use alloc::string::String;
-use alloc::vec::Vec;
-use packhorse_model::{OnFull, QueueLimits, Reason, TxnId};
+use packhorse_model::{OnFull, QueueLimits, TxnId};
 
 /// A limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -288,23 +284,6 @@ impl Queue {
     /// Returns whether an undecided transaction has consumed from this queue.
     pub fn has_consumed(&self, txn: TxnId) -> bool {
         self.transactions.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
-    }
-
-    /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
-    pub(crate) fn overflow(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        while self.relocations.may_drop(&self.entries) {
-            let Some((level, sequence, place)) = self.entries.oldest_ready() else { break };
-            if !self.may_leave(level, sequence, place, 0, turn) {
-                break;
-            }
-            if *work == 0 {
-                return false;
-            }
-            *work -= 1;
-            let cause = Cause::Letter { reason: Reason::Overflow, detail: String::new() };
-            self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
-        }
-        true
     }
 
     /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or

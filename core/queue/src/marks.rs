@@ -6,18 +6,20 @@
 
 mod single;
 
-pub(crate) use single::SingleMarks;
-
-use crate::footprint::Empty;
-use crate::list::List;
+use crate::entries::Entries;
+use crate::entry::State;
+use crate::footprint::{Empty, Lazy};
+use crate::history::NONE;
+use crate::indexed::IndexedEntries;
+use crate::input::Turn;
+use crate::list::{List, Place};
+use crate::relocate::Relocations;
+use crate::slot::Slot;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use packhorse_model::{Planted, QueueId, Sequence, planted};
 use packhorse_store::{Op, Ticket};
-
-use crate::entry::State;
-use crate::history::NONE;
-use crate::input::Turn;
-use crate::queue::Queue;
+use single::SingleMarks;
 
 /// Numbers in a range.
 const RANGE: u64 = 256;
@@ -49,7 +51,7 @@ impl Pace {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Marks {
+struct Ranges {
     /// Durably marked ranges, by number / 256, as runs from a first range to an exclusive end. Runs keep the table
     /// small while one old entry stays in a busy queue.
     durable: BTreeMap<u64, u64>,
@@ -62,8 +64,8 @@ pub(crate) struct Marks {
     pace: Pace,
 }
 
-impl Empty for Marks {
-    const EMPTY: &'static Marks = &Marks {
+impl Empty for Ranges {
+    const EMPTY: &'static Ranges = &Ranges {
         durable: BTreeMap::new(),
         pending: VecDeque::new(),
         current: None,
@@ -72,9 +74,9 @@ impl Empty for Marks {
     };
 }
 
-impl Marks {
+impl Ranges {
     /// Whether an entry may be dispatched as far as marks go.
-    pub(crate) fn cover(&mut self, sequence: Sequence) -> bool {
+    fn cover(&mut self, sequence: Sequence) -> bool {
         let range = sequence / RANGE;
         if self.current == Some(range) {
             return true;
@@ -88,14 +90,7 @@ impl Marks {
 
     /// Marks the range of `sequence` in this turn's batch, unless that has been done, and as many after it as `soon`
     /// entries need. `floor`: no entry lives below it. Answer: the mark is in this turn's batch.
-    pub(crate) fn write(
-        &mut self,
-        queue: QueueId,
-        sequence: Sequence,
-        soon: u64,
-        floor: Sequence,
-        turn: &mut Turn<'_>,
-    ) -> bool {
+    fn write(&mut self, queue: QueueId, sequence: Sequence, soon: u64, floor: Sequence, turn: &mut Turn<'_>) -> bool {
         let range = sequence / RANGE;
         if let Some(ticket) = self.pending_in(range) {
             return ticket == turn.ticket;
@@ -114,7 +109,7 @@ impl Marks {
     }
 
     /// Marks a reinserted entry if its range counts as marked here, because the store drops marks below its oldest entry.
-    pub(crate) fn renew(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
+    fn renew(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
         let range = sequence / RANGE;
         if self.cover(sequence) || self.pending_in(range).is_some() {
             turn.batch.push(Op::DispatchMark { queue, first: sequence, count: 1 });
@@ -123,14 +118,14 @@ impl Marks {
 
     /// Returns whether `sequence`, dispatched now, is the first past the middle of its range.
     #[inline]
-    pub(crate) fn passes_middle(&mut self, sequence: Sequence) -> bool {
+    fn passes_middle(&mut self, sequence: Sequence) -> bool {
         sequence % RANGE >= RANGE / 2 && self.ahead_of.replace(sequence / RANGE) != Some(sequence / RANGE)
     }
 
     /// Call this once per range. Returns the next number to mark, and how many after it will be needed soon.
     /// `end` is the first number without an entry.
     #[cold]
-    pub(crate) fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
+    fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
         let (next, lead) = (sequence / RANGE + 1, self.pace.observe(now_us));
         let mut soon = next..=(next + lead).min(end / RANGE);
         let unmarked = soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
@@ -138,7 +133,7 @@ impl Marks {
         (first, (lead * RANGE).min(end.saturating_sub(first)))
     }
 
-    pub(crate) fn durable(&mut self, up_to: Ticket) {
+    fn durable(&mut self, up_to: Ticket) {
         while let Some(&(ticket, first, count)) = self.pending.front()
             && ticket <= up_to
         {
@@ -163,34 +158,140 @@ impl Marks {
     }
 
     /// The lowest ticket waited for.
-    pub(crate) fn awaits(&self) -> Option<Ticket> {
+    fn awaits(&self) -> Option<Ticket> {
         self.pending.front().map(|(ticket, ..)| *ticket)
     }
 }
 
-impl Queue {
-    /// Ends the marks of this run, so that the start after an orderly stop flags only entries whose delivery has no recorded
-    /// outcome. Any later dispatch writes a new mark first.
-    pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
-        if self.entries.id().is_transient() || self.entries.counts().live().0 == 0 || planted(Planted::CountRestarts) {
+/// The dispatch marks of a queue.
+#[derive(Debug, Default)]
+pub(crate) struct Marks {
+    ranges: Lazy<Ranges>,
+    single: Option<Box<SingleMarks>>,
+}
+
+impl Marks {
+    /// Returns whether a durable mark covers an entry.
+    #[inline]
+    pub(crate) fn cover(&mut self, sequence: Sequence) -> bool {
+        self.ranges.cover(sequence)
+    }
+
+    /// The lowest ticket waited for.
+    #[inline]
+    pub(crate) fn awaits(&self) -> Option<Ticket> {
+        self.ranges.awaits()
+    }
+
+    #[inline]
+    pub(crate) fn on_durable(&mut self, up_to: Ticket) {
+        if let Some(ranges) = self.ranges.allocated() {
+            ranges.durable(up_to);
+        }
+    }
+
+    /// Marks a new persistent entry along with its message, if a consumer is waiting for it.
+    #[inline]
+    pub(crate) fn on_stored(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
+        if entries.counts().of(State::Available) == 0 && entries.consumers().credit() > 0 {
+            self.mark(entries, sequence, turn);
+        }
+    }
+
+    /// Follows the return of a persistent entry to its old position.
+    pub(crate) fn on_reinserted(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
+        self.single = None;
+        self.ranges.renew(queue, sequence, turn);
+    }
+
+    /// Marks the next ranges when a dispatched entry passes the middle of its own.
+    #[inline(always)]
+    pub(crate) fn mark_ahead(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
+        if self.ranges.passes_middle(sequence)
+            && let (next, soon) = self.ranges.look_ahead(sequence, entries.next_sequence(), turn.now.mono_us)
+            && entries.counts().of(State::Available) > 0
+            && !self.cover(next)
+            && self.mark_many(entries, next, soon.max(entries.consumers().credit()), turn)
+            && entries.counts().of(State::Available) >= next - sequence
+        {
+            // The backlog reaches into that range, and there may be no producer whose flush would carry the mark.
+            turn.batch.require_flush();
+        }
+    }
+
+    /// Sees to it that the range of `sequence` is marked; true if the mark is in this turn's batch.
+    pub(crate) fn mark(&mut self, entries: &IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
+        self.mark_many(entries, sequence, entries.consumers().credit(), turn)
+    }
+
+    fn mark_many(&mut self, entries: &IndexedEntries, sequence: Sequence, soon: u64, turn: &mut Turn<'_>) -> bool {
+        let floor = entries.lists().filter_map(List::floor).min().unwrap_or(sequence);
+        let soon = entries.counts().of(State::Available).min(soon);
+        self.ranges.write(entries.id(), sequence, soon, floor, turn)
+    }
+
+    /// Returns whether an operator or an overflow may remove a ready entry now. A crash can undo the removal after later
+    /// entries were delivered, so the entry needs a mark like a delivered one. If it has none, marks its range, and further
+    /// ones for the entries that will follow `soon`.
+    pub(crate) fn may_leave(
+        &mut self,
+        entries: &IndexedEntries,
+        level: u8,
+        place: Place,
+        soon: u64,
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let slot @ &Slot { sequence, .. } = entries.slot(level, place);
+        let was_delivered = entries.history_of(slot).is_some_and(|history| history.deliveries > 0);
+        if was_delivered || !slot.packed.persistent() || self.ranges.cover(sequence) {
+            return true;
+        }
+        if self.mark_many(entries, sequence, soon, turn) {
+            turn.batch.require_flush();
+        }
+        false
+    }
+
+    pub(crate) fn clear(&mut self, entries: &Entries, relocations: &Relocations, turn: &mut Turn<'_>) {
+        if entries.id().is_transient() || entries.counts().live().0 == 0 || planted(Planted::CountRestarts) {
             return;
         }
-        turn.batch.push(Op::ClearMarks { queue: self.entries.id() });
-        let mut marks = core::mem::take(&mut self.marks);
-        self.single_marks = None;
-        for slot in self.entries.lists().flat_map(List::live).filter(|slot| slot.packed.persistent()) {
+        turn.batch.push(Op::ClearMarks { queue: entries.id() });
+        let mut marks = core::mem::take(&mut self.ranges);
+        self.single = None;
+        for slot in entries.lists().flat_map(List::live).filter(|slot| slot.packed.persistent()) {
             let is_unrecorded = match slot.packed.state() {
                 State::Acquired | State::Removing => true,
                 // It is on its way to another queue, and a start returns it to this one.
-                State::Scheduled if self.relocations.contains(slot.packed.level(), slot.sequence) => {
+                State::Scheduled if relocations.contains(slot.packed.level(), slot.sequence) => {
                     slot.packed.history != NONE || marks.cover(slot.sequence)
                 }
                 _ => false,
             };
             if is_unrecorded {
-                turn.batch.push(Op::DispatchMark { queue: self.entries.id(), first: slot.sequence, count: 1 });
+                turn.batch.push(Op::DispatchMark { queue: entries.id(), first: slot.sequence, count: 1 });
             }
         }
+    }
+
+    pub(crate) fn prepare_removal(
+        &mut self,
+        entries: &IndexedEntries,
+        sequences: &[Sequence],
+        turn: &mut Turn<'_>,
+    ) -> bool {
+        let mut is_marked = true;
+        for &sequence in sequences {
+            if let Some((level, place, State::Available)) = entries.find_live(sequence) {
+                is_marked &= self.may_leave(entries, level, place, 0, turn);
+            }
+        }
+        is_marked
+    }
+
+    /// Forgets the ranges of a queue without entries and consumers, unless a mark is on its way.
+    pub(crate) fn release_memory(&mut self) {
+        self.ranges.release_if(|ranges| ranges.awaits().is_none());
     }
 }
 
@@ -200,7 +301,7 @@ mod tests {
 
     #[test]
     fn adjacent_and_overlapping_marks_share_one_entry() {
-        let mut marks = Marks::default();
+        let mut marks = Ranges::default();
         let written = (10..1_000).map(|range| (range, 1)).chain([(1, 1), (4, 1), (3, 3), (6, 4), (20, 2)]);
         marks.pending.extend(written.map(|(first, count)| (Ticket(1), first, count)));
         marks.durable(Ticket(1));

@@ -16,7 +16,6 @@ impl Queue {
         self.entries.counts().live().0 == 0
             && self.entries.consumers().len() + self.browsers.len() == 0
             && self.transactions().next().is_none()
-            && self.rare.purges.is_empty()
-            && self.rare.moves.is_empty()
+            && self.commands.is_empty()
     }
 }

@@ -6,26 +6,26 @@
 use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Leaving};
 use crate::counts::Stats;
+use crate::discard::DiscardReason;
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
-use crate::footprint::{Lazy, Rare};
+use crate::footprint::Lazy;
 use crate::history::NONE;
 use crate::indexed::IndexedEntries;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
 use crate::lanes::{Backlog, Departed, Departure, LaneCursor, Lanes};
-use crate::list::{List, Place};
+use crate::list::List;
 use crate::marks::Marks;
-use crate::marks::SingleMarks;
 use crate::matching::{Contents, Merge};
+use crate::operator::{Commands, MoveKind};
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
 use crate::relocate::{Cause, Relocations};
 use crate::slot::Slot;
 use crate::suspects::Suspects;
 use crate::transactions::Transactions;
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
@@ -38,12 +38,11 @@ pub struct Queue {
     pub(crate) entries: IndexedEntries,
     /// An operator has paused delivery.
     pub(crate) paused: bool,
-    pub(crate) marks: Lazy<Marks>,
-    pub(crate) single_marks: Option<Box<SingleMarks>>,
+    pub(crate) marks: Marks,
     pub(crate) suspects: Lazy<Suspects>,
     pub(crate) transactions: Lazy<Transactions>,
     pub(crate) duplicates: Lazy<Duplicates>,
-    pub(crate) rare: Lazy<Rare>,
+    pub(crate) commands: Lazy<Commands>,
     pub(crate) relocations: Lazy<Relocations>,
     pub(crate) browsers: Lazy<Browsers>,
     pub(crate) lanes: Lazy<Lanes>,
@@ -81,12 +80,11 @@ impl Queue {
         let mut queue = Queue {
             entries: IndexedEntries::new(Entries::new(id, name, settings, next, reserved)),
             paused: false,
-            marks: Lazy::default(),
-            single_marks: None,
+            marks: Marks::default(),
             suspects: Lazy::default(),
             transactions: Lazy::default(),
             duplicates: Lazy::default(),
-            rare: Lazy::default(),
+            commands: Lazy::default(),
             relocations: Lazy::default(),
             browsers: Lazy::default(),
             lanes: Lazy::default(),
@@ -162,17 +160,23 @@ impl Queue {
             Input::Relocate { key, to, stored } => {
                 let cause = self.relocations.relocate(&mut self.entries, key, to, stored, turn);
                 if let Some(Cause::Move { token, .. }) = cause {
-                    self.move_answered(token, true);
+                    self.commands.move_answered(token, true);
                 }
                 return Answer::Settled(cause.is_some());
             }
             Input::RelocateFailed { key } => {
                 if let Some(token) = self.relocations.postpone(&mut self.entries, key, turn) {
-                    self.move_answered(token, false);
+                    self.commands.move_answered(token, false);
                 }
             }
-            Input::Purge { token } => self.begin_purge(token),
-            Input::Move { token, limit, strip_ttl } => self.begin_move(token, limit, strip_ttl),
+            Input::Purge { token } => {
+                self.commands.begin_purge(&self.entries, token);
+                self.has_pending_work = true;
+            }
+            Input::Move { token, limit, strip_ttl } => {
+                self.commands.begin_move(&self.entries, token, limit, strip_ttl);
+                self.has_pending_work = true;
+            }
             Input::StageEnqueue { txn, head, content, identity } => {
                 return Answer::Settled(self.stage_enqueue(txn, head, content, identity, turn, out));
             }
@@ -297,52 +301,17 @@ impl Queue {
         }
     }
 
-    /// Sees to it that the range of `sequence` is marked; true if the mark is in this turn's batch.
-    pub(crate) fn mark(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        self.mark_many(sequence, self.entries.consumers().credit(), turn)
-    }
-
-    pub(crate) fn mark_many(&mut self, sequence: Sequence, soon: u64, turn: &mut Turn<'_>) -> bool {
-        let floor = self.entries.lists().filter_map(List::floor).min().unwrap_or(sequence);
-        let soon = self.entries.counts().of(State::Available).min(soon);
-        self.marks.write(self.entries.id(), sequence, soon, floor, turn)
-    }
-
-    /// Whether a ready entry that nobody has seen may be taken out, by an operator or for lack of room. What is behind it goes on before that is
-    /// durable, and a crash can bring it back: then it must be marked as what was given out is. Otherwise its range is marked first, and others if
-    /// so many more are to go `soon`.
-    pub(crate) fn may_leave(
-        &mut self,
-        level: u8,
-        sequence: Sequence,
-        place: Place,
-        soon: u64,
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        let slot = self.entries.slot(level, place);
-        let was_delivered = self.entries.history_of(slot).is_some_and(|history| history.deliveries > 0);
-        if was_delivered || !slot.packed.persistent() || self.marks.cover(sequence) {
-            return true;
-        }
-        if self.mark_many(sequence, soon, turn) {
-            turn.batch.require_flush();
-        }
-        false
-    }
-
     pub(crate) fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
         self.entries.set_durable(up_to);
-        if let Some(marks) = self.marks.allocated() {
-            marks.durable(up_to);
-        }
+        self.marks.on_durable(up_to);
         self.entries.show_staged(|ticket| ticket <= up_to, turn);
         while let Some((level, place)) = self.entries.pop_held() {
             // It came home over a lane.
             if self.entries.slot(level, place).packed.state() == State::Staged {
                 self.entries.transition_or_panic(level, place, Event::Durable, turn);
             }
-            if self.entries.slot(level, place).sequence < self.suspects.below {
-                self.mark_durable(place, level, turn);
+            if self.suspects.any() {
+                self.suspects.on_hold_ended(&mut self.entries, level, place, turn);
             }
         }
     }
@@ -353,7 +322,7 @@ impl Queue {
         let Slot { sequence, packed } = self.entries.recover_entry(entry);
         let level = packed.level();
         if let Some(blame) = blame {
-            self.recovered_suspect(level, sequence, packed.history, blame);
+            self.suspects.recover(&mut self.entries, level, sequence, packed.history, blame);
         }
         if let Some(letter) = letter {
             self.relocations.resume_dead_letter(&mut self.entries, level, sequence, *letter, turn);
@@ -367,8 +336,7 @@ impl Queue {
         let ending = !self.transactions.ending.is_empty();
         ending
             || self.entries.drops()
-            || !self.rare.purges.is_empty()
-            || !self.rare.moves.is_empty()
+            || !self.commands.is_empty()
             || self.browsers.len() > 0
             || self.entries.matching().keeps_last_values()
     }
@@ -430,7 +398,7 @@ impl Queue {
     /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
         let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else { return 0 };
-        self.restart_purge_of_delayed();
+        self.commands.allocated().into_iter().for_each(Commands::restart_purge_of_delayed);
         missing
     }
 
@@ -577,13 +545,76 @@ impl Queue {
         if slot.packed.state() == State::Available {
             self.entries.index_new(&slot, turn);
         }
-        if slot.packed.persistent()
-            && self.ready() == 0
-            && self.entries.consumers().credit() > 0
-            && slot.packed.head().due_ms().is_none()
-        {
-            self.mark(slot.sequence, turn);
+        if slot.packed.persistent() && slot.packed.head().due_ms().is_none() {
+            self.marks.on_stored(&self.entries, slot.sequence, turn);
         }
         slot.sequence
+    }
+
+    /// Ends the marks of this run, so that the start after an orderly stop flags only entries whose delivery has no recorded
+    /// outcome. Any later dispatch writes a new mark first.
+    pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
+        self.marks.clear(&self.entries, &self.relocations, turn);
+    }
+
+    /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's batch is durable.
+    ///
+    /// A crash can undo a removal after later entries were delivered, so the entries need a dispatch mark first.
+    /// A mark also flags their neighbors as redelivered after a restart, so a queue that delivers nothing gets none.
+    pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
+        self.paused || self.entries.consumers().len() == 0 || self.marks.prepare_removal(&self.entries, sequences, turn)
+    }
+
+    /// Returns whether delivery to consumers and lanes is paused.
+    pub fn is_paused(&self) -> bool {
+        self.paused
+    }
+
+    /// Pauses or resumes delivery. The caller stores the setting.
+    pub fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether it did.
+    pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
+        let Some((level, place, State::Available | State::Scheduled | State::Damaged)) =
+            self.entries.find_live(sequence)
+        else {
+            return false;
+        };
+        if self.relocations.contains(level, sequence) && self.relocations.reason(level, sequence).is_none() {
+            return false;
+        }
+        self.relocations.discard(&mut self.entries, level, place, DiscardReason::MessageDeleted, turn);
+        true
+    }
+
+    /// Returns the token of each running purge, and how many entries it has removed.
+    pub fn purges(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.commands.purges()
+    }
+
+    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
+    pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
+        self.commands.allocated()?.purge_progress(token, stop)
+    }
+
+    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
+    pub fn move_entries(
+        &mut self,
+        token: u64,
+        sequences: &[Sequence],
+        kind: MoveKind,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.commands.begin_listed_move(token, kind);
+        self.has_pending_work = true;
+        for &sequence in sequences {
+            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
+                self.commands.on_offered(token);
+                self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
+            }
+        }
     }
 }

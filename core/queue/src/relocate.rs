@@ -9,6 +9,7 @@
 mod expiry;
 mod retries;
 
+use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
@@ -16,6 +17,7 @@ use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
 use crate::limits::Capacity;
 use crate::list::Place;
+use crate::marks::Marks;
 use crate::operator::MoveKind;
 use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
@@ -160,13 +162,7 @@ impl Relocations {
     }
 
     /// Forgets that an entry is on its way, if it is.
-    pub(crate) fn end_relocation(
-        &mut self,
-        entries: &Entries,
-        level: u8,
-        sequence: Sequence,
-        place: Place,
-    ) -> Option<Cause> {
+    fn end_relocation(&mut self, entries: &Entries, level: u8, sequence: Sequence, place: Place) -> Option<Cause> {
         let pending = self.pending.remove(&(level, sequence))?;
         self.dead_letters.retries.remove((sequence, level));
         self.expired.retries.remove((sequence, level));
@@ -309,6 +305,43 @@ impl Relocations {
             return Err("the bytes on their way to other queues are miscounted");
         }
         Ok(slots().filter(|slot| slot.packed.state() == State::Scheduled).count())
+    }
+
+    /// Discards an entry that nobody holds, although it may be on its way to another queue.
+    pub(crate) fn discard(
+        &mut self,
+        entries: &mut IndexedEntries,
+        level: u8,
+        place: Place,
+        reason: DiscardReason,
+        turn: &mut Turn<'_>,
+    ) {
+        self.end_relocation(entries, level, entries.slot(level, place).sequence, place);
+        entries.discard(level, place, reason, turn);
+    }
+
+    /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
+    pub(crate) fn drop_overflow(
+        &mut self,
+        entries: &mut IndexedEntries,
+        marks: &mut Marks,
+        work: &mut u32,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        while self.may_drop(entries) {
+            let Some((level, _, place)) = entries.oldest_ready() else { break };
+            if !marks.may_leave(entries, level, place, 0, turn) {
+                break;
+            }
+            if *work == 0 {
+                return false;
+            }
+            *work -= 1;
+            let cause = Cause::Letter { reason: Reason::Overflow, detail: String::new() };
+            self.divert(entries, level, place, cause, turn, out);
+        }
+        true
     }
 }
 

@@ -8,13 +8,13 @@
 
 use crate::entries::Entries;
 use crate::entry::State;
-use crate::footprint::Empty;
+use crate::footprint::{Empty, Lazy};
 use crate::history::NONE;
+use crate::indexed::IndexedEntries;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
-use crate::queue::Queue;
-use crate::relocate::{CRASH_DETAIL, Cause};
-use crate::slot::Flag;
+use crate::relocate::{CRASH_DETAIL, Cause, Relocations};
+use crate::slot::{Flag, Packed, Slot};
 use alloc::vec::Vec;
 use packhorse_model::{Reason, Sequence};
 use packhorse_store::{Blame, Op, PASSED};
@@ -63,7 +63,7 @@ pub(crate) enum Doubt {
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     /// None has this number or a higher one.
-    pub(crate) below: Sequence,
+    below: Sequence,
     /// Those that go to the dead-letter queue, until the queue is dispatched for the first time.
     to_quarantine: Vec<(u8, Sequence)>,
     /// Those that were blamed before and were marked last, together.
@@ -111,107 +111,118 @@ impl Suspects {
     pub(crate) fn is_suspect(&self, entries: &Entries, sequence: Sequence, history: u32) -> bool {
         sequence < self.below && is_doubted(entries, history)
     }
-}
 
-impl Queue {
     /// A suspect is there again.
-    pub(crate) fn recovered_suspect(&mut self, level: u8, sequence: Sequence, history: u32, blame: Blame) {
-        let h = self.entries.histories_mut().get_mut(history);
+    pub(crate) fn recover(
+        &mut self,
+        entries: &mut IndexedEntries,
+        level: u8,
+        sequence: Sequence,
+        history: u32,
+        blame: Blame,
+    ) {
+        let h = entries.histories_mut().get_mut(history);
         h.doubt = Doubt::Suspect;
         h.crashes = blame.crashes().min(u32::from(u8::MAX)) as u8;
         h.passed = blame.passed().min(u32::from(u8::MAX)) as u8;
-        self.suspects.below = self.suspects.below.max(sequence + 1);
+        self.below = self.below.max(sequence + 1);
         if blame.crashes() >= CRASHES {
-            self.suspects.to_quarantine.push((level, sequence));
+            self.to_quarantine.push((level, sequence));
         }
     }
 
     /// What comes before each dispatch of a queue that has or had suspects.
     #[cold]
-    pub(crate) fn before_suspects(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        self.suspects.over = self.suspects.until_us <= turn.now.mono_us;
-        self.quarantine(turn, out);
+    pub(crate) fn before_dispatch(
+        &mut self,
+        entries: &mut IndexedEntries,
+        relocations: &mut Lazy<Relocations>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.over = self.until_us <= turn.now.mono_us;
+        self.quarantine(entries, relocations, turn, out);
     }
 
     /// Whether one that is next must wait because others are on probation. If their time is over, they pass now.
     #[cold]
     pub(crate) fn waits_for_probation(
         &mut self,
+        entries: &IndexedEntries,
         level: u8,
         sequence: Sequence,
         suspect: bool,
         turn: &mut Turn<'_>,
     ) -> bool {
-        if suspect && self.suspects.belongs(level, sequence) {
+        if suspect && self.belongs(level, sequence) {
             return false;
         }
-        if self.suspects.over {
-            self.pass(turn);
+        if self.over {
+            self.pass(entries, turn);
         }
-        self.suspects.wait()
+        self.wait()
     }
 
     /// Those on probation have passed: the next crash is blamed on others. What is marked next is in this batch or a later one, so
     /// that this is durable before any of it is given.
-    fn pass(&mut self, turn: &mut Turn<'_>) {
-        let mut out = core::mem::take(&mut self.suspects.out);
+    fn pass(&mut self, entries: &IndexedEntries, turn: &mut Turn<'_>) {
+        let mut out = core::mem::take(&mut self.out);
         out.sort_unstable();
         out.retain(|(level, sequence, _)| {
-            let place = self.entries.find(*level, *sequence).expect("what a consumer holds is in its list");
-            let history = self.entries.slot(*level, place).packed.history;
-            u32::from(self.entries.histories().get(history).passed) < PASSES
+            let place = entries.find(*level, *sequence).expect("what a consumer holds is in its list");
+            let history = entries.slot(*level, place).packed.history;
+            u32::from(entries.histories().get(history).passed) < PASSES
         });
-        self.push_marks(out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)), PASSED, turn);
+        self.push_marks(entries, out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)), PASSED, turn);
     }
 
     /// Whether a suspect that is next may go now. If not, it and all suspects that present credit could take are being marked.
     #[cold]
     pub(crate) fn try_release_suspect(
         &mut self,
+        entries: &mut IndexedEntries,
         level: u8,
         sequence: Sequence,
         history: u32,
         turn: &mut Turn<'_>,
     ) -> bool {
-        let h = self.entries.histories().get(history);
+        let h = entries.histories().get(history);
         let fresh = h.doubt == Doubt::Marked && seconds(turn).wrapping_sub(h.marked_s) <= FRESH_S;
-        if fresh && (h.crashes == 0 || self.suspects.belongs(level, sequence)) {
+        if fresh && (h.crashes == 0 || self.belongs(level, sequence)) {
             return true;
         }
-        if self.suspects.wait() || (h.crashes > 0 && self.marking_group()) {
+        if self.wait() || (h.crashes > 0 && self.marking_group(entries)) {
             // Its mark is too old by now, and those that were marked with it are out; or others come first.
             return false;
         }
-        self.mark_suspects(level, sequence, turn);
+        self.mark_suspects(entries, level, sequence, turn);
         turn.batch.require_flush();
         false
     }
 
     /// Whether the mark of a group is on its way.
-    fn marking_group(&self) -> bool {
+    fn marking_group(&self, entries: &IndexedEntries) -> bool {
         // One that went meanwhile, purged or moved, keeps nobody waiting.
         let held = |level: u8, sequence| {
-            self.entries
+            entries
                 .slot_at(level, sequence)
                 .is_some_and(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
         };
-        self.suspects.group.iter().any(|(level, sequence)| held(*level, *sequence))
+        self.group.iter().any(|(level, sequence)| held(*level, *sequence))
     }
 
     /// Marks the suspects from this one on, as many as there is credit for: those that were never blamed, or a group of those that
     /// were blamed once, or one that was blamed more often.
-    fn mark_suspects(&mut self, level: u8, from: Sequence, turn: &mut Turn<'_>) {
-        let window = self.entries.consumers().credit().clamp(1, WINDOW) as usize;
+    fn mark_suspects(&mut self, entries: &mut IndexedEntries, level: u8, from: Sequence, turn: &mut Turn<'_>) {
+        let window = entries.consumers().credit().clamp(1, WINDOW) as usize;
         let mut chosen: Vec<(Sequence, u32)> = Vec::new();
         let mut alike = None;
-        let ready = self.entries.list(level).from(from).filter(|s| s.packed.state() == State::Available);
+        let ready = entries.list(level).from(from).filter(|s| s.packed.state() == State::Available);
         for slot in ready.take(window) {
-            if slot.packed.has(Flag::Held)
-                || !self.suspects.is_suspect(&self.entries, slot.sequence, slot.packed.history)
-            {
+            if slot.packed.has(Flag::Held) || !self.is_suspect(entries, slot.sequence, slot.packed.history) {
                 continue;
             }
-            let h = self.entries.histories().get(slot.packed.history);
+            let h = entries.histories().get(slot.packed.history);
             let kind = (h.crashes, if h.crashes > 0 { h.passed } else { 0 });
             let most = match h.crashes {
                 0 => window,
@@ -224,23 +235,29 @@ impl Queue {
             chosen.push((slot.sequence, slot.packed.history));
         }
         if alike.is_some_and(|(crashes, _)| crashes > 0) {
-            self.suspects.group.clear();
-            self.suspects.group.extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
+            self.group.clear();
+            self.group.extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
         }
         let at_ms = turn.broker_ms;
         for (sequence, history) in &chosen {
-            self.entries.histories_mut().get_mut(*history).doubt = Doubt::Marked;
-            self.entries.hold(level, *sequence, turn);
+            entries.histories_mut().get_mut(*history).doubt = Doubt::Marked;
+            entries.hold(level, *sequence, turn);
         }
-        self.push_marks(chosen.into_iter().map(|(sequence, _)| (sequence, at_ms)), 0, turn);
+        self.push_marks(entries, chosen.into_iter().map(|(sequence, _)| (sequence, at_ms)), 0, turn);
     }
 
     /// Writes that these suspects, in ascending order with the broker time of their dispatch, are marked or have passed: one operation
     /// for each run of numbers.
-    fn push_marks(&self, suspects: impl Iterator<Item = (Sequence, u64)>, passed: u64, turn: &mut Turn<'_>) {
+    fn push_marks(
+        &self,
+        entries: &IndexedEntries,
+        suspects: impl Iterator<Item = (Sequence, u64)>,
+        passed: u64,
+        turn: &mut Turn<'_>,
+    ) {
         let mut run: Option<(Sequence, Sequence, u64)> = None;
         let mut push = |(first, last, at_ms): (Sequence, Sequence, u64)| {
-            turn.batch.push(Op::ExactMark { queue: self.entries.id(), first, last, at_ms: at_ms | passed });
+            turn.batch.push(Op::ExactMark { queue: entries.id(), first, last, at_ms: at_ms | passed });
         };
         for (sequence, at_ms) in suspects {
             run = match run {
@@ -256,36 +273,49 @@ impl Queue {
 
     /// What held a suspect back is durable: from now on its mark is fresh, for a while.
     #[cold]
-    pub(crate) fn mark_durable(&mut self, place: Place, level: u8, turn: &Turn<'_>) {
-        let history = self.entries.slot(level, place).packed.history;
-        if history != NONE {
-            self.entries.histories_mut().get_mut(history).marked_s = seconds(turn);
+    pub(crate) fn on_hold_ended(&self, entries: &mut IndexedEntries, level: u8, place: Place, turn: &Turn<'_>) {
+        let Slot { sequence, packed: Packed { history, .. } } = *entries.slot(level, place);
+        if sequence < self.below && history != NONE {
+            entries.histories_mut().get_mut(history).marked_s = seconds(turn);
         }
     }
 
     /// A suspect was given to a consumer that has to settle it.
     #[cold]
-    pub(crate) fn begin_probation(&mut self, level: u8, sequence: Sequence, history: u32, turn: &Turn<'_>) {
-        let h = self.entries.histories().get(history);
+    pub(crate) fn begin_probation(
+        &mut self,
+        entries: &IndexedEntries,
+        level: u8,
+        sequence: Sequence,
+        history: u32,
+        turn: &Turn<'_>,
+    ) {
+        let h = entries.histories().get(history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
-            let share_us = ROUND_US / (1 + self.entries.consumers().others(h.consumer) as u64);
-            self.suspects.out.push((level, sequence, turn.broker_ms));
-            self.suspects.until_us = turn.now.mono_us + probation_us.min(share_us);
-            self.suspects.over = false;
+            let share_us = ROUND_US / (1 + entries.consumers().others(h.consumer) as u64);
+            self.out.push((level, sequence, turn.broker_ms));
+            self.until_us = turn.now.mono_us + probation_us.min(share_us);
+            self.over = false;
         }
     }
 
     /// Sends on what has killed the process too often. In a dead-letter queue it stays: there is nowhere further to go, and who
     /// reads that queue does it knowingly.
-    fn quarantine(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        for (level, sequence) in core::mem::take(&mut self.suspects.to_quarantine) {
-            let Some(place) = self.entries.find(level, sequence) else { continue };
-            if self.entries.dead_letters() || self.entries.slot(level, place).packed.state() != State::Available {
+    fn quarantine(
+        &mut self,
+        entries: &mut IndexedEntries,
+        relocations: &mut Lazy<Relocations>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        for (level, sequence) in core::mem::take(&mut self.to_quarantine) {
+            let Some(place) = entries.find(level, sequence) else { continue };
+            if entries.dead_letters() || entries.slot(level, place).packed.state() != State::Available {
                 continue;
             }
             let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };
-            self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
+            relocations.divert(entries, level, place, cause, turn, out);
         }
     }
 }

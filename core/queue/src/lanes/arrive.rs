@@ -153,8 +153,7 @@ impl Queue {
         match stored {
             Some(content) if head.persistent() && position != Position::Tail => {
                 turn.batch.push(Op::Reinsert { entry, head, content });
-                self.single_marks = None;
-                self.marks.renew(self.entries.id(), sequence, turn);
+                self.marks.on_reinserted(self.entries.id(), sequence, turn);
             }
             Some(content) => self.entries.store(sequence, head, content, turn),
             None => {}
@@ -182,9 +181,8 @@ impl Queue {
         } else {
             self.entries.hold(level, sequence, turn);
         }
-        if head.persistent() && self.entries.counts().of(State::Available) == 0 && self.entries.consumers().credit() > 0
-        {
-            self.mark(sequence, turn);
+        if head.persistent() {
+            self.marks.on_stored(&self.entries, sequence, turn);
         }
         sequence
     }

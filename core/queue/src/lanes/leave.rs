@@ -85,7 +85,7 @@ impl Queue {
         let paused = self.paused
             || self.entries.consumers().leaving().is_some()
             || self.is_ending_part()
-            || self.move_is_open()
+            || self.commands.move_is_open()
             || self.entries.matching().may_supersede()
             || self.entries.timers().is_due(turn);
         let (mut number, mut bytes, mut previous) = (first_number, 0, None);

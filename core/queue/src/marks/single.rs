@@ -3,8 +3,9 @@
 //! A client that redelivers by itself also dead-letters by the delivery count, so a false flag costs it an attempt. Each
 //! such mark needs a flush before its dispatch, so their rate is limited, and a faster flow marks ranges.
 
+use super::Marks;
+use crate::indexed::IndexedEntries;
 use crate::input::Turn;
-use crate::queue::Queue;
 use packhorse_model::Sequence;
 use packhorse_store::Op;
 
@@ -14,30 +15,31 @@ const INTERVAL_US: u64 = 50_000;
 const BURST: u64 = 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct SingleMarks {
+pub(super) struct SingleMarks {
     /// The entry that was marked last, until it is dispatched. It is held until its mark is durable.
     marked: Option<Sequence>,
     /// When a whole burst is available again, in monotonic microseconds.
     rested_at_us: u64,
 }
 
-impl Queue {
+impl Marks {
     /// Takes an entry that is not held and that no range covers. Returns whether it may go to the consumer now, or `None`
     /// if its range must be marked.
     #[cold]
     pub(crate) fn mark_single(
         &mut self,
+        entries: &mut IndexedEntries,
         consumer: u32,
         level: u8,
         sequence: Sequence,
         is_resident: bool,
         turn: &mut Turn<'_>,
     ) -> Option<bool> {
-        let consumer = self.entries.consumers().get(consumer);
+        let consumer = entries.consumers().get(consumer);
         if !consumer.retains || consumer.credit() != 1 {
             return None;
         }
-        let marks = self.single_marks.get_or_insert_default();
+        let marks = self.single.get_or_insert_default();
         if marks.marked == Some(sequence) {
             return Some(marks.marked.take_if(|_| is_resident).is_some());
         }
@@ -46,9 +48,9 @@ impl Queue {
             return None;
         }
         **marks = SingleMarks { marked: Some(sequence), rested_at_us };
-        turn.batch.push(Op::DispatchMark { queue: self.entries.id(), first: sequence, count: 1 });
+        turn.batch.push(Op::DispatchMark { queue: entries.id(), first: sequence, count: 1 });
         turn.batch.require_flush();
-        self.entries.hold(level, sequence, turn);
+        entries.hold(level, sequence, turn);
         Some(false)
     }
 }

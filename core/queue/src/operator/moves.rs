@@ -4,11 +4,15 @@
 //! known what is taken, consumers get nothing, for what comes back must not find that later ones went before it. They have their turn
 //! between one window and the next.
 
+use super::Commands;
 use crate::dispatch::Progress;
+use crate::entries::Entries;
 use crate::entry::State;
+use crate::footprint::Lazy;
+use crate::indexed::IndexedEntries;
 use crate::input::{Effect, Turn};
-use crate::queue::Queue;
-use crate::relocate::Cause;
+use crate::marks::Marks;
+use crate::relocate::{Cause, Relocations};
 use alloc::vec::Vec;
 use packhorse_model::Sequence;
 
@@ -33,7 +37,7 @@ pub enum MoveKind {
 
 /// A move in progress.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mover {
+pub(super) struct Mover {
     token: u64,
     /// Entries from here on came after it was asked for.
     below: Sequence,
@@ -47,54 +51,42 @@ pub(crate) struct Mover {
     kind: MoveKind,
 }
 
-impl Queue {
+impl Commands {
     #[cold]
-    pub(crate) fn begin_move(&mut self, token: u64, limit: u64, strip_ttl: bool) {
-        let left = limit.min(self.entries.counts().of(State::Available));
-        self.rare.moves.push_back(Mover {
+    pub(crate) fn begin_move(&mut self, entries: &Entries, token: u64, limit: u64, strip_ttl: bool) {
+        let left = limit.min(entries.counts().of(State::Available));
+        self.moves.push_back(Mover {
             token,
-            below: self.entries.next_sequence(),
+            below: entries.next_sequence(),
             left,
             window: left.min(WINDOW),
             under_way: 0,
             moved: 0,
             kind: MoveKind::Plain { strip_ttl },
         });
-        self.has_pending_work = true;
-    }
-
-    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
-    pub fn move_entries(
-        &mut self,
-        token: u64,
-        sequences: &[Sequence],
-        kind: MoveKind,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.rare.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
-        self.has_pending_work = true;
-        for &sequence in sequences {
-            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
-                self.mover(token).under_way += 1;
-                self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
-            }
-        }
     }
 
     /// Goes on with moves as far as `work` goes.
-    pub(crate) fn run_moves(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Progress {
-        while let Some(&Mover { token, below, left, window, under_way, moved, kind }) = self.rare.moves.front() {
-            let oldest = self.entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
+    pub(crate) fn run_moves(
+        &mut self,
+        entries: &mut IndexedEntries,
+        marks: &mut Marks,
+        relocations: &mut Lazy<Relocations>,
+        work: &mut u32,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Progress {
+        while let Some(&Mover { token, below, left, window, under_way, moved, kind }) = self.moves.front() {
+            let oldest = entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
-                if left > 0 && self.entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
+                if left > 0 && entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
                     return Progress::Blocked;
                 }
                 if under_way > 0 {
                     self.mover(token).end();
                     return Progress::Blocked;
                 }
-                self.rare.moves.pop_front();
+                self.moves.pop_front();
                 out.push(Effect::Moved { token, count: moved });
                 continue;
             };
@@ -105,7 +97,7 @@ impl Queue {
                 self.mover(token).window = left.min(WINDOW);
                 return Progress::Yielded;
             }
-            if !self.may_leave(level, sequence, place, left.min(below - sequence), turn) {
+            if !marks.may_leave(entries, level, place, left.min(below - sequence), turn) {
                 return Progress::Blocked;
             }
             if *work == 0 {
@@ -114,18 +106,18 @@ impl Queue {
             *work -= 1;
             let mover = self.mover(token);
             (mover.left, mover.window, mover.under_way) = (left - 1, window - 1, under_way + 1);
-            self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
+            relocations.divert(entries, level, place, Cause::Move { token, kind }, turn, out);
         }
         Progress::Done
     }
 
     /// Whether something was offered that may still come back.
     pub(crate) fn move_is_open(&self) -> bool {
-        self.rare.moves.iter().any(|mover| mover.under_way > 0)
+        self.moves.iter().any(|mover| mover.under_way > 0)
     }
 
     fn mover(&mut self, token: u64) -> &mut Mover {
-        self.rare.moves.iter_mut().find(|m| m.token == token).expect("it is under way")
+        self.moves.iter_mut().find(|m| m.token == token).expect("it is under way")
     }
 
     /// An entry that was offered is there now, or cannot be taken: then the move ends.
@@ -136,6 +128,15 @@ impl Queue {
         if !moved {
             mover.end();
         }
+    }
+
+    /// Begins a move whose entries the caller offers itself.
+    pub(crate) fn begin_listed_move(&mut self, token: u64, kind: MoveKind) {
+        self.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
+    }
+
+    pub(crate) fn on_offered(&mut self, token: u64) {
+        self.mover(token).under_way += 1;
     }
 }
 

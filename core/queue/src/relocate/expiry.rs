@@ -31,8 +31,7 @@ impl Relocations {
             if entries.policy().discard_expired {
                 // The setting changed while the entry waited.
                 let place = entries.find(level, sequence).expect("an expired entry is in its list");
-                self.end_relocation(entries, level, sequence, place);
-                entries.discard(level, place, DiscardReason::Expired, turn);
+                self.discard(entries, level, place, DiscardReason::Expired, turn);
             } else {
                 self.offer_relocation(entries, level, sequence, out);
             }
