@@ -176,7 +176,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Next {
         // What a transaction adds is seen in its place, as soon as it is there.
-        let below = self.transactions.drawn.first().copied().unwrap_or(Sequence::MAX);
+        let below = self.transactions.first_drawn().unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
             let Some(list) = self.entries.reader().list(level) else { continue };
             let browser = self.browsers.get_mut(id);

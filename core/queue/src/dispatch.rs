@@ -75,7 +75,7 @@ impl Queue {
         if let Some(relocations) = self.relocations.allocated() {
             relocations.retry_dead_letters(&self.entries, turn, out);
         }
-        if !self.return_abandoned(&mut work, turn, out) {
+        if self.entries.consumers().leaving().is_some() && !self.settlement().return_abandoned(&mut work, turn, out) {
             return true;
         }
         let mut more = false;
@@ -143,7 +143,9 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> PendingWork {
-        if !self.end_parts(work, turn, out) || !self.run_timers(work, turn, out) {
+        if self.transactions.has_decided() && !self.parts().end_parts(work, turn, out)
+            || !self.run_timers(work, turn, out)
+        {
             return PendingWork::First;
         }
         match supersede(&mut self.entries, contents, turn, out) {

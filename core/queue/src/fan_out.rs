@@ -14,13 +14,13 @@ impl Queue {
     /// Returns whether a message that bypassed the queue would overtake one in it.
     #[inline]
     pub fn has_backlog(&self) -> bool {
-        self.ready() > 0 || self.entries.has_unflushed() || !self.transactions.ending.is_empty()
+        self.ready() > 0 || self.entries.has_unflushed() || self.transactions.has_decided()
     }
 
     /// Returns the lowest sequence number that may still be passed on.
     pub fn backlog_floor(&mut self) -> Sequence {
         let ready = self.entries.first_ready();
-        let drawn = self.transactions.drawn.first().copied();
+        let drawn = self.transactions.first_drawn();
         [ready, drawn, self.entries.first_staged()].into_iter().flatten().min().unwrap_or(self.entries.next_sequence())
     }
 

@@ -4,9 +4,8 @@ use crate::consumers::{ConsumerId, Consumers};
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::history::NOBODY;
-use crate::queue::Queue;
 use crate::slot::Slot;
-use packhorse_model::{Content, Head, Overlay, Sequence, TxnId};
+use packhorse_model::{Content, Head, Overlay, Sequence};
 
 /// One live entry.
 #[derive(Clone, Copy, Debug)]
@@ -49,13 +48,5 @@ impl<'a> EntryView<'a> {
                 .filter(|history| history.consumer != NOBODY)
                 .map(|history| (consumers.get(history.consumer).id, history.acquired_ms)),
         }
-    }
-}
-
-impl Queue {
-    /// Returns the undecided transaction in which an entry was settled. Visits all such entries.
-    pub fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
-        let mut parts = self.transactions.parts.iter();
-        parts.find(|(_, part)| part.removes.iter().any(|remove| remove.sequence == sequence)).map(|(txn, _)| *txn)
     }
 }

@@ -7,7 +7,7 @@
 use crate::counts::PackedCounts;
 use crate::latency::Latency;
 use crate::queue::Queue;
-use packhorse_model::{OnFull, QueueLimits, TxnId};
+use packhorse_model::{OnFull, QueueLimits};
 
 /// A limit of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -265,27 +265,6 @@ impl Capacity {
 }
 
 impl Queue {
-    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
-    pub fn open_work(&self, length: u64) -> OpenWork {
-        let (mut messages, mut bytes, mut consumes) = (0, 0, false);
-        for part in self.transactions.parts.values().filter(|part| !part.closed) {
-            messages += part.adds.len() as u64;
-            bytes += part.added_bytes;
-            consumes |= !part.removes.is_empty();
-        }
-        OpenWork { fills: messages > 0 && self.entries.is_filled_with((messages, bytes), length), consumes }
-    }
-
-    /// Returns whether the transaction has operations in this queue and can still add more.
-    pub fn is_open(&self, txn: TxnId) -> bool {
-        self.transactions.parts.get(&txn).is_some_and(|part| !part.closed)
-    }
-
-    /// Returns whether an undecided transaction has consumed from this queue.
-    pub fn has_consumed(&self, txn: TxnId) -> bool {
-        self.transactions.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
-    }
-
     /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
     /// none at all (`None`) until there is room.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {

@@ -16,6 +16,7 @@ use crate::indexed::IndexedEntries;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
 use crate::lanes::{Backlog, Departed, Departure, LaneCursor, Lanes};
+use crate::limits::OpenWork;
 use crate::list::List;
 use crate::marks::Marks;
 use crate::matching::{Contents, Merge};
@@ -23,13 +24,14 @@ use crate::operator::{Commands, MoveKind};
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
 use crate::relocate::{Cause, Relocations};
+use crate::settle::Settlement;
 use crate::slot::Slot;
 use crate::suspects::Suspects;
-use crate::transactions::Transactions;
+use crate::transactions::{PartItem, Parts, Transactions};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
-use packhorse_model::{BrokerId, Origin, QueueId, QueueName, QueueSettings, Reason, Sequence};
+use packhorse_model::{BrokerId, Origin, QueueId, QueueName, QueueSettings, Reason, Sequence, TxnId};
 use packhorse_store::{LoadEntries, LoadedEntries, Op, RecoveredEntry, Ticket};
 
 /// A queue.
@@ -118,7 +120,7 @@ impl Queue {
             Input::Durable { up_to } => {
                 self.on_durable(up_to, turn);
                 if self.transactions.awaits().is_some() {
-                    self.parts_durable(up_to, turn, out);
+                    self.parts().parts_durable(up_to, turn, out);
                 }
             }
             Input::Subscribe { consumer, pre_settled } => self.entries.subscribe(consumer, pre_settled),
@@ -140,11 +142,13 @@ impl Queue {
                     self.entries.expect_credit(consumer, 0);
                 }
             }
-            Input::Settle { key, outcome } => return Answer::Settled(self.settle(key, outcome, turn, out)),
+            Input::Settle { key, outcome } => {
+                return Answer::Settled(self.settlement().settle(key, outcome, turn, out));
+            }
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
-            Input::Redelivered { key } => self.count_redelivery(key, turn),
-            Input::Expire { key } => self.expire_delivery(key, turn, out),
-            Input::Unreadable { key } => return Answer::Settled(self.unreadable(key, turn, out)),
+            Input::Redelivered { key } => self.settlement().count_redelivery(key, turn),
+            Input::Expire { key } => self.settlement().expire_delivery(key, turn, out),
+            Input::Unreadable { key } => return Answer::Settled(self.settlement().unreadable(key, turn, out)),
             Input::Loaded { buffer, loaded } => {
                 let skip = |sequence| {
                     self.browsers.allocated().into_iter().for_each(|all| all.skip(loaded.load.level, sequence))
@@ -178,20 +182,27 @@ impl Queue {
                 self.has_pending_work = true;
             }
             Input::StageEnqueue { txn, head, content, identity } => {
-                return Answer::Settled(self.stage_enqueue(txn, head, content, identity, turn, out));
+                return Answer::Settled(self.parts().stage_enqueue(txn, head, content, identity, turn, out));
             }
             Input::StageSettle { txn, key, outcome } => {
-                return Answer::Settled(self.stage_settle(txn, key, outcome, turn, out));
+                return Answer::Settled(self.parts().stage_settle(txn, key, outcome, turn, out));
             }
-            Input::StageAccept { txn, keys } => return Answer::Settled(self.stage_accept(txn, keys, turn, out)),
-            Input::StageRefused { txn } => self.stage_refused(txn, turn, out),
-            Input::StageDuplicate { txn, identity, bytes } => self.stage_duplicate(txn, &identity, bytes, turn, out),
-            Input::Gather { txn, operations, purpose } => self.gather(txn, operations, purpose, turn, out),
+            Input::StageAccept { txn, keys } => {
+                return Answer::Settled(self.parts().stage_accept(txn, keys, turn, out));
+            }
+            Input::StageRefused { txn } => self.parts().stage_refused(txn, turn, out),
+            Input::StageDuplicate { txn, identity, bytes } => {
+                self.parts().stage_duplicate(txn, &identity, bytes, turn, out)
+            }
+            Input::Gather { txn, operations, purpose } => self.parts().gather(txn, operations, purpose, turn, out),
             Input::Apply { txn, operations, resolution, buffers } => {
-                self.apply(txn, operations, resolution, buffers, turn);
+                self.parts().apply(txn, operations, resolution, buffers, turn);
+                self.has_pending_work |= self.transactions.has_decided();
             }
             Input::DropRefused { txn, operations } => {
-                return Answer::Settled(self.drop_refused(txn, operations, turn));
+                let rolled_back = self.parts().drop_refused(txn, operations, turn);
+                self.has_pending_work |= self.transactions.has_decided();
+                return Answer::Settled(rolled_back);
             }
             Input::OpenProducer { producer, lowest, next } => {
                 return Answer::Floor(self.duplicates.open_producer(self.entries.id(), producer, lowest, next, turn));
@@ -209,9 +220,9 @@ impl Queue {
             }
             Input::RecoveredId(id, at_ms) => self.duplicates.recover_id(id, at_ms),
             Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
-            Input::RecoveredOp(op) => self.recovered_op(*op, turn),
+            Input::RecoveredOp(op) => self.parts().recovered_op(*op, turn),
             Input::Delete => {
-                self.discard_files(out);
+                self.transactions.discard_files(out);
                 self.entries.timers().delete_backoffs(&self.entries, turn);
                 if self.entries.is_registered() {
                     turn.batch.push(Op::QueueDelete { id: self.entries.id() });
@@ -257,7 +268,7 @@ impl Queue {
         let ready = lists().filter(|_| self.entries.timers().has_delayed()).filter_map(List::peek_ready);
         let paged = lists().filter_map(|list| list.pages.arrived_ms());
         let oldest = lists().filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged)).chain(ready);
-        let (prepared_in, prepared_out) = self.prepared_counts();
+        let (prepared_in, prepared_out) = self.transactions.prepared_counts();
         Stats {
             prepared_in,
             prepared_out,
@@ -284,7 +295,7 @@ impl Queue {
     /// Whether nothing is ready, or about to be loaded or returned, that this consumer could get: a drain is complete.
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
         if self.entries.consumers().leaving().is_some()
-            || !self.transactions.ending.is_empty()
+            || self.transactions.has_decided()
             || self.entries.matching().may_supersede()
             || self.entries.has_due_pages()
         {
@@ -333,8 +344,7 @@ impl Queue {
 
     /// What [`Queue::has_pending_work`] must say.
     pub(crate) fn compute_pending_work(&self) -> bool {
-        let ending = !self.transactions.ending.is_empty();
-        ending
+        self.transactions.has_decided()
             || self.entries.drops()
             || !self.commands.is_empty()
             || self.browsers.len() > 0
@@ -344,7 +354,8 @@ impl Queue {
     /// Checks the queue against its invariants by looking at every entry; a sentence if one is broken. For tests and
     /// simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
-        let (staged, relocating) = (self.audit_parts()?, self.relocations.audit(&self.entries)?);
+        let (staged, relocating) =
+            (self.transactions.audit(&self.entries, &self.duplicates)?, self.relocations.audit(&self.entries)?);
         self.entries.audit_indexes(staged, relocating)?;
         if self.waits() != self.awaits().is_some() {
             return Err("whether it waits is not what it waits for");
@@ -616,5 +627,73 @@ impl Queue {
                 self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
             }
         }
+    }
+
+    /// The transactions that have a part here and are not decided.
+    pub fn transactions(&self) -> impl Iterator<Item = TxnId> + '_ {
+        self.transactions.undecided()
+    }
+
+    /// Returns whether the transaction was rolled back before all of its operations arrived.
+    pub fn is_rolled_back(&self, txn: TxnId) -> bool {
+        self.transactions.is_rolled_back(txn)
+    }
+
+    /// Staged messages that are being rolled back: they are gone, but for the work.
+    pub fn rolling_back(&self) -> u64 {
+        self.transactions.rolling_back()
+    }
+
+    /// What an undecided transaction does here: what it adds, then what it removes. `from`: which is the first wanted, of all.
+    pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
+        self.transactions.part(&self.entries, txn, from, max)
+    }
+
+    /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
+    pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
+        self.transactions.prepared().filter(|_| !self.entries.id().is_transient())
+    }
+
+    /// Whether the queue must not be deleted or emptied as a whole, because something here is in doubt.
+    pub fn in_doubt(&self) -> bool {
+        self.prepared().next().is_some()
+    }
+
+    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
+    pub fn open_work(&self, length: u64) -> OpenWork {
+        self.transactions.open_work(&self.entries, length)
+    }
+
+    /// Returns whether the transaction has operations in this queue and can still add more.
+    pub fn is_open(&self, txn: TxnId) -> bool {
+        self.transactions.is_open(txn)
+    }
+
+    /// Returns whether an undecided transaction has consumed from this queue.
+    pub fn has_consumed(&self, txn: TxnId) -> bool {
+        self.transactions.has_consumed(txn)
+    }
+
+    /// Returns the undecided transaction in which an entry was settled. Visits all such entries.
+    pub fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
+        self.transactions.settled_in(sequence)
+    }
+
+    /// Stops charging attempts for rollbacks, because the broker is about to end all open transactions.
+    pub fn excuse_rollbacks(&mut self) {
+        if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
+            self.transactions.excuse_rollbacks();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn settlement(&mut self) -> Settlement<'_> {
+        Settlement { entries: &mut self.entries, suspects: &mut self.suspects, relocations: &mut self.relocations }
+    }
+
+    #[inline]
+    pub(crate) fn parts(&mut self) -> Parts<'_> {
+        let Queue { transactions, entries, duplicates, suspects, relocations, .. } = self;
+        Parts { transactions, entries, duplicates, suspects, relocations }
     }
 }

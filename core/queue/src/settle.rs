@@ -7,12 +7,14 @@ mod retain;
 pub use retain::Past;
 
 use crate::entry::{Event, State};
+use crate::footprint::Lazy;
 use crate::history::{NOBODY, NONE};
+use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Turn};
 use crate::list::Place;
-use crate::queue::Queue;
-use crate::relocate::Cause;
+use crate::relocate::{Cause, Relocations};
 use crate::slot::Flag;
+use crate::suspects::Suspects;
 use crate::transactions::{Destination, OnCommit};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -43,7 +45,15 @@ enum Verdict {
     Rejected(String),
 }
 
-impl Queue {
+/// Ends deliveries. An entry that returns may end a probation, or go on to the dead-letter queue.
+pub(crate) struct Settlement<'a> {
+    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) suspects: &'a mut Lazy<Suspects>,
+    pub(crate) relocations: &'a mut Lazy<Relocations>,
+}
+
+impl Settlement<'_> {
+    #[inline]
     pub(crate) fn settle(
         &mut self,
         key: DeliveryKey,
@@ -61,7 +71,7 @@ impl Queue {
             Verdict::Rejected(detail) => {
                 self.release_delivery(key.level, place);
                 self.relocations.begin_relocation(
-                    &self.entries,
+                    self.entries,
                     key,
                     place,
                     Cause::Letter { reason: Reason::Rejected, detail },
@@ -149,7 +159,7 @@ impl Queue {
         }
         let event = match destination {
             Destination::Letter { reason, detail } => {
-                self.relocations.divert(&mut self.entries, level, place, Cause::Letter { reason, detail }, turn, out);
+                self.relocations.divert(self.entries, level, place, Cause::Letter { reason, detail }, turn, out);
                 return;
             }
             Destination::Back(event) => event,
@@ -215,7 +225,7 @@ impl Queue {
         }
         if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: back.detail };
-            self.relocations.begin_relocation(&self.entries, key, place, cause, out);
+            self.relocations.begin_relocation(self.entries, key, place, cause, out);
             return;
         }
         if back.undeliverable_here {
@@ -224,9 +234,7 @@ impl Queue {
         let matters = back.event != Event::ReturnUnseen || self.entries.histories().get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
         let event = match back.event {
-            Event::ReturnUnseen if self.suspects.is_suspect(&self.entries, key.sequence, index) => {
-                Event::ReturnModified
-            }
+            Event::ReturnUnseen if self.suspects.is_suspect(self.entries, key.sequence, index) => Event::ReturnModified,
             event => event,
         };
         if changed {

@@ -17,7 +17,7 @@ impl Queue {
         buffer: u64,
         copy: &mut dyn FnMut(Resident) -> Resident,
     ) -> bool {
-        let Some(place) = self.entries.find(level, sequence) else { return self.transactions.ending.is_empty() };
+        let Some(place) = self.entries.find(level, sequence) else { return !self.transactions.has_decided() };
         if self.relocations.contains(level, sequence) {
             return false;
         }
@@ -37,7 +37,9 @@ impl Queue {
     /// nowhere else, and the caller must hand it to the store as a volatile Enqueue in the turn's batch; from now on the
     /// queue takes it as stored there.
     pub fn spill(&mut self, level: u8, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
-        let Some(place) = self.entries.find(level, sequence) else { return self.spill_ending(sequence, buffer) };
+        let Some(place) = self.entries.find(level, sequence) else {
+            return self.transactions.spill_ending(sequence, buffer);
+        };
         let packed = &mut self.entries.slot_mut(level, place).packed;
         if packed.state() == State::Gone || packed.has(Flag::Stored) {
             return None;

@@ -6,13 +6,19 @@
 mod ending;
 mod part;
 
-pub(crate) use part::{Destination, OnCommit, Part, Remove};
+pub(crate) use part::{Destination, OnCommit};
 
+use crate::duplicates::Duplicates;
+use crate::entries::Entries;
 use crate::entry::{Event, State};
-use crate::footprint::Empty;
+use crate::footprint::{Empty, Lazy};
+use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Gathered, Turn};
+use crate::limits::{Capacity, OpenWork};
 use crate::list::Place;
-use crate::queue::Queue;
+use crate::relocate::Relocations;
+use crate::settle::Settlement;
+use crate::suspects::Suspects;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -22,7 +28,7 @@ use packhorse_model::{
     Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence, TxnId, planted,
 };
 use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Ticket, TxnOp};
-use part::Question;
+use part::{Part, Question, Remove};
 
 /// A message in a transaction's part, as operators see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,20 +57,20 @@ const PREALLOCATED_PARTS: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
     /// Not decided.
-    pub(crate) parts: Recent<TxnId, Part>,
+    parts: Recent<TxnId, Part>,
     /// Decided, and to be carried out in this order.
-    pub(crate) ending: VecDeque<Ending>,
+    ending: VecDeque<Ending>,
     /// Operations that rollbacks and refusals named, less those of them that came. So many are to be dropped when they come; below zero,
     /// they came before they were named. A transaction that is here has no part, or a closed one: nothing else comes of it.
     to_drop: BTreeMap<TxnId, i64>,
     /// What parts wait for.
     waits: BTreeSet<(Ticket, TxnId)>,
     /// First numbers drawn for parts that have not been carried out.
-    pub(crate) drawn: BTreeSet<Sequence>,
+    drawn: BTreeSet<Sequence>,
     /// How many the last part that was decided added and removed: the next one gets room for as many.
     usual: (usize, usize),
     /// The broker is stopping, so a rollback is no message's fault.
-    pub(crate) is_stopping: bool,
+    is_stopping: bool,
 }
 
 impl Empty for Transactions {
@@ -129,9 +135,139 @@ impl Transactions {
         part.until = Some(ticket);
         self.waits.insert((ticket, txn));
     }
+
+    pub(crate) fn undecided(&self) -> impl Iterator<Item = TxnId> + '_ {
+        self.parts.keys().copied()
+    }
+
+    pub(crate) fn is_rolled_back(&self, txn: TxnId) -> bool {
+        self.to_drop.contains_key(&txn)
+    }
+
+    pub(crate) fn rolling_back(&self) -> u64 {
+        self.ending.iter().map(|ending| ending.rolling_back() as u64).sum()
+    }
+
+    pub(crate) fn part(&self, entries: &Entries, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
+        let Some(part) = self.parts.get(&txn) else { return Vec::new() };
+        let adds = part.adds.iter().map(|add| PartItem::Add { head: add.packed.head(), length: add.packed.length() });
+        let removes = part.removes.iter().skip(from.saturating_sub(part.adds.len()));
+        let removes = removes.filter_map(|Remove { level, sequence, .. }| {
+            let packed = &entries.slot_at(*level, *sequence)?.packed;
+            Some(PartItem::Remove { sequence: *sequence, head: packed.head(), length: packed.length() })
+        });
+        adds.skip(from).chain(removes).take(max).collect()
+    }
+
+    pub(crate) fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
+        self.parts.iter().filter(|(_, part)| part.prepared).map(|(txn, _)| *txn)
+    }
+
+    /// Returns whether a decided part is still to be carried out.
+    #[inline]
+    pub(crate) fn has_decided(&self) -> bool {
+        !self.ending.is_empty()
+    }
+
+    /// The lowest sequence number that a commit in progress may still add.
+    pub(crate) fn first_drawn(&self) -> Option<Sequence> {
+        self.drawn.first().copied()
+    }
+
+    pub(crate) fn excuse_rollbacks(&mut self) {
+        self.is_stopping = true;
+    }
+
+    pub(crate) fn open_work(&self, capacity: &Capacity, length: u64) -> OpenWork {
+        let (mut messages, mut bytes, mut consumes) = (0, 0, false);
+        for part in self.parts.values().filter(|part| !part.closed) {
+            messages += part.adds.len() as u64;
+            bytes += part.added_bytes;
+            consumes |= !part.removes.is_empty();
+        }
+        OpenWork { fills: messages > 0 && capacity.is_filled_with((messages, bytes), length), consumes }
+    }
+
+    pub(crate) fn is_open(&self, txn: TxnId) -> bool {
+        self.parts.get(&txn).is_some_and(|part| !part.closed)
+    }
+
+    pub(crate) fn has_consumed(&self, txn: TxnId) -> bool {
+        self.parts.get(&txn).is_some_and(|part| !part.removes.is_empty())
+    }
+
+    pub(crate) fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
+        let mut parts = self.parts.iter();
+        parts.find(|(_, part)| part.removes.iter().any(|remove| remove.sequence == sequence)).map(|(txn, _)| *txn)
+    }
+
+    /// What is prepared: messages added, and messages removed.
+    pub(crate) fn prepared_counts(&self) -> (u64, u64) {
+        let undecided = self.parts.values().filter(|p| p.prepared).map(|p| (p.adds.len(), p.removes.len()));
+        let ending = self.ending.iter().filter(|e| e.part.prepared).map(Ending::left);
+        undecided.chain(ending).fold((0, 0), |(a, b), (adds, removes)| (a + adds as u64, b + removes as u64))
+    }
+
+    /// Files that nobody knows when the queue is gone.
+    pub(crate) fn discard_files(&self, out: &mut Vec<Effect>) {
+        let undecided = self.parts.values().flat_map(Part::unknown_files);
+        let ending = self.ending.iter().flat_map(Ending::unknown_files);
+        out.extend(undecided.chain(ending).map(Effect::Discard));
+    }
+
+    /// Checks the parts against the lists; a sentence if they differ. Answer: how many are staged here.
+    pub(crate) fn audit(&self, entries: &Entries, duplicates: &Duplicates) -> Result<u64, &'static str> {
+        let (mut staged, mut removing) = (0, 0);
+        let undecided = self.parts.values().map(|part| (part, 0, 0));
+        let ending = self.ending.iter().map(|e| {
+            let (adds, removes) = e.left();
+            (&e.part, e.part.adds.len() - adds, e.part.removes.len() - removes)
+        });
+        let mut firsts = BTreeSet::new();
+        for (part, adds, removes) in undecided.chain(ending) {
+            firsts.extend(part.numbers.map(|numbers| numbers.first));
+            staged += (part.adds.len() - adds) as u64;
+            for Remove { level, sequence, .. } in &part.removes[removes..] {
+                let slot = entries.slot_at(*level, *sequence);
+                if slot.is_none_or(|slot| slot.packed.state() != State::Removing) {
+                    return Err("a transaction removes an entry that is not being removed");
+                }
+                removing += 1;
+            }
+        }
+        if removing != entries.counts().of(State::Removing) {
+            return Err("an entry is being removed by no transaction, or by two");
+        }
+        let names = self.parts.iter().flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));
+        if !duplicates.are_claimed(names) {
+            return Err("what transactions claim is not what their messages are");
+        }
+        if firsts != self.drawn {
+            return Err("the numbers drawn for parts are not those that they have");
+        }
+        Ok(staged)
+    }
+
+    fn part_of(&mut self, txn: TxnId) -> &mut Part {
+        self.parts.get_or_insert_with(txn, Part::default)
+    }
 }
 
-impl Queue {
+/// Stages the operations of transactions, answers for their parts, and carries out what was decided.
+pub(crate) struct Parts<'a> {
+    pub(crate) transactions: &'a mut Transactions,
+    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) duplicates: &'a mut Lazy<Duplicates>,
+    pub(crate) suspects: &'a mut Lazy<Suspects>,
+    pub(crate) relocations: &'a mut Lazy<Relocations>,
+}
+
+impl Parts<'_> {
+    #[inline]
+    fn settlement(&mut self) -> Settlement<'_> {
+        Settlement { entries: self.entries, suspects: self.suspects, relocations: self.relocations }
+    }
+
     pub(crate) fn stage_enqueue(
         &mut self,
         txn: TxnId,
@@ -152,7 +288,7 @@ impl Queue {
         self.entries.counts_mut().born(State::birth(true), content.length());
         if let Some(identity) = identity {
             let identity = self.duplicates.claim(self.entries.id(), *identity, txn, turn);
-            part_of(&mut self.transactions, txn).identify(identity, head.persistent());
+            self.transactions.part_of(txn).identify(identity, head.persistent());
         }
         if due || identity.is_some() {
             self.advance_part(txn, turn, out);
@@ -198,14 +334,14 @@ impl Queue {
     /// A delivery ends in an open part; false: there is none such.
     #[inline]
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
-        let ended = self.delivery(key).map(|place| {
-            let on_commit = self.on_commit(key, place, outcome);
+        let ended = self.settlement().delivery(key).map(|place| {
+            let on_commit = self.settlement().on_commit(key, place, outcome);
             let consumer = self
                 .entries
                 .consumers()
                 .get(self.entries.histories().get(self.entries.slot(key.level, place).packed.history).consumer);
             let holder = consumer.retains.then_some(consumer.id);
-            self.release_delivery(key.level, place);
+            self.settlement().release_delivery(key.level, place);
             self.entries.transition_or_panic(key.level, place, Event::Remove, turn);
             let DeliveryKey { sequence, level, .. } = key;
             let packed = self.entries.slot(level, place).packed;
@@ -294,7 +430,7 @@ impl Queue {
             out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
             return;
         }
-        let part = self.transactions.parts.get_or_insert_with(txn, Part::default);
+        let part = self.transactions.part_of(txn);
         part.question = Some(Question { operations, purpose });
         self.answer(txn, turn, out);
     }
@@ -358,7 +494,6 @@ impl Queue {
                     one.prepared = true;
                     one.removes.extend(part.removes.pop());
                     transactions.ending.push_back(Ending::new(one, false));
-                    self.has_pending_work = true;
                 }
             }
             return;
@@ -391,7 +526,6 @@ impl Queue {
             part.commit(buffers);
         }
         transactions.ending.push_back(Ending::new(part, resolution == Resolution::Commit));
-        self.has_pending_work = true;
     }
 
     /// Whether a part was rolled back.
@@ -410,7 +544,7 @@ impl Queue {
     #[cold]
     pub(crate) fn recovered_op(&mut self, recovered: RecoveredOp, turn: &mut Turn<'_>) {
         let RecoveredOp { txn, op, .. } = recovered;
-        let part = self.transactions.parts.get_or_insert_with(txn, Part::default);
+        let part = self.transactions.part_of(txn);
         part.set_recovered();
         match op {
             RecoveredWork::Enqueue { index, head, content } => {
@@ -432,7 +566,7 @@ impl Queue {
                 let Some((level, place)) = self.find_ready(sequence) else { return };
                 let before = deliveries.saturating_sub(1);
                 let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
-                part_of(&mut self.transactions, txn).removes.push(Remove { level, sequence, on_commit, holder: None });
+                self.transactions.part_of(txn).removes.push(Remove { level, sequence, on_commit, holder: None });
                 // They rise again when it comes back.
                 let history = self.entries.ensure_history(level, place);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
@@ -446,95 +580,6 @@ impl Queue {
         let found = (0..10).find_map(|level| Some((level, self.entries.find(level, sequence)?)));
         found.filter(|(level, place)| self.entries.slot(*level, *place).packed.state() == State::Available)
     }
-
-    /// The transactions that have a part here and are not decided.
-    pub fn transactions(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions.parts.keys().copied()
-    }
-
-    /// Returns whether the transaction was rolled back before all of its operations arrived.
-    pub fn is_rolled_back(&self, txn: TxnId) -> bool {
-        self.transactions.to_drop.contains_key(&txn)
-    }
-
-    /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
-    pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions
-            .parts
-            .iter()
-            .filter(|(_, part)| part.prepared && !self.entries.id().is_transient())
-            .map(|(txn, _)| *txn)
-    }
-
-    /// Whether the queue must not be deleted or emptied as a whole, because something here is in doubt.
-    pub fn in_doubt(&self) -> bool {
-        self.prepared().next().is_some()
-    }
-
-    /// What an undecided transaction does here: what it adds, then what it removes. `from`: which is the first wanted, of all.
-    pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
-        let Some(part) = self.transactions.parts.get(&txn) else { return Vec::new() };
-        let adds = part.adds.iter().map(|add| PartItem::Add { head: add.packed.head(), length: add.packed.length() });
-        let removes = part.removes.iter().skip(from.saturating_sub(part.adds.len()));
-        let removes = removes.filter_map(|Remove { level, sequence, .. }| {
-            let packed = &self.entries.slot_at(*level, *sequence)?.packed;
-            Some(PartItem::Remove { sequence: *sequence, head: packed.head(), length: packed.length() })
-        });
-        adds.skip(from).chain(removes).take(max).collect()
-    }
-
-    /// What is prepared: messages added, and messages removed.
-    pub(crate) fn prepared_counts(&self) -> (u64, u64) {
-        let undecided =
-            self.transactions.parts.values().filter(|p| p.prepared).map(|p| (p.adds.len(), p.removes.len()));
-        let ending = self.transactions.ending.iter().filter(|e| e.part.prepared).map(Ending::left);
-        undecided.chain(ending).fold((0, 0), |(a, b), (adds, removes)| (a + adds as u64, b + removes as u64))
-    }
-
-    /// Staged messages that are being rolled back: they are gone, but for the work.
-    pub fn rolling_back(&self) -> u64 {
-        self.transactions.ending.iter().map(|ending| ending.rolling_back() as u64).sum()
-    }
-
-    /// Files that nobody knows when the queue is gone.
-    pub(crate) fn discard_files(&self, out: &mut Vec<Effect>) {
-        let undecided = self.transactions.parts.values().flat_map(Part::unknown_files);
-        let ending = self.transactions.ending.iter().flat_map(Ending::unknown_files);
-        out.extend(undecided.chain(ending).map(Effect::Discard));
-    }
-
-    /// Checks the parts against the lists; a sentence if they differ. Answer: how many are staged here.
-    pub(crate) fn audit_parts(&self) -> Result<u64, &'static str> {
-        let (mut staged, mut removing) = (0, 0);
-        let undecided = self.transactions.parts.values().map(|part| (part, 0, 0));
-        let ending = self.transactions.ending.iter().map(|e| {
-            let (adds, removes) = e.left();
-            (&e.part, e.part.adds.len() - adds, e.part.removes.len() - removes)
-        });
-        let mut firsts = BTreeSet::new();
-        for (part, adds, removes) in undecided.chain(ending) {
-            firsts.extend(part.numbers.map(|numbers| numbers.first));
-            staged += (part.adds.len() - adds) as u64;
-            for Remove { level, sequence, .. } in &part.removes[removes..] {
-                let slot = self.entries.slot_at(*level, *sequence);
-                if slot.is_none_or(|slot| slot.packed.state() != State::Removing) {
-                    return Err("a transaction removes an entry that is not being removed");
-                }
-                removing += 1;
-            }
-        }
-        if removing != self.entries.counts().of(State::Removing) {
-            return Err("an entry is being removed by no transaction, or by two");
-        }
-        let names = self.transactions.parts.iter().flat_map(|(txn, part)| part.identities.iter().map(|i| (i, *txn)));
-        if !self.duplicates.are_claimed(names) {
-            return Err("what transactions claim is not what their messages are");
-        }
-        if firsts != self.transactions.drawn {
-            return Err("the numbers drawn for parts are not those that they have");
-        }
-        Ok(staged)
-    }
 }
 
 #[cold]
@@ -544,8 +589,4 @@ fn expect_drops(to_drop: &mut BTreeMap<TxnId, i64>, txn: TxnId, operations: i64)
     if *owed == 0 {
         to_drop.remove(&txn);
     }
-}
-
-fn part_of(transactions: &mut Transactions, txn: TxnId) -> &mut Part {
-    transactions.parts.get_or_insert_with(txn, Part::default)
 }

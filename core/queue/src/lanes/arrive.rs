@@ -128,7 +128,7 @@ impl Queue {
 
     /// Returns whether a commit in progress may still add an entry with this sequence number.
     fn is_drawn_for_commit(&self, sequence: Sequence) -> bool {
-        self.transactions.drawn.first().is_some_and(|first| *first <= sequence)
+        self.transactions.first_drawn().is_some_and(|first| first <= sequence)
     }
 
     /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it were delivered before the

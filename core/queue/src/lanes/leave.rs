@@ -84,7 +84,7 @@ impl Queue {
         // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
         let paused = self.paused
             || self.entries.consumers().leaving().is_some()
-            || self.is_ending_part()
+            || self.transactions.is_ending_part(&self.entries)
             || self.commands.move_is_open()
             || self.entries.matching().may_supersede()
             || self.entries.timers().is_due(turn);

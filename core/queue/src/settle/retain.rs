@@ -3,10 +3,9 @@
 //! A rollback gives such a consumer its deliveries back under their old keys, and nothing is dispatched. The delivery
 //! limit applies only when an entry returns to the queue.
 
+use super::Settlement;
 use crate::entry::{Event, State};
 use crate::input::{DeliveryKey, Effect, Turn};
-use crate::queue::Queue;
-use crate::transactions::{Part, Remove};
 use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::Outcome;
@@ -22,24 +21,7 @@ pub struct Past {
     pub delay_ms: u32,
 }
 
-impl Queue {
-    /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
-    ///
-    /// This is not sliced, because the client may settle the entries again as soon as the rollback is answered.
-    #[cold]
-    pub(crate) fn restore_retained(&mut self, part: &mut Part, turn: &mut Turn<'_>) {
-        let event = if part.prepared { Event::DecideRetain } else { Event::Retain };
-        part.removes.retain(|&Remove { level, sequence, holder, .. }| {
-            let Some(consumer) = holder.and_then(|id| self.entries.consumers().index(id)) else { return true };
-            let place = self.entries.find(level, sequence).expect("an entry that is being removed is in its list");
-            let history = self.entries.slot(level, place).packed.history;
-            self.entries.transition_or_panic(level, place, event, turn);
-            let (consumers, histories) = self.entries.split_consumers();
-            consumers.attach(histories, consumer, history);
-            false
-        });
-    }
-
+impl Settlement<'_> {
     #[cold]
     pub(crate) fn count_redelivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
         if let Some(place) = self.delivery(key) {
@@ -66,7 +48,7 @@ impl Queue {
         self.entries.histories_mut().get_mut(history).owes_backoff = false;
         self.settle(key, Outcome::ReturnUnseen, turn, out);
         if self.entries.slot(key.level, place).packed.state() == State::Available {
-            self.relocations.expire(&mut self.entries, key.level, key.sequence, turn);
+            self.relocations.expire(self.entries, key.level, key.sequence, turn);
         }
     }
 }

@@ -3,9 +3,10 @@
 //! Must not know: who decided. While an end is under way nothing else is done in a dispatch, so that nobody sees half of it.
 
 use super::part::{Add, Part, Remove};
+use super::{Parts, Transactions};
+use crate::entries::Entries;
 use crate::entry::Event;
 use crate::input::{Effect, Turn};
-use crate::queue::Queue;
 use crate::relocate::Cause;
 use crate::slot::{Flag, Slot};
 use alloc::string::String;
@@ -15,31 +16,31 @@ use packhorse_store::Stored;
 
 /// A part that is decided.
 #[derive(Debug)]
-pub(crate) struct Ending {
-    pub(crate) part: Part,
+pub(super) struct Ending {
+    pub(super) part: Part,
     commit: bool,
     /// How many of its adds, and then of its removes, are done.
     done: usize,
 }
 
 impl Ending {
-    pub(crate) fn new(part: Part, commit: bool) -> Ending {
+    pub(super) fn new(part: Part, commit: bool) -> Ending {
         Ending { part, commit, done: 0 }
     }
 
     /// Adds and removes that are not done.
-    pub(crate) fn left(&self) -> (usize, usize) {
+    pub(super) fn left(&self) -> (usize, usize) {
         let adds = self.part.adds.len();
         (adds.saturating_sub(self.done), self.part.removes.len() - self.done.saturating_sub(adds))
     }
 
     /// Adds that will not be, and are counted still.
-    pub(crate) fn rolling_back(&self) -> usize {
+    pub(super) fn rolling_back(&self) -> usize {
         if self.commit { 0 } else { self.left().0 }
     }
 
     /// Files of what is not added yet that no store knows, see [`Part::unknown_file`]; of what is committed it knows those that are persistent.
-    pub(crate) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
+    pub(super) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
         let left = self.part.adds.iter().skip(self.done);
         let left = left.filter(|add| !(self.commit && add.packed.persistent()));
         left.filter_map(|add| self.part.unknown_file(add))
@@ -50,20 +51,46 @@ impl Ending {
         let numbers = self.part.numbers.expect("to commit, numbers were drawn for what is added");
         numbers.first + u64::from(add.index)
     }
+
+    /// What came before its numbers were drawn is seen first (G3), though the record of the transaction was durable sooner.
+    fn must_wait(&self, entries: &Entries) -> bool {
+        let Some(numbers) = self.part.numbers.filter(|_| self.commit) else { return false };
+        entries.first_staged().is_some_and(|sequence| sequence < numbers.first)
+    }
 }
 
-impl Queue {
-    /// Stops charging attempts for rollbacks, because the broker is about to end all open transactions.
-    pub fn excuse_rollbacks(&mut self) {
-        if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
-            self.transactions.is_stopping = true;
-        }
+impl Transactions {
+    /// Returns whether the end of a transaction is due or partly carried out.
+    pub(crate) fn is_ending_part(&self, entries: &Entries) -> bool {
+        self.ending.front().is_some_and(|ending| !ending.must_wait(entries))
     }
 
+    /// [`crate::Queue::spill`] of a message that was committed and is not in its list yet.
+    #[cold]
+    pub(crate) fn spill_ending(&mut self, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
+        for ending in self.ending.iter_mut().filter(|ending| ending.commit) {
+            let Some(index) = ending.part.numbers.and_then(|numbers| sequence.checked_sub(numbers.first)) else {
+                continue;
+            };
+            let Ok(at) = ending.part.adds.binary_search_by_key(&index, |add| u64::from(add.index)) else { continue };
+            let packed = ending.part.adds[at].packed;
+            let Content::Body(body) = packed.content() else { return None };
+            let body = ending.part.at(body);
+            if at < ending.done || packed.has(Flag::Stored) || body.buffer != buffer {
+                return None;
+            }
+            ending.part.adds[at].packed.set(Flag::Stored, true);
+            return Some((packed.head(), body));
+        }
+        None
+    }
+}
+
+impl Parts<'_> {
     /// Goes on with the ends of transactions as far as `work` goes; false: there is more to be done at once.
     pub(crate) fn end_parts(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
         while let Some(mut ending) = self.transactions.ending.pop_front() {
-            if self.must_wait(&ending) {
+            if ending.must_wait(self.entries) {
                 self.transactions.ending.push_front(ending);
                 return true;
             }
@@ -81,17 +108,6 @@ impl Queue {
             }
         }
         true
-    }
-
-    /// Returns whether the end of a transaction is due or partly carried out.
-    pub(crate) fn is_ending_part(&self) -> bool {
-        self.transactions.ending.front().is_some_and(|ending| !self.must_wait(ending))
-    }
-
-    /// What came before its numbers were drawn is seen first (G3), though the record of the transaction was durable sooner.
-    fn must_wait(&self, ending: &Ending) -> bool {
-        let Some(numbers) = ending.part.numbers.filter(|_| ending.commit) else { return false };
-        self.entries.first_staged().is_some_and(|sequence| sequence < numbers.first)
     }
 
     fn end_one(&mut self, ending: &Ending, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
@@ -152,13 +168,13 @@ impl Queue {
             self.entries.transition_or_panic(level, place, Event::ReturnLost, turn);
             return;
         }
-        if !commit && self.is_exhausted(history) {
+        if !commit && self.settlement().is_exhausted(history) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: String::new() };
-            self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
+            self.relocations.divert(self.entries, level, place, cause, turn, out);
             return;
         }
         if let Some(on_commit) = remove.on_commit.as_deref().filter(|_| commit) {
-            self.commit_outcome(level, place, on_commit.clone(), turn, out);
+            self.settlement().commit_outcome(level, place, on_commit.clone(), turn, out);
             return;
         }
         let event = match (commit, prepared) {
@@ -169,23 +185,20 @@ impl Queue {
         self.entries.transition_or_panic(level, place, event, turn);
     }
 
-    /// [`Queue::spill`] of a message that was committed and is not in its list yet.
+    /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
+    ///
+    /// This is not sliced, because the client may settle the entries again as soon as the rollback is answered.
     #[cold]
-    pub(crate) fn spill_ending(&mut self, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
-        for ending in self.transactions.ending.iter_mut().filter(|ending| ending.commit) {
-            let Some(index) = ending.part.numbers.and_then(|numbers| sequence.checked_sub(numbers.first)) else {
-                continue;
-            };
-            let Ok(at) = ending.part.adds.binary_search_by_key(&index, |add| u64::from(add.index)) else { continue };
-            let packed = ending.part.adds[at].packed;
-            let Content::Body(body) = packed.content() else { return None };
-            let body = ending.part.at(body);
-            if at < ending.done || packed.has(Flag::Stored) || body.buffer != buffer {
-                return None;
-            }
-            ending.part.adds[at].packed.set(Flag::Stored, true);
-            return Some((packed.head(), body));
-        }
-        None
+    pub(super) fn restore_retained(&mut self, part: &mut Part, turn: &mut Turn<'_>) {
+        let event = if part.prepared { Event::DecideRetain } else { Event::Retain };
+        part.removes.retain(|&Remove { level, sequence, holder, .. }| {
+            let Some(consumer) = holder.and_then(|id| self.entries.consumers().index(id)) else { return true };
+            let place = self.entries.find(level, sequence).expect("an entry that is being removed is in its list");
+            let history = self.entries.slot(level, place).packed.history;
+            self.entries.transition_or_panic(level, place, event, turn);
+            let (consumers, histories) = self.entries.split_consumers();
+            consumers.attach(histories, consumer, history);
+            false
+        });
     }
 }

@@ -27,21 +27,21 @@ const OP_BYTES: u64 = 64;
 
 /// A message that is added.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Add {
-    pub(crate) index: u32,
+pub(super) struct Add {
+    pub(super) index: u32,
     /// Its body's place is a piece of the transaction's, see [`Part::at`].
-    pub(crate) packed: Packed,
+    pub(super) packed: Packed,
 }
 
 /// An entry whose delivery has ended in the transaction.
 #[derive(Debug)]
-pub(crate) struct Remove {
-    pub(crate) level: u8,
-    pub(crate) sequence: Sequence,
+pub(super) struct Remove {
+    pub(super) level: u8,
+    pub(super) sequence: Sequence,
     /// What a commit makes of it; `None`: it is gone.
-    pub(crate) on_commit: Option<Box<OnCommit>>,
+    pub(super) on_commit: Option<Box<OnCommit>>,
     /// The consumer that gets it back after a rollback.
-    pub(crate) holder: Option<ConsumerId>,
+    pub(super) holder: Option<ConsumerId>,
 }
 
 /// What a commit makes of an entry that was not acknowledged.
@@ -65,7 +65,7 @@ pub(crate) enum Destination {
 
 impl OnCommit {
     /// As a record says it, of an entry of this queue that has these numbers, and this overlay.
-    pub(crate) fn to_record(
+    pub(super) fn to_record(
         &self,
         address: &QueueName,
         sequence: Sequence,
@@ -94,7 +94,7 @@ impl OnCommit {
     }
 
     /// Reverses [`OnCommit::to_record`]. `deliveries` excludes the delivery that ended in the transaction.
-    pub(crate) fn recovered(record: &Redelivery, deliveries: u32) -> OnCommit {
+    pub(super) fn recovered(record: &Redelivery, deliveries: u32) -> OnCommit {
         let mut overlay = record.overlay.clone();
         let destination = match overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take()) {
             Some(letter) => Destination::Letter { reason: letter.reason, detail: letter.detail },
@@ -107,35 +107,35 @@ impl OnCommit {
 
 /// A question for the part that is not answered.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Question {
-    pub(crate) operations: u64,
-    pub(crate) purpose: Purpose,
+pub(super) struct Question {
+    pub(super) operations: u64,
+    pub(super) purpose: Purpose,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Part {
-    pub(crate) adds: Vec<Add>,
+pub(super) struct Part {
+    pub(super) adds: Vec<Add>,
     /// Bytes of the messages added while the part was open.
-    pub(crate) added_bytes: u64,
-    pub(crate) removes: Vec<Remove>,
+    pub(super) added_bytes: u64,
+    pub(super) removes: Vec<Remove>,
     /// Operations that have come, refused and stale ones too.
-    pub(crate) received: u64,
+    pub(super) received: u64,
     /// All have come.
-    pub(crate) closed: bool,
+    pub(super) closed: bool,
     /// The branch is in doubt.
-    pub(crate) prepared: bool,
-    pub(crate) question: Option<Question>,
+    pub(super) prepared: bool,
+    pub(super) question: Option<Question>,
     /// The answer to it waits for this ticket.
-    pub(crate) until: Option<Ticket>,
+    pub(super) until: Option<Ticket>,
     /// Drawn for the adds.
-    pub(crate) numbers: Option<Numbers>,
-    pub(crate) persistent: bool,
+    pub(super) numbers: Option<Numbers>,
+    pub(super) persistent: bool,
     /// Messages in it that do not survive a crash.
-    pub(crate) volatile: u64,
+    pub(super) volatile: u64,
     /// Identities of what is added.
-    pub(crate) identities: Vec<Identity>,
+    pub(super) identities: Vec<Identity>,
     /// Messages that it does not add, because they are there already.
-    pub(crate) duplicates: Figures,
+    pub(super) duplicates: Figures,
     /// The next add's index.
     next_index: u32,
     /// What is to be written.
@@ -156,7 +156,7 @@ pub(crate) struct Part {
 
 impl Part {
     /// An empty part, with room for so many operations, of few.
-    pub(crate) fn with_capacity(adds: usize, removes: usize) -> Part {
+    pub(super) fn with_capacity(adds: usize, removes: usize) -> Part {
         let (adds, removes) = (adds.min(PREALLOCATED_OPS), removes.min(PREALLOCATED_OPS));
         Part {
             adds: Vec::with_capacity(adds),
@@ -166,7 +166,7 @@ impl Part {
         }
     }
 
-    pub(crate) fn add(&mut self, head: Head, content: Content) {
+    pub(super) fn add(&mut self, head: Head, content: Content) {
         let index = self.next_index;
         let mut packed = Packed::new(head, content, State::birth(true));
         let persistent = head.persistent();
@@ -195,7 +195,7 @@ impl Part {
     }
 
     /// `op`: of an entry that survives a crash.
-    pub(crate) fn remove(&mut self, remove: Remove, op: Option<TxnOp>) {
+    pub(super) fn remove(&mut self, remove: Remove, op: Option<TxnOp>) {
         self.removes.push(remove);
         let Some(op) = op else {
             self.volatile += 1;
@@ -212,7 +212,7 @@ impl Part {
     }
 
     /// The message that was added last has this identity.
-    pub(crate) fn identify(&mut self, identity: Identity, persistent: bool) {
+    pub(super) fn identify(&mut self, identity: Identity, persistent: bool) {
         self.identities.push(identity);
         if persistent {
             self.write(match identity {
@@ -231,7 +231,7 @@ impl Part {
     }
 
     /// An add from before this start.
-    pub(crate) fn recovered_add(&mut self, index: u32, head: Head, content: Content) {
+    pub(super) fn recovered_add(&mut self, index: u32, head: Head, content: Content) {
         let mut packed = Packed::new(head, content, State::birth(true));
         packed.set(Flag::Stored, true);
         self.adds.push(Add { index, packed });
@@ -239,14 +239,14 @@ impl Part {
     }
 
     /// From before this start: nothing comes any more.
-    pub(crate) fn set_recovered(&mut self) {
+    pub(super) fn set_recovered(&mut self) {
         (self.closed, self.prepared, self.persistent) = (true, true, true);
     }
 
     /// Whether something may follow from the operation that has come: enough is there to go ahead, or somebody waits for the last one.
     /// `short`: memory is.
     #[inline]
-    pub(crate) fn is_due(&self, short: bool) -> bool {
+    pub(super) fn is_due(&self, short: bool) -> bool {
         self.goes_ahead(short) || self.question.is_some()
     }
 
@@ -256,7 +256,7 @@ impl Part {
     }
 
     /// What goes ahead, if that is enough by now.
-    pub(crate) fn take_ahead(&mut self, txn: TxnId, queue: QueueId, short: bool) -> Option<Box<TxOps>> {
+    pub(super) fn take_ahead(&mut self, txn: TxnId, queue: QueueId, short: bool) -> Option<Box<TxOps>> {
         if !self.goes_ahead(short) {
             return None;
         }
@@ -272,17 +272,17 @@ impl Part {
     }
 
     /// Whether something went ahead that no record will name once it is rolled back.
-    pub(crate) fn leaves_ahead(&self) -> bool {
+    pub(super) fn leaves_ahead(&self) -> bool {
         self.ahead.records > 0 && !self.prepared
     }
 
     /// Numbers that its adds need.
-    pub(crate) fn numbers_needed(&self) -> u32 {
+    pub(super) fn numbers_needed(&self) -> u32 {
         self.next_index
     }
 
     /// What the record is told.
-    pub(crate) fn to_record(&mut self, purpose: Purpose) -> TxnPart {
+    pub(super) fn to_record(&mut self, purpose: Purpose) -> TxnPart {
         match purpose {
             Purpose::Decide => TxnPart { numbers: self.numbers, ..TxnPart::default() },
             Purpose::Commit | Purpose::Prepare => {
@@ -294,13 +294,13 @@ impl Part {
     }
 
     /// It is prepared: bodies of persistent messages are in the ring.
-    pub(crate) fn prepare(&mut self, buffers: &[u64]) {
+    pub(super) fn prepare(&mut self, buffers: &[u64]) {
         self.prepared = true;
         self.places = self.pieces.drain(..).zip(buffers.iter().copied()).collect();
     }
 
     /// It is committed: all pieces that are left are in the ring.
-    pub(crate) fn commit(&mut self, buffers: &[u64]) {
+    pub(super) fn commit(&mut self, buffers: &[u64]) {
         let mut left: Vec<u64> = self.pieces.drain(..).chain(self.volatile_pieces.drain(..)).collect();
         left.sort_unstable();
         self.places.extend(left.into_iter().zip(buffers.iter().copied()));
@@ -308,18 +308,18 @@ impl Part {
     }
 
     /// Where the body of an add is in the ring; what went ahead, or is from before this start, is not there.
-    pub(crate) fn at(&self, body: Resident) -> Resident {
+    pub(super) fn at(&self, body: Resident) -> Resident {
         let found = self.places.binary_search_by_key(&body.buffer, |(piece, _)| *piece);
         Resident { buffer: found.map_or(0, |at| self.places[at].1), ..body }
     }
 
     /// Its files that no store knows.
-    pub(crate) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
+    pub(super) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
         self.adds.iter().filter_map(|add| self.unknown_file(add))
     }
 
     /// Of what is persistent and went ahead, or is a branch's in doubt, the store keeps the files, and drops them itself.
-    pub(crate) fn unknown_file(&self, add: &Add) -> Option<LargeId> {
+    pub(super) fn unknown_file(&self, add: &Add) -> Option<LargeId> {
         let known = add.packed.persistent() && (self.prepared || add.index < self.index_ahead);
         match add.packed.content() {
             Content::Large { id, .. } if !known => Some(id),
