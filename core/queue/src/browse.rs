@@ -7,12 +7,13 @@
 use crate::consumers::ConsumerId;
 use crate::entry::State;
 use crate::footprint::Empty;
+use crate::indexed::IndexedEntries;
 use crate::input::{Deliver, Effect, Turn};
 use crate::list::Seen;
 use crate::matching::Contents;
 use crate::options::ConsumerOptions;
 use crate::planted;
-use crate::queue::Queue;
+use crate::relocate::Relocations;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -91,6 +92,30 @@ impl Browsers {
     pub(crate) fn quiet(&self, id: ConsumerId) -> bool {
         self.get(id).is_none_or(|b| b.quiet)
     }
+
+    #[cold]
+    pub(crate) fn add(&mut self, id: ConsumerId) {
+        self.all.insert(
+            id,
+            Browser { limit: 0, given: 0, from: Box::new([0; 10]), quiet: false, options: ConsumerOptions::default() },
+        );
+    }
+
+    /// Returns whether `id` is a browser.
+    #[cold]
+    pub(crate) fn set_limit(&mut self, id: ConsumerId, limit: u64) -> bool {
+        let Some(browser) = self.all.get_mut(&id) else { return false };
+        browser.limit = limit;
+        self.with_credit.insert(id);
+        true
+    }
+
+    /// Returns whether `id` was a browser.
+    #[cold]
+    pub(crate) fn remove(&mut self, id: ConsumerId) -> bool {
+        self.with_credit.remove(&id);
+        self.all.remove(&id).is_some()
+    }
 }
 
 /// What a browser comes to.
@@ -103,46 +128,18 @@ enum Next {
     Enough,
 }
 
-impl Queue {
-    #[cold]
-    pub(crate) fn browse(&mut self, id: ConsumerId) {
-        self.browsers.all.insert(
-            id,
-            Browser { limit: 0, given: 0, from: Box::new([0; 10]), quiet: false, options: ConsumerOptions::default() },
-        );
-        self.has_pending_work = true;
-    }
+/// Shows entries to browsers.
+pub(crate) struct Browsing<'a> {
+    pub(crate) browsers: &'a mut Browsers,
+    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) relocations: &'a Relocations,
+    /// From this sequence number on, a commit in progress may still add entries.
+    pub(crate) first_drawn: Option<Sequence>,
+}
 
-    /// False: it is no browser.
-    #[inline]
-    pub(crate) fn browser_credit(&mut self, id: ConsumerId, limit: u64) -> bool {
-        !self.browsers.all.is_empty() && self.set_browser_credit(id, limit)
-    }
-
-    #[cold]
-    fn set_browser_credit(&mut self, id: ConsumerId, limit: u64) -> bool {
-        let Some(browser) = self.browsers.all.get_mut(&id) else { return false };
-        browser.limit = limit;
-        self.browsers.with_credit.insert(id);
-        true
-    }
-
-    /// False: it is no browser.
-    #[cold]
-    pub(crate) fn browser_leaves(&mut self, id: ConsumerId) -> bool {
-        let was_browser = self.browsers.all.remove(&id).is_some();
-        self.browsers.with_credit.remove(&id);
-        self.has_pending_work = self.compute_pending_work();
-        was_browser
-    }
-
+impl Browsing<'_> {
     /// Shows browsers what they have credit for, a slice each; true: there is more.
-    pub(crate) fn show_browsers(
-        &mut self,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(crate) fn show_all(&mut self, contents: &mut dyn Contents, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
         let mut more = false;
         let mut with_credit = core::mem::take(&mut self.browsers.with_credit);
         with_credit.retain(|&id| {
@@ -176,7 +173,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Next {
         // What a transaction adds is seen in its place, as soon as it is there.
-        let below = self.transactions.first_drawn().unwrap_or(Sequence::MAX);
+        let below = self.first_drawn.unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
             let Some(list) = self.entries.reader().list(level) else { continue };
             let browser = self.browsers.get_mut(id);

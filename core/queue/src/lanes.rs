@@ -7,16 +7,18 @@ mod cursor;
 mod leave;
 mod resolve;
 
+pub(crate) use arrive::Arrivals;
 pub use arrive::{Arrival, Arrived};
 pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
+pub(crate) use leave::Departures;
 pub use leave::{Departed, Departure};
 pub use resolve::{Reclaim, Resolved};
 
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
+use crate::indexed::IndexedEntries;
 use crate::input::Turn;
-use crate::queue::Queue;
 use alloc::collections::BTreeMap;
 use packhorse_model::{LaneId, Sequence};
 use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
@@ -45,66 +47,56 @@ impl Lanes {
             runs.iter_from(0).find_map(|run| run.key_of(sequence)).map(|number| (lane, epoch, number))
         })
     }
-}
 
-impl Queue {
-    /// Restores the handovers of a lane of this queue, after all entries.
-    pub fn recover_lane(&mut self, lane: &RecoveredLane, turn: &mut Turn<'_>) {
-        for open in &lane.open {
-            for run in &open.handovers {
-                self.lanes.add_handover(lane.id, open.epoch, run.clone());
-                if let Some(pager) = self.entries.pager_mut() {
-                    run.keys().for_each(|number| pager.need(run.value_of(number)));
-                }
-                for number in run.keys().filter(|_| run.tag == Handover::Moving) {
-                    self.entries.end_delay(run.value_of(number), turn);
-                    let (level, place, _) =
-                        self.entries.find_live(run.value_of(number)).expect("a moving entry is recovered");
-                    self.entries.transition_or_panic(level, place, Event::Leave, turn);
-                }
-            }
-        }
-    }
-
-    /// The unanswered handovers of a lane with their epochs, ascending.
-    pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
-        let epochs = self.lanes.handovers.range((lane, 0)..=(lane, u64::MAX));
+    pub(crate) fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
+        let epochs = self.handovers.range((lane, 0)..=(lane, u64::MAX));
         epochs.flat_map(|((_, epoch), runs)| runs.iter_from(0).map(|run| (*epoch, run)))
     }
 
-    /// Returns the lane over which this entry is moving, or with `None`, over which any is.
-    pub fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
+    pub(crate) fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
         let has_it =
             |run: &HandoverRun| run.tag == Handover::Moving && sequence.is_none_or(|at| run.key_of(at).is_some());
-        self.lanes.handovers.iter().find(|(_, runs)| runs.iter_from(0).any(has_it)).map(|((lane, _), _)| *lane)
+        self.handovers.iter().find(|(_, runs)| runs.iter_from(0).any(has_it)).map(|((lane, _), _)| *lane)
     }
 
-    /// The number of entries that are moving over a lane.
-    pub fn moving_on(&self, lane: LaneId) -> u64 {
+    pub(crate) fn moving_on(&self, lane: LaneId) -> u64 {
         self.handovers(lane).filter(|(_, run)| run.tag == Handover::Moving).map(|(_, run)| run.count).sum()
     }
 
-    pub(crate) fn audit_lanes(&self) -> Result<(), &'static str> {
-        let runs = self.lanes.handovers.values().flat_map(|runs| runs.iter_from(0));
+    pub(crate) fn recover_lane(&mut self, entries: &mut IndexedEntries, lane: &RecoveredLane, turn: &mut Turn<'_>) {
+        for open in &lane.open {
+            for run in &open.handovers {
+                self.add_handover(lane.id, open.epoch, run.clone());
+                if let Some(pager) = entries.pager_mut() {
+                    run.keys().for_each(|number| pager.need(run.value_of(number)));
+                }
+                for number in run.keys().filter(|_| run.tag == Handover::Moving) {
+                    entries.end_delay(run.value_of(number), turn);
+                    let (level, place, _) =
+                        entries.find_live(run.value_of(number)).expect("a moving entry is recovered");
+                    entries.transition_or_panic(level, place, Event::Leave, turn);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn audit(&self, entries: &IndexedEntries) -> Result<(), &'static str> {
+        let runs = self.handovers.values().flat_map(|runs| runs.iter_from(0));
         let mut moving = 0;
         for run in runs.filter(|run| run.tag == Handover::Moving) {
             moving += run.count;
-            if !run
-                .keys()
-                .all(|number| matches!(self.entries.find_live(run.value_of(number)), Some((.., State::Moving))))
-            {
+            if !run.keys().all(|number| matches!(entries.find_live(run.value_of(number)), Some((.., State::Moving)))) {
                 return Err("a handover names an entry that is not moving");
             }
         }
-        if moving != self.entries.counts().of(State::Moving) {
+        if moving != entries.counts().of(State::Moving) {
             return Err("moving entries and handovers differ in number");
         }
-        if self
-            .entries
+        if entries
             .origins()
             .iter_from(0)
             .flat_map(OriginRun::keys)
-            .any(|sequence| self.entries.find_live(sequence).is_none() && !self.entries.is_paged(sequence))
+            .any(|sequence| entries.find_live(sequence).is_none() && !entries.is_paged(sequence))
         {
             return Err("an origin has no entry");
         }

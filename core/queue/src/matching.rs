@@ -16,6 +16,7 @@ mod scan;
 mod searches;
 mod sets;
 
+pub(crate) use dispatch::MatchedDispatch;
 pub(crate) use last_value::supersede;
 pub(crate) use peers::Merge;
 pub use scan::{Contents, Inspected};

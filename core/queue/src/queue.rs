@@ -3,10 +3,11 @@
 //! Must not know: protocols, shards, where bodies are. Outcomes are in `settle`, dead letters in `relocate`, dispatch,
 //! loads and everything done in slices in `dispatch`, limits in `limits`, operators' work in `purge` and `moves`.
 
-use crate::browse::Browsers;
+use crate::browse::{Browsers, Browsing};
 use crate::consumers::{ConsumerId, Leaving};
 use crate::counts::Stats;
 use crate::discard::DiscardReason;
+use crate::dispatch::{Dispatcher, Progress};
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
@@ -15,11 +16,13 @@ use crate::history::NONE;
 use crate::indexed::IndexedEntries;
 use crate::input::{Answer, Effect, Enqueue, Input, Turn};
 use crate::inspect::EntryView;
-use crate::lanes::{Backlog, Departed, Departure, LaneCursor, Lanes};
+use crate::lanes::{
+    Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes, Reclaim, Resolved,
+};
 use crate::limits::OpenWork;
 use crate::list::List;
 use crate::marks::Marks;
-use crate::matching::{Contents, Merge};
+use crate::matching::{Contents, MatchedDispatch, Merge, NoContents, supersede};
 use crate::operator::{Commands, MoveKind};
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
@@ -30,9 +33,24 @@ use crate::suspects::Suspects;
 use crate::transactions::{PartItem, Parts, Transactions};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::ops::{Deref, DerefMut};
-use packhorse_model::{BrokerId, Origin, QueueId, QueueName, QueueSettings, Reason, Sequence, TxnId};
-use packhorse_store::{LoadEntries, LoadedEntries, Op, RecoveredEntry, Ticket};
+use core::ops::{Deref, DerefMut, Range};
+use packhorse_model::{
+    BrokerId, LaneId, Origin, Planted, QueueId, QueueName, QueueSettings, Reason, Sequence, TxnId, planted,
+};
+use packhorse_store::{HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntry, RecoveredLane, Ticket};
+
+/// How far the other things came.
+enum PendingWork {
+    Done,
+    /// There is more, and consumers need not wait for it.
+    More,
+    /// There is more, and it comes first.
+    First,
+    /// Consumers have to wait until something is known, which wakes the queue. Whether there is more that need not wait.
+    Unknown {
+        more: bool,
+    },
+}
 
 /// A queue.
 #[derive(Debug)]
@@ -124,20 +142,17 @@ impl Queue {
                 }
             }
             Input::Subscribe { consumer, pre_settled } => self.entries.subscribe(consumer, pre_settled),
-            Input::Browse { consumer } => self.browse(consumer),
+            Input::Browse { consumer } => {
+                self.browsers.add(consumer);
+                self.has_pending_work = true;
+            }
             Input::Unsubscribe { consumer, lost } => {
-                if !self.browser_leaves(consumer) {
-                    self.entries.unsubscribe(consumer, Leaving { lost, oldest_is_back: false });
-                }
+                self.unsubscribe(consumer, Leaving { lost, oldest_is_back: false })
             }
-            Input::Evict { consumer } => {
-                if !self.browser_leaves(consumer) {
-                    // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest here.
-                    self.entries.unsubscribe(consumer, Leaving { lost: true, oldest_is_back: true });
-                }
-            }
+            // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest here.
+            Input::Evict { consumer } => self.unsubscribe(consumer, Leaving { lost: true, oldest_is_back: true }),
             Input::Credit { consumer, limit } => {
-                if !self.browser_credit(consumer, limit) {
+                if self.browsers.len() == 0 || !self.browsers.set_limit(consumer, limit) {
                     self.entries.consumers_mut().set_limit(consumer, limit);
                     self.entries.expect_credit(consumer, 0);
                 }
@@ -363,7 +378,7 @@ impl Queue {
         if self.has_pending_work != self.compute_pending_work() {
             return Err("what is to be done in a dispatch is not known");
         }
-        self.audit_lanes()
+        self.lanes.audit(&self.entries)
     }
 
     /// Sets how many duplicate ids the queue remembers, and for how long.
@@ -486,7 +501,8 @@ impl Queue {
         } else if let Some(mut merge) =
             Merge::begin(&mut self.entries, departure.lane.peer, cursor, eligible, contents, turn)
         {
-            self.leave_each(departure, &mut departed, turn, out, |queue, _, out| merge.next(&mut queue.entries, out));
+            self.departures(turn)
+                .leave_each(departure, &mut departed, turn, out, |entries, _, out| merge.next(entries, out));
         }
         departed
     }
@@ -695,5 +711,200 @@ impl Queue {
     pub(crate) fn parts(&mut self) -> Parts<'_> {
         let Queue { transactions, entries, duplicates, suspects, relocations, .. } = self;
         Parts { transactions, entries, duplicates, suspects, relocations }
+    }
+
+    /// Restores the handovers of a lane of this queue, after all entries.
+    pub fn recover_lane(&mut self, lane: &RecoveredLane, turn: &mut Turn<'_>) {
+        self.lanes.recover_lane(&mut self.entries, lane, turn);
+    }
+
+    /// The unanswered handovers of a lane with their epochs, ascending.
+    pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
+        self.lanes.handovers(lane)
+    }
+
+    /// Returns the lane over which this entry is moving, or with `None`, over which any is.
+    pub fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
+        self.lanes.lane_of(sequence)
+    }
+
+    /// The number of entries that are moving over a lane.
+    pub fn moving_on(&self, lane: LaneId) -> u64 {
+        self.lanes.moving_on(lane)
+    }
+
+    /// Stores a message and raises the lane's floor in the same batch. Ignores the queue's limits.
+    ///
+    /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
+    pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
+        let Queue { lanes, entries, marks, transactions, .. } = self;
+        Arrivals { lanes, entries, marks, first_drawn: transactions.first_drawn() }.arrive(arrival, turn)
+    }
+
+    /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
+    pub fn left(&mut self, lane: LaneId, epoch: u64, numbers: Range<u64>, turn: &mut Turn<'_>) -> Resolved {
+        self.lanes.left(&mut self.entries, lane, epoch, numbers, turn)
+    }
+
+    /// Takes entries back at their original positions, and returns their sequence numbers.
+    pub fn reclaim(
+        &mut self,
+        lane: LaneId,
+        epoch: u64,
+        numbers: Range<u64>,
+        how: Reclaim<'_>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Sequence> {
+        self.lanes.reclaim(&mut self.entries, &mut self.relocations, (lane, epoch, numbers), how, turn, out)
+    }
+
+    /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
+    pub fn backlog(
+        &mut self,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> Backlog {
+        cursor.backlog(&mut self.entries, eligible)
+    }
+
+    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`LaneOp::Leave`].
+    ///
+    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry waits for its body or for
+    /// unfinished work of [`Queue::dispatch`]; call again after the next dispatch.
+    pub fn leave(
+        &mut self,
+        departure: Departure,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        departed: &mut Vec<Departed>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Backlog {
+        self.departures(turn).leave(departure, cursor, eligible, departed, turn, out)
+    }
+
+    fn departures(&mut self, turn: &Turn<'_>) -> Departures<'_> {
+        // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
+        let is_blocked = self.paused
+            || self.entries.consumers().leaving().is_some()
+            || self.transactions.is_ending_part(&self.entries)
+            || self.commands.move_is_open()
+            || self.entries.matching().may_supersede()
+            || self.entries.timers().is_due(turn);
+        Departures { lanes: &mut self.lanes, entries: &mut self.entries, is_blocked }
+    }
+
+    /// Takes back what consumers left behind, purges, and gives entries to consumers, until `budget` entries were touched.
+    /// True: there is more to do at once; call again in the next turn.
+    pub fn dispatch(&mut self, turn: &mut Turn<'_>, budget: u32, out: &mut Vec<Effect>) -> bool {
+        self.dispatch_with(&mut NoContents, turn, budget, out)
+    }
+
+    /// As [`Queue::dispatch`], with the fields that selectors, groups and last values need.
+    pub fn dispatch_with(
+        &mut self,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        budget: u32,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let mut work = budget;
+        if planted(Planted::ShowEarly) {
+            // What was handed to the store before this turn counts as durable.
+            self.on_durable(Ticket(turn.ticket.0 - 1), turn);
+        }
+        if self.suspects.any() {
+            self.suspects.before_dispatch(&mut self.entries, &mut self.relocations, turn, out);
+        }
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.retry_dead_letters(&self.entries, turn, out);
+        }
+        if self.entries.consumers().leaving().is_some() && !self.settlement().return_abandoned(&mut work, turn, out) {
+            return true;
+        }
+        let mut more = false;
+        let is_due = |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
+        if self.has_pending_work
+            || is_due(self.entries.timers().next_deadline())
+            || is_due(self.relocations.expiry_queue().next_deadline())
+        {
+            match self.run_pending_work(&mut work, contents, turn, out) {
+                PendingWork::Done => {}
+                PendingWork::More => more = true,
+                PendingWork::First => return true,
+                PendingWork::Unknown { more } => return more,
+            }
+        }
+
+        if self.entries.matching().has_matcher() {
+            let is_matching = self.entries.is_matching();
+            let is_paused = self.paused;
+            more |= MatchedDispatch(self.dispatcher()).run(work, is_paused, contents, turn, out);
+            if is_matching {
+                // The last grouped message may have gone, which leaves the rest to plain dispatch.
+                return more || !self.entries.is_matching();
+            }
+        }
+        !self.paused && self.dispatcher().take_turns(work, turn, out) || more
+    }
+
+    /// What is to be done beside giving entries to consumers: ends of transactions, timers, what operators want, what overflows, what browsers see.
+    #[cold]
+    fn run_pending_work(
+        &mut self,
+        work: &mut u32,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> PendingWork {
+        if self.transactions.has_decided() && !self.parts().end_parts(work, turn, out)
+            || !self.run_timers(work, turn, out)
+        {
+            return PendingWork::First;
+        }
+        match supersede(&mut self.entries, contents, turn, out) {
+            Progress::OutOfBudget => return PendingWork::First,
+            Progress::Blocked => return PendingWork::Unknown { more: false },
+            Progress::Done | Progress::Yielded => {}
+        }
+        let Queue { entries, marks, relocations, commands, .. } = self;
+        let progress = commands.allocated().map_or(Progress::Done, |commands| {
+            match commands.run_purges(entries, marks, relocations, work, turn, out) {
+                Progress::Done => commands.run_moves(entries, marks, relocations, work, turn, out),
+                unfinished => unfinished,
+            }
+        });
+        if progress == Progress::OutOfBudget
+            || relocations.may_drop(entries) && !relocations.drop_overflow(entries, marks, work, turn, out)
+        {
+            return PendingWork::First;
+        }
+        self.has_pending_work = self.compute_pending_work();
+        let Queue { browsers, entries, relocations, transactions, .. } = self;
+        let more = browsers.allocated().is_some_and(|browsers| {
+            Browsing { browsers, entries, relocations, first_drawn: transactions.first_drawn() }
+                .show_all(contents, turn, out)
+        });
+        if self.commands.move_is_open() {
+            PendingWork::Unknown { more }
+        } else if more || progress == Progress::Yielded {
+            PendingWork::More
+        } else {
+            PendingWork::Done
+        }
+    }
+
+    #[inline]
+    fn dispatcher(&mut self) -> Dispatcher<'_> {
+        Dispatcher { entries: &mut self.entries, marks: &mut self.marks, suspects: &mut self.suspects }
+    }
+
+    fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
+        if self.browsers.allocated().is_some_and(|browsers| browsers.remove(consumer)) {
+            self.has_pending_work = self.compute_pending_work();
+        } else {
+            self.entries.unsubscribe(consumer, leaving);
+        }
     }
 }

@@ -1,8 +1,11 @@
 //! Stores messages that arrive over a lane: at the tail, or at their original position if they come home.
 
+use super::Lanes;
 use crate::entry::{Event, State};
+use crate::footprint::Lazy;
+use crate::indexed::IndexedEntries;
 use crate::input::{Enqueue, Turn};
-use crate::queue::Queue;
+use crate::marks::Marks;
 use crate::slot::{Flag, Packed, Slot};
 use alloc::vec::Vec;
 use packhorse_model::{EntryKey, LaneId, Origin, Sequence};
@@ -49,11 +52,17 @@ enum Position {
     Home(Sequence),
 }
 
-impl Queue {
-    /// Stores a message and raises the lane's floor in the same batch. Ignores the queue's limits.
-    ///
-    /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
-    pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
+/// Takes messages from lanes into the queue.
+pub(crate) struct Arrivals<'a> {
+    pub(crate) lanes: &'a mut Lazy<Lanes>,
+    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) marks: &'a mut Marks,
+    /// From this sequence number on, a commit in progress may still add entries.
+    pub(crate) first_drawn: Option<Sequence>,
+}
+
+impl Arrivals<'_> {
+    pub(crate) fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
         let Arrival { lane, epoch, number, message, mut deliveries, attempts, origin, home } = arrival;
         // Consecutive arrivals share one operation, which stays behind their messages.
         let is_same_epoch = |op: &LaneOp| matches!(op, LaneOp::Arrive { epoch: other, .. } if *other == epoch);
@@ -103,14 +112,14 @@ impl Queue {
         if is_other_message
             || self.entries.is_paged(sequence)
             || sequence >= self.entries.next_sequence()
-            || self.is_drawn_for_commit(sequence)
+            || self.first_drawn.is_some_and(|first| first <= sequence)
         {
             return Some(Position::Tail);
         }
         // A late answer to any handover of this entry must not remove what may now be the only copy.
         let mut was_in_doubt = false;
         while let Some((lane, epoch, number)) = self.lanes.handover_of(sequence) {
-            let released = self.release(lane, epoch, number..number + 1, turn);
+            let released = self.lanes.release(lane, epoch, number..number + 1, turn);
             was_in_doubt |= released.iter().any(|run| run.tag == Handover::InDoubt);
         }
         // The copy that was reclaimed may have been delivered.
@@ -124,11 +133,6 @@ impl Queue {
             None => {}
         }
         Some(Position::Home(sequence))
-    }
-
-    /// Returns whether a commit in progress may still add an entry with this sequence number.
-    fn is_drawn_for_commit(&self, sequence: Sequence) -> bool {
-        self.transactions.first_drawn().is_some_and(|first| first <= sequence)
     }
 
     /// Adds an entry that waits for the turn's batch. One that is not persistent waits too: if it were delivered before the
@@ -182,7 +186,7 @@ impl Queue {
             self.entries.hold(level, sequence, turn);
         }
         if head.persistent() {
-            self.marks.on_stored(&self.entries, sequence, turn);
+            self.marks.on_stored(self.entries, sequence, turn);
         }
         sequence
     }

@@ -1,7 +1,7 @@
 //! Finds the next entry for a lane in queue order, without looking at the same ineligible entries again.
 
+use crate::indexed::IndexedEntries;
 use crate::list::{List, Place, Seen};
-use crate::queue::Queue;
 use crate::slot::Slot;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -91,6 +91,43 @@ impl LaneCursor {
             cursor.from = sequence + 1;
         }
     }
+
+    pub(crate) fn backlog(
+        &mut self,
+        entries: &mut IndexedEntries,
+        mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> Backlog {
+        let mut budget = SKIP_BUDGET;
+        self.next_eligible(entries, &mut budget, &mut eligible).err().unwrap_or(Backlog::Ready)
+    }
+
+    /// Returns the level and place of the first eligible entry, or why there is none.
+    pub(super) fn next_eligible(
+        &mut self,
+        entries: &mut IndexedEntries,
+        budget: &mut u32,
+        eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> Result<(u8, Place), Backlog> {
+        for level in (0..10).rev() {
+            let reader = entries.reader();
+            let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else { continue };
+            let cursor = self.level(level);
+            let is_eligible =
+                |slot: &Slot| eligible(slot.sequence, slot.packed.length(), reader.origin(slot.sequence).as_ref());
+            let mut wanted = None;
+            let found = cursor.seek(list, budget, is_eligible, |sequence| wanted = Some(sequence));
+            if let Some(sequence) = wanted {
+                entries.want_page(level, sequence);
+            }
+            // The caller may advance past the entry that was found.
+            let horizon = &mut entries.list_mut(level).returns.horizon;
+            *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
+            if found != Err(Backlog::Empty) {
+                return found.map(|place| (level, place));
+            }
+        }
+        Err(Backlog::Empty)
+    }
 }
 
 impl LevelCursor {
@@ -140,45 +177,5 @@ impl LevelCursor {
             }
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
         }
-    }
-}
-
-impl Queue {
-    /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
-    pub fn backlog(
-        &mut self,
-        cursor: &mut LaneCursor,
-        mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-    ) -> Backlog {
-        let mut budget = SKIP_BUDGET;
-        self.next_eligible(cursor, &mut budget, &mut eligible).err().unwrap_or(Backlog::Ready)
-    }
-
-    /// Returns the level and place of the first eligible entry, or why there is none.
-    pub(super) fn next_eligible(
-        &mut self,
-        cursor: &mut LaneCursor,
-        budget: &mut u32,
-        eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-    ) -> Result<(u8, Place), Backlog> {
-        for level in (0..10).rev() {
-            let reader = self.entries.reader();
-            let Some(list) = reader.list(level).filter(|list| list.may_have_ready()) else { continue };
-            let cursor = cursor.level(level);
-            let is_eligible =
-                |slot: &Slot| eligible(slot.sequence, slot.packed.length(), reader.origin(slot.sequence).as_ref());
-            let mut wanted = None;
-            let found = cursor.seek(list, budget, is_eligible, |sequence| wanted = Some(sequence));
-            if let Some(sequence) = wanted {
-                self.entries.want_page(level, sequence);
-            }
-            // The caller may advance past the entry that was found.
-            let horizon = &mut self.entries.list_mut(level).returns.horizon;
-            *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
-            if found != Err(Backlog::Empty) {
-                return found.map(|place| (level, place));
-            }
-        }
-        Err(Backlog::Empty)
     }
 }

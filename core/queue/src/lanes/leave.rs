@@ -1,10 +1,12 @@
 //! Hands ready entries to a lane.
 
+use super::Lanes;
 use super::cursor::{Backlog, LaneCursor, SKIP_BUDGET};
 use crate::entry::Event;
+use crate::footprint::Lazy;
+use crate::indexed::IndexedEntries;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
-use crate::queue::Queue;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -48,12 +50,16 @@ pub struct Departed {
     pub origin: Option<Origin>,
 }
 
-impl Queue {
-    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`LaneOp::Leave`].
-    ///
-    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry waits for its body or for
-    /// unfinished work of [`Queue::dispatch`]; call again after the next dispatch.
-    pub fn leave(
+/// Takes entries out of the queue for a lane.
+pub(crate) struct Departures<'a> {
+    pub(crate) lanes: &'a mut Lazy<Lanes>,
+    pub(crate) entries: &'a mut IndexedEntries,
+    /// No entry may leave before the next dispatch.
+    pub(crate) is_blocked: bool,
+}
+
+impl Departures<'_> {
+    pub(crate) fn leave(
         &mut self,
         departure: Departure,
         cursor: &mut LaneCursor,
@@ -63,36 +69,31 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Backlog {
         let mut budget = SKIP_BUDGET;
-        self.leave_each(departure, departed, turn, out, |queue, previous, _| {
+        self.leave_each(departure, departed, turn, out, |entries, previous, _| {
             if let Some((level, sequence)) = previous {
                 cursor.advance(level, sequence);
             }
-            queue.next_eligible(cursor, &mut budget, &mut eligible)
+            cursor.next_eligible(entries, &mut budget, &mut eligible)
         })
     }
 
-    /// As [`Queue::leave`], for the entries that `next` returns. It is called again with each one that has left.
+    /// As [`Departures::leave`], for the entries that `next` returns. It is called again with each one that has left.
     pub(crate) fn leave_each(
         &mut self,
         departure: Departure,
         departed: &mut Vec<Departed>,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
-        mut next: impl FnMut(&mut Queue, Option<(u8, Sequence)>, &mut Vec<Effect>) -> Result<(u8, Place), Backlog>,
+        mut next: impl FnMut(&mut IndexedEntries, Option<(u8, Sequence)>, &mut Vec<Effect>) -> Result<(u8, Place), Backlog>,
     ) -> Backlog {
         let Departure { lane, epoch, first_number, max_count, max_bytes } = departure;
-        // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
-        let paused = self.paused
-            || self.entries.consumers().leaving().is_some()
-            || self.transactions.is_ending_part(&self.entries)
-            || self.commands.move_is_open()
-            || self.entries.matching().may_supersede()
-            || self.entries.timers().is_due(turn);
         let (mut number, mut bytes, mut previous) = (first_number, 0, None);
         let (mut persistent, mut volatile) = (Vec::new(), Vec::new());
         let backlog = loop {
-            let (level, place) = match next(self, previous, out) {
-                Ok(_) if paused || number - first_number >= max_count || bytes >= max_bytes => break Backlog::Ready,
+            let (level, place) = match next(self.entries, previous, out) {
+                Ok(_) if self.is_blocked || number - first_number >= max_count || bytes >= max_bytes => {
+                    break Backlog::Ready;
+                }
                 Ok(found) => found,
                 Err(backlog) => break backlog,
             };

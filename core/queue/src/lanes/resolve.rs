@@ -3,11 +3,14 @@
 //! A handover is named by lane, epoch and number, never by sequence number, because its entry may have come home and left
 //! again. Numbers without a handover are ignored, so every call can be repeated.
 
+use super::Lanes;
+use crate::entries::Entries;
 use crate::entry::{Event, State};
+use crate::footprint::Lazy;
+use crate::indexed::IndexedEntries;
 use crate::input::{Effect, Turn};
 use crate::list::Place;
-use crate::queue::Queue;
-use crate::relocate::Cause;
+use crate::relocate::{Cause, Relocations};
 use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{LaneId, Reason, Sequence};
@@ -40,16 +43,22 @@ pub struct Resolved {
     pub duplicated: Vec<Sequence>,
 }
 
-impl Queue {
-    /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
-    pub fn left(&mut self, lane: LaneId, epoch: u64, numbers: Range<u64>, turn: &mut Turn<'_>) -> Resolved {
+impl Lanes {
+    pub(crate) fn left(
+        &mut self,
+        entries: &mut IndexedEntries,
+        lane: LaneId,
+        epoch: u64,
+        numbers: Range<u64>,
+        turn: &mut Turn<'_>,
+    ) -> Resolved {
         let mut resolved = Resolved::default();
         for run in self.release(lane, epoch, numbers, turn) {
             for sequence in run.keys().map(|number| run.value_of(number)) {
-                let (level, place) = match (run.tag, self.entries.find_live(sequence)) {
-                    (Handover::Moving, _) => self.find_moving(sequence),
+                let (level, place) = match (run.tag, entries.find_live(sequence)) {
+                    (Handover::Moving, _) => find_moving(entries, sequence),
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
-                        self.entries.transition_or_panic(level, place, Event::Leave, turn);
+                        entries.transition_or_panic(level, place, Event::Leave, turn);
                         (level, place)
                     }
                     (Handover::InDoubt, _) => {
@@ -58,19 +67,18 @@ impl Queue {
                     }
                 };
                 resolved.count += 1;
-                resolved.bytes += self.entries.slot(level, place).packed.length();
-                self.entries.transition_or_panic(level, place, Event::Left, turn);
+                resolved.bytes += entries.slot(level, place).packed.length();
+                entries.transition_or_panic(level, place, Event::Left, turn);
             }
         }
         resolved
     }
 
-    /// Takes entries back at their original positions, and returns their sequence numbers.
-    pub fn reclaim(
+    pub(crate) fn reclaim(
         &mut self,
-        lane: LaneId,
-        epoch: u64,
-        numbers: Range<u64>,
+        entries: &mut IndexedEntries,
+        relocations: &mut Lazy<Relocations>,
+        (lane, epoch, numbers): (LaneId, u64, Range<u64>),
         how: Reclaim<'_>,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
@@ -83,39 +91,19 @@ impl Queue {
                 continue;
             }
             for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
-                let (level, place) = self.find_moving(sequence);
-                if self.entries.slot(level, place).packed.persistent() {
+                let (level, place) = find_moving(entries, sequence);
+                if entries.slot(level, place).packed.persistent() {
                     Run::single(number, sequence, Handover::InDoubt).append_to(&mut in_doubt);
                 }
-                self.reclaim_entry(level, place, how, turn, out);
+                reclaim_entry(entries, relocations, level, place, how, turn, out);
                 reclaimed.push(sequence);
             }
         }
         if how == Reclaim::InDoubt && !in_doubt.is_empty() {
-            in_doubt.iter().for_each(|run| self.lanes.add_handover(lane, epoch, run.clone()));
+            in_doubt.iter().for_each(|run| self.add_handover(lane, epoch, run.clone()));
             turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: 0, handovers: in_doubt }));
         }
         reclaimed
-    }
-
-    fn reclaim_entry(&mut self, level: u8, place: Place, how: Reclaim<'_>, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let slot = *self.entries.slot(level, place);
-        if how == Reclaim::InDoubt {
-            self.entries.ensure_history(level, place);
-            self.entries.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
-            return;
-        }
-        self.entries.transition_or_panic(level, place, Event::Reclaim, turn);
-        match how {
-            Reclaim::Refused(detail) if !self.entries.dead_letters() => {
-                let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
-                self.relocations.divert(&mut self.entries, level, place, cause, turn, out);
-            }
-            Reclaim::Unreadable => self.entries.set_aside(level, place, turn, out),
-            _ if self.entries.id().is_transient() => {}
-            // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
-            _ => self.entries.hold(level, slot.sequence, turn),
-        }
     }
 
     /// Removes handovers from memory and from the store, and returns them.
@@ -126,19 +114,47 @@ impl Queue {
         numbers: Range<u64>,
         turn: &mut Turn<'_>,
     ) -> Vec<HandoverRun> {
-        let Some(runs) = self.lanes.handovers.get_mut(&(lane, epoch)) else { return Vec::new() };
+        let Some(runs) = self.handovers.get_mut(&(lane, epoch)) else { return Vec::new() };
         let released: Vec<_> = core::iter::from_fn(|| runs.take_first(numbers.clone())).collect();
         if runs.is_empty() {
-            self.lanes.handovers.remove(&(lane, epoch));
+            self.handovers.remove(&(lane, epoch));
         }
         if !released.is_empty() {
             turn.batch.push(Op::lane(lane, LaneOp::Release { epoch, numbers }));
         }
         released
     }
+}
 
-    fn find_moving(&self, sequence: Sequence) -> (u8, Place) {
-        let (level, place, _) = self.entries.find_live(sequence).expect("a moving entry is in its list");
-        (level, place)
+fn reclaim_entry(
+    entries: &mut IndexedEntries,
+    relocations: &mut Lazy<Relocations>,
+    level: u8,
+    place: Place,
+    how: Reclaim<'_>,
+    turn: &mut Turn<'_>,
+    out: &mut Vec<Effect>,
+) {
+    let slot = *entries.slot(level, place);
+    if how == Reclaim::InDoubt {
+        entries.ensure_history(level, place);
+        entries.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
+        return;
     }
+    entries.transition_or_panic(level, place, Event::Reclaim, turn);
+    match how {
+        Reclaim::Refused(detail) if !entries.dead_letters() => {
+            let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
+            relocations.divert(entries, level, place, cause, turn, out);
+        }
+        Reclaim::Unreadable => entries.set_aside(level, place, turn, out),
+        _ if entries.id().is_transient() => {}
+        // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
+        _ => entries.hold(level, slot.sequence, turn),
+    }
+}
+
+fn find_moving(entries: &Entries, sequence: Sequence) -> (u8, Place) {
+    let (level, place, _) = entries.find_live(sequence).expect("a moving entry is in its list");
+    (level, place)
 }

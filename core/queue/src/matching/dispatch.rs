@@ -7,11 +7,10 @@ use super::scan::{Contents, Pause, SCAN_STEPS, Scan, cost, matches};
 use super::searches::SearchId;
 use super::{Matcher, Matching};
 use crate::consumers::{ConsumerId, Consumers};
-use crate::dispatch::Offer;
+use crate::dispatch::{Dispatcher, Offer};
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::input::{Effect, Turn};
-use crate::queue::Queue;
 use crate::slot::Slot;
 use alloc::vec::Vec;
 use packhorse_model::HeadFlags;
@@ -190,29 +189,33 @@ impl Matching {
     }
 }
 
-impl Queue {
-    /// Makes up to `work` deliveries if the queue [is matching](Queue::is_matching). Returns whether more can be done.
+/// Dispatch by searches, for a queue whose consumers cannot all get every message.
+pub(crate) struct MatchedDispatch<'a>(pub(crate) Dispatcher<'a>);
+
+impl MatchedDispatch<'_> {
+    /// Makes up to `work` deliveries if the queue [is matching](IndexedEntries::is_matching). Returns whether more can be done.
     #[inline(never)]
-    pub(crate) fn dispatch_matching(
+    pub(crate) fn run(
         &mut self,
         mut work: u32,
+        is_paused: bool,
         contents: &mut dyn Contents,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let is_matching = self.entries.is_matching();
-        let (matching, entries, _) = self.entries.split_matching();
+        let is_matching = self.0.entries.is_matching();
+        let (matching, entries, _) = self.0.entries.split_matching();
         matching.drop_unused_matcher(entries, is_matching, turn.now.mono_ms());
-        let (mut steps, depth) = (SCAN_STEPS, self.entries.counts().live().0);
-        let (Some(matcher), mut scan) = self.entries.scan(contents, turn.oldest_resident, &mut steps) else {
+        let (mut steps, depth) = (SCAN_STEPS, self.0.entries.counts().live().0);
+        let (Some(matcher), mut scan) = self.0.entries.scan(contents, turn.oldest_resident, &mut steps) else {
             return false;
         };
         let has_more = matcher.prepare(depth, &mut scan, out);
         steps = SCAN_STEPS;
-        while self.ready() > 0
-            && !self.paused
-            && self.entries.is_matching()
-            && let (matching, _, consumers) = self.entries.split_matching()
+        while self.0.entries.counts().of(State::Available) > 0
+            && !is_paused
+            && self.0.entries.is_matching()
+            && let (matching, _, consumers) = self.0.entries.split_matching()
             && let Some((id, index, search)) = matching.next_member(consumers)
         {
             if work == 0 {
@@ -225,7 +228,7 @@ impl Queue {
                 Served::Blocked => break,
             }
         }
-        has_more || self.entries.matching_mut().active().groups.is_releasing()
+        has_more || self.0.entries.matching_mut().active().groups.is_releasing()
     }
 
     fn serve(
@@ -236,7 +239,7 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Served {
-        let (Some(matcher), mut scan) = self.entries.scan(contents, turn.oldest_resident, steps) else {
+        let (Some(matcher), mut scan) = self.0.entries.scan(contents, turn.oldest_resident, steps) else {
             return Served::Blocked;
         };
         let exclusions = scan.exclusions;
@@ -249,7 +252,7 @@ impl Queue {
             Err(Pause::Prefix) => matcher.members.stall(index),
             Err(Pause::Body(position)) => {
                 matcher.members.stall(index);
-                self.entries.load(position.level(), position.sequence(), out);
+                self.0.entries.load(position.level(), position.sequence(), out);
             }
             Err(Pause::Yield) => {
                 matcher.members.rotate(index, search);
@@ -267,11 +270,11 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Served {
         let (level, sequence, place) =
-            (found.position.level(), found.position.sequence(), found.position.place_in(&self.entries));
-        if self.offer_entry(index, level, sequence, place, turn, out) == Offer::Nothing {
+            (found.position.level(), found.position.sequence(), found.position.place_in(self.0.entries));
+        if self.0.offer_entry(index, level, sequence, place, turn, out) == Offer::Nothing {
             return Served::Blocked;
         }
-        let (matching, entries, _) = self.entries.split_matching();
+        let (matching, entries, _) = self.0.entries.split_matching();
         matching.claim_group(entries, found, Owner::Consumer(id));
         matching.active().members.rotate(index, search);
         Served::Delivered
