@@ -121,7 +121,7 @@ pub struct Entries {
     reserved: Sequence,
     /// A reservation that is not durable yet.
     reserving: Option<(Ticket, NonZeroU64)>,
-    /// The next [`DeliveryKey::epoch`].
+    /// The next [`crate::DeliveryKey::epoch`].
     epoch: u32,
     /// Whether the store knows the queue. A transient one is unknown until it stores a body.
     registered: bool,
@@ -463,7 +463,7 @@ impl Entries {
         self.histories.remove(index);
     }
 
-    /// Returns a new [`DeliveryKey::epoch`].
+    /// Returns a new [`crate::DeliveryKey::epoch`].
     #[inline]
     pub(crate) fn next_epoch(&mut self) -> u32 {
         let epoch = self.epoch;

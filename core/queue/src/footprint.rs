@@ -1,7 +1,5 @@
 //! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
 
-use crate::operator::Commands;
-use crate::queue::Queue;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::ops::{Deref, DerefMut};
@@ -69,25 +67,5 @@ impl<T: Empty> DerefMut for Lazy<T> {
     #[inline(always)]
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_with(Self::allocate)
-    }
-}
-
-const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
-
-impl Queue {
-    /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
-    pub fn shrink_to_fit(&mut self) {
-        let is_empty = self.entries.release_memory();
-        self.browsers.release_if(|browsers| browsers.len() == 0);
-        self.transactions.release_if(|transactions| transactions.is_empty());
-        self.lanes.release_if(|lanes| lanes.is_empty());
-        if is_empty && self.entries.consumers().len() == 0 {
-            self.marks.release_memory();
-        }
-        if self.relocations.allocated().is_some_and(|relocations| relocations.prepare_release(is_empty)) {
-            self.relocations = Lazy::default();
-        }
-        self.suspects.release_if(|_| is_empty);
-        self.commands.release_if(Commands::is_empty);
     }
 }

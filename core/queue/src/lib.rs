@@ -4,9 +4,9 @@
 //! in [`Queue::dispatch`], pushes the operations that must survive a crash into the turn's batch, and asks for everything
 //! else by [`Effect`]s. Must not know: protocols, sockets, shards, where bodies are kept. No clock, no I/O, no hashing order.
 //!
-//! Reading order: `entry` (states and the one function that changes them), `slot` (an entry in 48 bytes), `list` (one
-//! priority level), `history` (what only delivered entries need), `consumers`, then `queue` and its verbs; `part`, `transactions` and `ending`;
-//! `suspects` last.
+//! Reading order: `entry` (states and the table of transitions), `slot` (an entry in 48 bytes), `list` (one priority level)
+//! and `history`; the layers `limits`, `entries` and `indexed`; then `queue`, and from there the owners that it calls
+//! (`docs/decisions/0044-queue-owners.md`).
 #![no_std]
 
 extern crate alloc;
@@ -24,7 +24,6 @@ mod duplicates;
 mod entries;
 pub mod entry;
 mod exclusions;
-mod fan_out;
 mod footprint;
 mod history;
 mod indexed;
@@ -40,12 +39,10 @@ mod operator;
 mod options;
 mod paging;
 mod planted;
-mod policy;
 mod queue;
 pub mod relocate;
 mod settle;
 mod slot;
-mod spill;
 pub mod suspects;
 mod timers;
 mod transactions;

@@ -6,7 +6,6 @@
 
 use crate::counts::PackedCounts;
 use crate::latency::Latency;
-use crate::queue::Queue;
 use packhorse_model::{OnFull, QueueLimits};
 
 /// A limit of a queue.
@@ -261,13 +260,5 @@ impl Capacity {
         }
         let free = self.limits.free(self.occupancy(), mean_bytes);
         Some((free / producers.max(1)).max(1))
-    }
-}
-
-impl Queue {
-    /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
-    /// none at all (`None`) until there is room.
-    pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
-        self.entries.credit_share(producers, mean_bytes, self.relocations.is_target_full())
     }
 }

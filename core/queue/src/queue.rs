@@ -1,7 +1,6 @@
-//! The queue as a value: what it consists of, the way in for entries, and the one place where an entry's state changes.
+//! The queue as a value: it holds the entries and their owners, and decides which owner is called when.
 //!
-//! Must not know: protocols, shards, where bodies are. Outcomes are in `settle`, dead letters in `relocate`, dispatch,
-//! loads and everything done in slices in `dispatch`, limits in `limits`, operators' work in `purge` and `moves`.
+//! Must not know: protocols, shards, where bodies are, or the state inside an owner.
 
 use crate::browse::{Browsers, Browsing};
 use crate::consumers::{ConsumerId, Leaving};
@@ -28,46 +27,88 @@ use crate::options::ConsumerOptions;
 use crate::paging::Window;
 use crate::relocate::{Cause, Relocations};
 use crate::settle::Settlement;
-use crate::slot::Slot;
+use crate::slot::{Flag, Slot};
 use crate::suspects::Suspects;
 use crate::transactions::{PartItem, Parts, Transactions};
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut, Range};
 use packhorse_model::{
-    BrokerId, LaneId, Origin, Planted, QueueId, QueueName, QueueSettings, Reason, Sequence, TxnId, planted,
+    BrokerId, Content, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason, Resident,
+    Sequence, TxnId, planted,
 };
 use packhorse_store::{HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntry, RecoveredLane, Ticket};
 
-/// How far the other things came.
+/// A queue: a state machine without I/O, owned by one shard.
+///
+/// # Layers
+///
+/// A `Queue` dereferences to three layers, so their methods can be called on it. None knows the ones before it.
+///
+/// | layer | holds | examples |
+/// |---|---|---|
+/// | [`IndexedEntries`] | consumers, timers, matcher and pager, which follow each change of an entry | `entry`, `paged`, `group_owner` |
+/// | [`Entries`] | lists, sequence numbers, histories, identity and settings | `policy`, `overlay`, `next_sequence` |
+/// | [`Capacity`] | counts and limits | `full`, `occupancy`, `latency` |
+///
+/// The queue itself adds the owners that act on the entries: marks, suspects, transactions, duplicates, relocations,
+/// operators' commands, browsers and lanes. Each has private state, and borrows only what it needs for one call.
+///
+/// # Kinds of methods
+///
+/// - **A. Settings and recovery**, such as [`set_policy`](Self::set_policy) and [`recover_lane`](Self::recover_lane).
+/// - **B. Inputs** say what has happened: [`handle`](Self::handle), the answers [`on_page_loaded`](Self::on_page_loaded)
+///   and [`on_prefix_loaded`](Self::on_prefix_loaded), calls for lanes such as [`arrive`](Self::arrive), and operators'
+///   commands such as [`delete_entry`](Self::delete_entry).
+/// - **C. Dispatch**: [`dispatch_with`](Self::dispatch_with) does the work that inputs have left, within a budget, and
+///   gives entries to consumers.
+/// - **D. Polling** tells what the queue needs next, such as [`take_page_load`](Self::take_page_load) and
+///   [`awaits`](Self::awaits).
+/// - **E. Memory**: [`spill`](Self::spill), [`vacate`](Self::vacate) and [`shrink_to_fit`](Self::shrink_to_fit).
+/// - **F. Queries**, such as [`stats`](Self::stats), change no entry and may be called at any time.
+///
+/// # Calling order
+///
+/// After a start, pass the entries ([`Input::Recovered`], [`IndexedEntries::recover_page`]), then the branches in doubt
+/// and the lanes, and last the back-offs. Then, in each turn that concerns the queue:
+///
+/// 1. Pass the inputs (B).
+/// 2. Dispatch (C). Do so again in the next turn if it returns true, and at [`next_deadline`](Self::next_deadline).
+/// 3. Run the [`Effect`]s of both steps.
+/// 4. With a paged store, call [`page_out`](Self::page_out) and [`take_page_load`](Self::take_page_load).
+/// 5. If the queue [`waits`](Self::waits), pass [`Input::Durable`] once the ticket that it [`awaits`](Self::awaits) is
+///    durable.
+#[derive(Debug)]
+pub struct Queue {
+    entries: IndexedEntries,
+    marks: Marks,
+    suspects: Lazy<Suspects>,
+    transactions: Lazy<Transactions>,
+    duplicates: Lazy<Duplicates>,
+    relocations: Lazy<Relocations>,
+    commands: Lazy<Commands>,
+    browsers: Lazy<Browsers>,
+    lanes: Lazy<Lanes>,
+    /// An operator has paused delivery.
+    paused: bool,
+    /// Caches [`Queue::compute_pending_work`], so that a plain dispatch tests one flag.
+    has_pending_work: bool,
+}
+
+const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
+
+/// What is left of a dispatch's work other than deliveries.
 enum PendingWork {
     Done,
     /// There is more, and consumers need not wait for it.
     More,
-    /// There is more, and it comes first.
+    /// There is more, and it must precede any delivery.
     First,
-    /// Consumers have to wait until something is known, which wakes the queue. Whether there is more that need not wait.
-    Unknown {
+    /// Consumers must wait for an answer, which wakes the queue. `more` says that other work can continue at once.
+    Blocked {
         more: bool,
     },
-}
-
-/// A queue.
-#[derive(Debug)]
-pub struct Queue {
-    pub(crate) entries: IndexedEntries,
-    /// An operator has paused delivery.
-    pub(crate) paused: bool,
-    pub(crate) marks: Marks,
-    pub(crate) suspects: Lazy<Suspects>,
-    pub(crate) transactions: Lazy<Transactions>,
-    pub(crate) duplicates: Lazy<Duplicates>,
-    pub(crate) commands: Lazy<Commands>,
-    pub(crate) relocations: Lazy<Relocations>,
-    pub(crate) browsers: Lazy<Browsers>,
-    pub(crate) lanes: Lazy<Lanes>,
-    /// There is something to do in a dispatch beside giving entries to consumers: one look for all of it.
-    pub(crate) has_pending_work: bool,
 }
 
 impl Deref for Queue {
@@ -87,6 +128,8 @@ impl DerefMut for Queue {
 }
 
 impl Queue {
+    // Creation and settings.
+
     /// A queue without entries. Numbers from `next` on may be drawn, up to `reserved`; both are durable with the queue.
     /// `dead_letters`: attempt limits do not apply and nothing is moved on to another dead-letter queue.
     pub fn new(
@@ -126,13 +169,84 @@ impl Queue {
         self.entries.name()
     }
 
+    /// Replaces the settings in force, without writing a record. Messages keep the times that they have.
+    pub fn set_policy(&mut self, policy: Arc<Policy>) {
+        self.configure(Setting::Policy(policy));
+    }
+
     /// Says that it has become a dead-letter queue, or no longer is one.
     pub fn set_dead_letters(&mut self, dead_letters: bool) {
         self.configure(Setting::DeadLetters(dead_letters));
     }
 
+    /// Makes the queue one that fans out, or an ordinary one. Delays, expiry and overflow are then left to its targets.
+    pub fn set_fans_out(&mut self, fans_out: bool) {
+        self.configure(Setting::FansOut(fans_out));
+    }
+
+    /// Pauses or resumes delivery. The caller stores the setting.
+    pub fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    /// Returns whether delivery to consumers and lanes is paused.
+    pub fn is_paused(&self) -> bool {
+        self.paused
+    }
+
+    /// Sets how many duplicate ids the queue remembers, and for how long.
+    pub fn remember_ids(&mut self, bounds: IdBounds) {
+        if bounds != self.duplicates.id_bounds() {
+            self.duplicates.set_id_bounds(bounds);
+        }
+    }
+
+    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses only the selector.
+    pub fn set_consumer_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
+        if options == ConsumerOptions::default() {
+            return;
+        }
+        let Some(index) = self.entries.consumers().index(id) else { return self.browsers.set_options(id, options) };
+        let (matching, entries, consumers) = self.entries.split_matching();
+        matching.set_options(entries, consumers, (id, index), options);
+    }
+
+    fn configure(&mut self, setting: Setting) {
+        let affects_matching = matches!(setting, Setting::Policy(_) | Setting::DeadLetters(_));
+        self.entries.configure(setting);
+        if affects_matching {
+            let (matching, entries, consumers) = self.entries.split_matching();
+            matching.configure(entries, consumers);
+        }
+        self.has_pending_work = self.compute_pending_work();
+    }
+
+    // Recovery.
+
+    /// Restores the handovers of a lane of this queue, after all entries.
+    pub fn recover_lane(&mut self, lane: &RecoveredLane, turn: &mut Turn<'_>) {
+        self.lanes.recover_lane(&mut self.entries, lane, turn);
+    }
+
+    fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>) {
+        let letter = entry.overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
+        let blame = entry.suspect;
+        let Slot { sequence, packed } = self.entries.recover_entry(entry);
+        let level = packed.level();
+        if let Some(blame) = blame {
+            self.suspects.recover(&mut self.entries, level, sequence, packed.history, blame);
+        }
+        if let Some(letter) = letter {
+            self.relocations.resume_dead_letter(&mut self.entries, level, sequence, *letter, turn);
+        } else if packed.is_timed() {
+            self.entries.start_timers(level, sequence, turn);
+        }
+    }
+
+    // Inputs.
+
     /// Takes in what happened.
-    pub fn handle(&mut self, input: Input<'_>, turn: &mut Turn<'_>, out: &mut alloc::vec::Vec<Effect>) -> Answer {
+    pub fn handle(&mut self, input: Input<'_>, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Answer {
         match input {
             Input::Enqueue(message) => return Answer::Entered(self.enqueue(message, turn)),
             Input::Durable { up_to } => {
@@ -251,214 +365,11 @@ impl Queue {
         Answer::Nothing
     }
 
-    /// The lowest ticket whose durability this queue waits for.
-    pub fn awaits(&self) -> Option<Ticket> {
-        [self.entries.awaited_ticket(), self.marks.awaits(), self.transactions.awaits()].into_iter().flatten().min()
-    }
-
-    /// Whether it waits for any: the same question, and cheaper, for it is asked after each message.
-    #[inline]
-    pub fn waits(&self) -> bool {
-        self.entries.awaits_any_ticket() || self.marks.awaits().is_some() || self.transactions.awaits().is_some()
-    }
-
-    /// The monotonic time, µs, at which [`Queue::dispatch`] has something to do even if nothing else happens.
-    pub fn next_deadline(&self) -> Option<u64> {
-        let (dead_letters, expired) = (self.relocations.dead_letter_queue(), self.relocations.expiry_queue());
-        [
-            self.suspects.next_deadline(),
-            dead_letters.next_deadline(),
-            expired.next_deadline(),
-            self.entries.timers().next_deadline(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
-    }
-
-    /// Its figures.
-    pub fn stats(&self) -> Stats {
-        let lists = || self.entries.lists();
-        // A delayed entry has no age yet, and may stand before older ones.
-        let ready = lists().filter(|_| self.entries.timers().has_delayed()).filter_map(List::peek_ready);
-        let paged = lists().filter_map(|list| list.pages.arrived_ms());
-        let oldest = lists().filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged)).chain(ready);
-        let (prepared_in, prepared_out) = self.transactions.prepared_counts();
-        Stats {
-            prepared_in,
-            prepared_out,
-            consumers: (self.entries.consumers().len() + self.browsers.len()) as u64,
-            credit: self.entries.consumers().credit() + self.browsers.credit(),
-            oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).chain(paged).min(),
-            ..self.entries.counts().with_totals().stats()
-        }
-    }
-
-    /// The number of ready entries.
-    pub fn ready(&self) -> u64 {
-        self.entries.counts().of(State::Available)
-    }
-
-    /// Credit that a consumer has left.
-    pub fn credit_of(&self, consumer: ConsumerId) -> u64 {
-        match self.entries.consumers().index(consumer) {
-            Some(index) => self.entries.consumers().get(index).credit(),
-            None => self.browsers.credit_of(consumer),
-        }
-    }
-
-    /// Whether nothing is ready, or about to be loaded or returned, that this consumer could get: a drain is complete.
-    pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
-        if self.entries.consumers().leaving().is_some()
-            || self.transactions.has_decided()
-            || self.entries.matching().may_supersede()
-            || self.entries.has_due_pages()
-        {
-            return false;
-        }
-        if self.entries.counts().of(State::Available) == 0
-            || self.paused && self.entries.consumers().index(consumer).is_some()
-        {
-            return true;
-        }
-        match self.entries.consumers().index(consumer) {
-            Some(index) => self.entries.has_nothing_for(consumer, index),
-            None => self.browsers.quiet(consumer),
-        }
-    }
-
-    pub(crate) fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
-        self.entries.set_durable(up_to);
-        self.marks.on_durable(up_to);
-        self.entries.show_staged(|ticket| ticket <= up_to, turn);
-        while let Some((level, place)) = self.entries.pop_held() {
-            // It came home over a lane.
-            if self.entries.slot(level, place).packed.state() == State::Staged {
-                self.entries.transition_or_panic(level, place, Event::Durable, turn);
-            }
-            if self.suspects.any() {
-                self.suspects.on_hold_ended(&mut self.entries, level, place, turn);
-            }
-        }
-    }
-
-    fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>) {
-        let letter = entry.overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
-        let blame = entry.suspect;
-        let Slot { sequence, packed } = self.entries.recover_entry(entry);
-        let level = packed.level();
-        if let Some(blame) = blame {
-            self.suspects.recover(&mut self.entries, level, sequence, packed.history, blame);
-        }
-        if let Some(letter) = letter {
-            self.relocations.resume_dead_letter(&mut self.entries, level, sequence, *letter, turn);
-        } else if packed.is_timed() {
-            self.entries.start_timers(level, sequence, turn);
-        }
-    }
-
-    /// What [`Queue::has_pending_work`] must say.
-    pub(crate) fn compute_pending_work(&self) -> bool {
-        self.transactions.has_decided()
-            || self.entries.drops()
-            || !self.commands.is_empty()
-            || self.browsers.len() > 0
-            || self.entries.matching().keeps_last_values()
-    }
-
-    /// Checks the queue against its invariants by looking at every entry; a sentence if one is broken. For tests and
-    /// simulations.
-    pub fn audit(&self) -> Result<(), &'static str> {
-        let (staged, relocating) =
-            (self.transactions.audit(&self.entries, &self.duplicates)?, self.relocations.audit(&self.entries)?);
-        self.entries.audit_indexes(staged, relocating)?;
-        if self.waits() != self.awaits().is_some() {
-            return Err("whether it waits is not what it waits for");
-        }
-        if self.has_pending_work != self.compute_pending_work() {
-            return Err("what is to be done in a dispatch is not known");
-        }
-        self.lanes.audit(&self.entries)
-    }
-
-    /// Sets how many duplicate ids the queue remembers, and for how long.
-    pub fn remember_ids(&mut self, bounds: IdBounds) {
-        if bounds != self.duplicates.id_bounds() {
-            self.duplicates.set_id_bounds(bounds);
-        }
-    }
-
-    /// Returns how many duplicate ids are known at this broker time, in milliseconds.
-    pub fn ids_known(&mut self, now_ms: u64) -> usize {
-        self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids_known(now_ms))
-    }
-
-    /// Forgets the older half of the duplicate ids.
-    pub fn forget_half_of_ids(&mut self) {
-        self.duplicates.allocated().into_iter().for_each(Duplicates::forget_half_of_ids);
-    }
-
-    pub(crate) fn configure(&mut self, setting: Setting) {
-        let affects_matching = matches!(setting, Setting::Policy(_) | Setting::DeadLetters(_));
-        self.entries.configure(setting);
-        if affects_matching {
-            let (matching, entries, consumers) = self.entries.split_matching();
-            matching.configure(entries, consumers);
-        }
-        self.has_pending_work = self.compute_pending_work();
-    }
-
-    /// Returns the next load, which the caller passes to the store when the ticket is durable.
-    ///
-    /// Call it after each dispatch, and after every other call that searches or pins entries.
-    #[inline]
-    pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
-        if self.entries.has_pager() { self.begin_page_load(window) } else { None }
-    }
-
-    #[inline(never)]
-    fn begin_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
-        self.entries.paging().begin_load(window, self.relocations.expiry_queue())
-    }
-
     /// Takes the store's answer. Returns how many entries it lacks, which means that the store is damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
         let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else { return 0 };
         self.commands.allocated().into_iter().for_each(Commands::restart_purge_of_delayed);
         missing
-    }
-
-    /// Drops entries that exceed `window` from memory. Returns whether more can be done at once.
-    ///
-    /// Call it after the effects of each dispatch have run, and only with a paged store.
-    #[inline]
-    pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        (self.entries.has_pager() || self.resident() > window.entries) && self.sweep(window, turn)
-    }
-
-    #[inline(never)]
-    fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        let is_in_use = |entries: &Entries, &Slot { sequence, ref packed }: &Slot| {
-            packed.state() == State::Scheduled && self.relocations.contains(packed.level(), sequence)
-                || self.suspects.is_suspect(entries, sequence, packed.history)
-                || packed.history != NONE && self.lanes.handover_of(sequence).is_some()
-        };
-        self.entries.paging().sweep(window, &is_in_use, turn)
-    }
-
-    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses only the selector.
-    pub fn set_consumer_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
-        if options == ConsumerOptions::default() {
-            return;
-        }
-        let Some(index) = self.entries.consumers().index(id) else { return self.browsers.set_options(id, options) };
-        let (matching, entries, consumers) = self.entries.split_matching();
-        matching.set_options(entries, consumers, (id, index), options);
-    }
-
-    /// Returns the options of a consumer or browser. `None` stands for the defaults.
-    pub fn consumer_options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
-        self.browsers.options(id).or_else(|| self.entries.matching().options(id))
     }
 
     /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable one is set aside.
@@ -473,100 +384,6 @@ impl Queue {
         }
     }
 
-    /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
-    /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
-    pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
-        self.has_selector_demand()
-            .then(|| self.entries.matching().selector_demand(&self.entries, self.entries.consumers(), prefetches))?
-    }
-
-    /// Returns whether [`Queue::selector_demand`] has an answer.
-    pub fn has_selector_demand(&self) -> bool {
-        !self.paused && self.entries.matching().has_selector_demand()
-    }
-
-    /// As [`Queue::leave`], within the [demand](IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
-    pub fn leave_matching(
-        &mut self,
-        departure: Departure,
-        cursor: &mut LaneCursor,
-        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Vec<Departed> {
-        let mut departed = Vec::new();
-        if !self.entries.matching().restricts(departure.lane.peer) {
-            self.leave(departure, cursor, eligible, &mut departed, turn, out);
-        } else if let Some(mut merge) =
-            Merge::begin(&mut self.entries, departure.lane.peer, cursor, eligible, contents, turn)
-        {
-            self.departures(turn)
-                .leave_each(departure, &mut departed, turn, out, |entries, _, out| merge.next(entries, out));
-        }
-        departed
-    }
-
-    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the next dispatch will tell.
-    pub fn backlog_matching(
-        &mut self,
-        peer: BrokerId,
-        cursor: &mut LaneCursor,
-        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-        contents: &mut dyn Contents,
-        turn: &Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Backlog {
-        if !self.entries.matching().restricts(peer) {
-            return self.backlog(cursor, eligible);
-        }
-        let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
-        merge.and_then(|mut merge| merge.next(&mut self.entries, out).err()).unwrap_or(Backlog::Ready)
-    }
-
-    /// Returns how many expired entries wait because the expiry queue cannot take them.
-    pub fn waiting_for_expiry_queue(&self) -> u64 {
-        self.relocations.expiry_queue().blocked()
-    }
-
-    /// Whether its dead-letter queue had no room the last time it was asked.
-    pub fn jammed(&self) -> bool {
-        self.relocations.dead_letter_queue().is_full()
-    }
-
-    /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
-    pub fn is_doomed(&self, sequence: Sequence) -> bool {
-        (0..10).any(|level| self.relocations.contains(level, sequence))
-    }
-
-    /// How many entries wait because their dead-letter queue cannot take them.
-    pub fn waiting_for_room(&self) -> u64 {
-        self.relocations.dead_letter_queue().blocked()
-    }
-
-    /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.
-    pub fn leaves_for(&self, entry: &EntryView<'_>) -> Option<Reason> {
-        self.relocations.reason(entry.head.level(), entry.sequence)
-    }
-
-    /// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
-    pub(crate) fn run_timers(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        self.entries.set_timer_clock(turn);
-        while self.entries.timers().is_due(turn) {
-            if *work == 0 {
-                return false;
-            }
-            *work -= 1;
-            if let Some((level, sequence)) = self.entries.run_next_timer(turn) {
-                self.relocations.expire(&mut self.entries, level, sequence, turn);
-            }
-        }
-        if let Some(relocations) = self.relocations.allocated() {
-            relocations.offer_expired(&mut self.entries, turn, out);
-        }
-        true
-    }
-
     fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
         let slot = self.entries.append(message, turn);
         if slot.packed.state() == State::Available {
@@ -578,222 +395,30 @@ impl Queue {
         slot.sequence
     }
 
-    /// Ends the marks of this run, so that the start after an orderly stop flags only entries whose delivery has no recorded
-    /// outcome. Any later dispatch writes a new mark first.
-    pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
-        self.marks.clear(&self.entries, &self.relocations, turn);
-    }
-
-    /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's batch is durable.
-    ///
-    /// A crash can undo a removal after later entries were delivered, so the entries need a dispatch mark first.
-    /// A mark also flags their neighbors as redelivered after a restart, so a queue that delivers nothing gets none.
-    pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
-        self.paused || self.entries.consumers().len() == 0 || self.marks.prepare_removal(&self.entries, sequences, turn)
-    }
-
-    /// Returns whether delivery to consumers and lanes is paused.
-    pub fn is_paused(&self) -> bool {
-        self.paused
-    }
-
-    /// Pauses or resumes delivery. The caller stores the setting.
-    pub fn set_paused(&mut self, paused: bool) {
-        self.paused = paused;
-    }
-
-    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether it did.
-    pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        let Some((level, place, State::Available | State::Scheduled | State::Damaged)) =
-            self.entries.find_live(sequence)
-        else {
-            return false;
-        };
-        if self.relocations.contains(level, sequence) && self.relocations.reason(level, sequence).is_none() {
-            return false;
-        }
-        self.relocations.discard(&mut self.entries, level, place, DiscardReason::MessageDeleted, turn);
-        true
-    }
-
-    /// Returns the token of each running purge, and how many entries it has removed.
-    pub fn purges(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.commands.purges()
-    }
-
-    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
-    pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
-        self.commands.allocated()?.purge_progress(token, stop)
-    }
-
-    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
-    pub fn move_entries(
-        &mut self,
-        token: u64,
-        sequences: &[Sequence],
-        kind: MoveKind,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.commands.begin_listed_move(token, kind);
-        self.has_pending_work = true;
-        for &sequence in sequences {
-            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
-                self.commands.on_offered(token);
-                self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
+    fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
+        self.entries.set_durable(up_to);
+        self.marks.on_durable(up_to);
+        self.entries.show_staged(|ticket| ticket <= up_to, turn);
+        while let Some((level, place)) = self.entries.pop_held() {
+            // It came home over a lane.
+            if self.entries.slot(level, place).packed.state() == State::Staged {
+                self.entries.transition_or_panic(level, place, Event::Durable, turn);
+            }
+            if self.suspects.any() {
+                self.suspects.on_hold_ended(&mut self.entries, level, place, turn);
             }
         }
     }
 
-    /// The transactions that have a part here and are not decided.
-    pub fn transactions(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions.undecided()
-    }
-
-    /// Returns whether the transaction was rolled back before all of its operations arrived.
-    pub fn is_rolled_back(&self, txn: TxnId) -> bool {
-        self.transactions.is_rolled_back(txn)
-    }
-
-    /// Staged messages that are being rolled back: they are gone, but for the work.
-    pub fn rolling_back(&self) -> u64 {
-        self.transactions.rolling_back()
-    }
-
-    /// What an undecided transaction does here: what it adds, then what it removes. `from`: which is the first wanted, of all.
-    pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
-        self.transactions.part(&self.entries, txn, from, max)
-    }
-
-    /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
-    pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions.prepared().filter(|_| !self.entries.id().is_transient())
-    }
-
-    /// Whether the queue must not be deleted or emptied as a whole, because something here is in doubt.
-    pub fn in_doubt(&self) -> bool {
-        self.prepared().next().is_some()
-    }
-
-    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
-    pub fn open_work(&self, length: u64) -> OpenWork {
-        self.transactions.open_work(&self.entries, length)
-    }
-
-    /// Returns whether the transaction has operations in this queue and can still add more.
-    pub fn is_open(&self, txn: TxnId) -> bool {
-        self.transactions.is_open(txn)
-    }
-
-    /// Returns whether an undecided transaction has consumed from this queue.
-    pub fn has_consumed(&self, txn: TxnId) -> bool {
-        self.transactions.has_consumed(txn)
-    }
-
-    /// Returns the undecided transaction in which an entry was settled. Visits all such entries.
-    pub fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
-        self.transactions.settled_in(sequence)
-    }
-
-    /// Stops charging attempts for rollbacks, because the broker is about to end all open transactions.
-    pub fn excuse_rollbacks(&mut self) {
-        if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
-            self.transactions.excuse_rollbacks();
+    fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
+        if self.browsers.allocated().is_some_and(|browsers| browsers.remove(consumer)) {
+            self.has_pending_work = self.compute_pending_work();
+        } else {
+            self.entries.unsubscribe(consumer, leaving);
         }
     }
 
-    #[inline]
-    pub(crate) fn settlement(&mut self) -> Settlement<'_> {
-        Settlement { entries: &mut self.entries, suspects: &mut self.suspects, relocations: &mut self.relocations }
-    }
-
-    #[inline]
-    pub(crate) fn parts(&mut self) -> Parts<'_> {
-        let Queue { transactions, entries, duplicates, suspects, relocations, .. } = self;
-        Parts { transactions, entries, duplicates, suspects, relocations }
-    }
-
-    /// Restores the handovers of a lane of this queue, after all entries.
-    pub fn recover_lane(&mut self, lane: &RecoveredLane, turn: &mut Turn<'_>) {
-        self.lanes.recover_lane(&mut self.entries, lane, turn);
-    }
-
-    /// The unanswered handovers of a lane with their epochs, ascending.
-    pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
-        self.lanes.handovers(lane)
-    }
-
-    /// Returns the lane over which this entry is moving, or with `None`, over which any is.
-    pub fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
-        self.lanes.lane_of(sequence)
-    }
-
-    /// The number of entries that are moving over a lane.
-    pub fn moving_on(&self, lane: LaneId) -> u64 {
-        self.lanes.moving_on(lane)
-    }
-
-    /// Stores a message and raises the lane's floor in the same batch. Ignores the queue's limits.
-    ///
-    /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
-    pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
-        let Queue { lanes, entries, marks, transactions, .. } = self;
-        Arrivals { lanes, entries, marks, first_drawn: transactions.first_drawn() }.arrive(arrival, turn)
-    }
-
-    /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
-    pub fn left(&mut self, lane: LaneId, epoch: u64, numbers: Range<u64>, turn: &mut Turn<'_>) -> Resolved {
-        self.lanes.left(&mut self.entries, lane, epoch, numbers, turn)
-    }
-
-    /// Takes entries back at their original positions, and returns their sequence numbers.
-    pub fn reclaim(
-        &mut self,
-        lane: LaneId,
-        epoch: u64,
-        numbers: Range<u64>,
-        how: Reclaim<'_>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Vec<Sequence> {
-        self.lanes.reclaim(&mut self.entries, &mut self.relocations, (lane, epoch, numbers), how, turn, out)
-    }
-
-    /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
-    pub fn backlog(
-        &mut self,
-        cursor: &mut LaneCursor,
-        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-    ) -> Backlog {
-        cursor.backlog(&mut self.entries, eligible)
-    }
-
-    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`LaneOp::Leave`].
-    ///
-    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry waits for its body or for
-    /// unfinished work of [`Queue::dispatch`]; call again after the next dispatch.
-    pub fn leave(
-        &mut self,
-        departure: Departure,
-        cursor: &mut LaneCursor,
-        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-        departed: &mut Vec<Departed>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Backlog {
-        self.departures(turn).leave(departure, cursor, eligible, departed, turn, out)
-    }
-
-    fn departures(&mut self, turn: &Turn<'_>) -> Departures<'_> {
-        // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
-        let is_blocked = self.paused
-            || self.entries.consumers().leaving().is_some()
-            || self.transactions.is_ending_part(&self.entries)
-            || self.commands.move_is_open()
-            || self.entries.matching().may_supersede()
-            || self.entries.timers().is_due(turn);
-        Departures { lanes: &mut self.lanes, entries: &mut self.entries, is_blocked }
-    }
+    // Dispatch.
 
     /// Takes back what consumers left behind, purges, and gives entries to consumers, until `budget` entries were touched.
     /// True: there is more to do at once; call again in the next turn.
@@ -833,7 +458,7 @@ impl Queue {
                 PendingWork::Done => {}
                 PendingWork::More => more = true,
                 PendingWork::First => return true,
-                PendingWork::Unknown { more } => return more,
+                PendingWork::Blocked { more } => return more,
             }
         }
 
@@ -865,7 +490,7 @@ impl Queue {
         }
         match supersede(&mut self.entries, contents, turn, out) {
             Progress::OutOfBudget => return PendingWork::First,
-            Progress::Blocked => return PendingWork::Unknown { more: false },
+            Progress::Blocked => return PendingWork::Blocked { more: false },
             Progress::Done | Progress::Yielded => {}
         }
         let Queue { entries, marks, relocations, commands, .. } = self;
@@ -887,7 +512,7 @@ impl Queue {
                 .show_all(contents, turn, out)
         });
         if self.commands.move_is_open() {
-            PendingWork::Unknown { more }
+            PendingWork::Blocked { more }
         } else if more || progress == Progress::Yielded {
             PendingWork::More
         } else {
@@ -895,16 +520,567 @@ impl Queue {
         }
     }
 
+    /// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
+    fn run_timers(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+        self.entries.set_timer_clock(turn);
+        while self.entries.timers().is_due(turn) {
+            if *work == 0 {
+                return false;
+            }
+            *work -= 1;
+            if let Some((level, sequence)) = self.entries.run_next_timer(turn) {
+                self.relocations.expire(&mut self.entries, level, sequence, turn);
+            }
+        }
+        if let Some(relocations) = self.relocations.allocated() {
+            relocations.offer_expired(&mut self.entries, turn, out);
+        }
+        true
+    }
+
+    /// What [`Queue::has_pending_work`] must say.
+    fn compute_pending_work(&self) -> bool {
+        self.transactions.has_decided()
+            || self.entries.drops()
+            || !self.commands.is_empty()
+            || self.browsers.len() > 0
+            || self.entries.matching().keeps_last_values()
+    }
+
+    // Polling.
+
+    /// The lowest ticket whose durability this queue waits for.
+    pub fn awaits(&self) -> Option<Ticket> {
+        [self.entries.awaited_ticket(), self.marks.awaits(), self.transactions.awaits()].into_iter().flatten().min()
+    }
+
+    /// Whether it waits for any: the same question, and cheaper, for it is asked after each message.
+    #[inline]
+    pub fn waits(&self) -> bool {
+        self.entries.awaits_any_ticket() || self.marks.awaits().is_some() || self.transactions.awaits().is_some()
+    }
+
+    /// The monotonic time, µs, at which [`Queue::dispatch`] has something to do even if nothing else happens.
+    pub fn next_deadline(&self) -> Option<u64> {
+        let (dead_letters, expired) = (self.relocations.dead_letter_queue(), self.relocations.expiry_queue());
+        [
+            self.suspects.next_deadline(),
+            dead_letters.next_deadline(),
+            expired.next_deadline(),
+            self.entries.timers().next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Returns the next load, which the caller passes to the store when the ticket is durable.
+    ///
+    /// Call it after each dispatch, and after every other call that searches or pins entries.
+    #[inline]
+    pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+        if self.entries.has_pager() { self.begin_page_load(window) } else { None }
+    }
+
+    #[inline(never)]
+    fn begin_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
+        self.entries.paging().begin_load(window, self.relocations.expiry_queue())
+    }
+
+    /// Drops entries that exceed `window` from memory. Returns whether more can be done at once.
+    ///
+    /// Call it after the effects of each dispatch have run, and only with a paged store.
+    #[inline]
+    pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+        (self.entries.has_pager() || self.resident() > window.entries) && self.sweep(window, turn)
+    }
+
+    #[inline(never)]
+    fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
+        let is_in_use = |entries: &Entries, &Slot { sequence, ref packed }: &Slot| {
+            packed.state() == State::Scheduled && self.relocations.contains(packed.level(), sequence)
+                || self.suspects.is_suspect(entries, sequence, packed.history)
+                || packed.history != NONE && self.lanes.handover_of(sequence).is_some()
+        };
+        self.entries.paging().sweep(window, &is_in_use, turn)
+    }
+
+    // Lanes.
+
+    /// Stores a message and raises the lane's floor in the same batch. Ignores the queue's limits.
+    ///
+    /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
+    pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
+        let Queue { lanes, entries, marks, transactions, .. } = self;
+        Arrivals { lanes, entries, marks, first_drawn: transactions.first_drawn() }.arrive(arrival, turn)
+    }
+
+    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`LaneOp::Leave`].
+    ///
+    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry waits for its body or for
+    /// unfinished work of [`Queue::dispatch`]; call again after the next dispatch.
+    pub fn leave(
+        &mut self,
+        departure: Departure,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        departed: &mut Vec<Departed>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Backlog {
+        self.departures(turn).leave(departure, cursor, eligible, departed, turn, out)
+    }
+
+    /// As [`Queue::leave`], within the [demand](IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
+    pub fn leave_matching(
+        &mut self,
+        departure: Departure,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        contents: &mut dyn Contents,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Departed> {
+        let mut departed = Vec::new();
+        if !self.entries.matching().restricts(departure.lane.peer) {
+            self.leave(departure, cursor, eligible, &mut departed, turn, out);
+        } else if let Some(mut merge) =
+            Merge::begin(&mut self.entries, departure.lane.peer, cursor, eligible, contents, turn)
+        {
+            self.departures(turn)
+                .leave_each(departure, &mut departed, turn, out, |entries, _, out| merge.next(entries, out));
+        }
+        departed
+    }
+
+    /// Returns whether a ready entry is `eligible`, which is called with its sequence number, length and origin.
+    pub fn backlog(
+        &mut self,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> Backlog {
+        cursor.backlog(&mut self.entries, eligible)
+    }
+
+    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the next dispatch will tell.
+    pub fn backlog_matching(
+        &mut self,
+        peer: BrokerId,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        contents: &mut dyn Contents,
+        turn: &Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Backlog {
+        if !self.entries.matching().restricts(peer) {
+            return self.backlog(cursor, eligible);
+        }
+        let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
+        merge.and_then(|mut merge| merge.next(&mut self.entries, out).err()).unwrap_or(Backlog::Ready)
+    }
+
+    /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
+    pub fn left(&mut self, lane: LaneId, epoch: u64, numbers: Range<u64>, turn: &mut Turn<'_>) -> Resolved {
+        self.lanes.left(&mut self.entries, lane, epoch, numbers, turn)
+    }
+
+    /// Takes entries back at their original positions, and returns their sequence numbers.
+    pub fn reclaim(
+        &mut self,
+        lane: LaneId,
+        epoch: u64,
+        numbers: Range<u64>,
+        how: Reclaim<'_>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Sequence> {
+        self.lanes.reclaim(&mut self.entries, &mut self.relocations, (lane, epoch, numbers), how, turn, out)
+    }
+
+    /// The unanswered handovers of a lane with their epochs, ascending.
+    pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
+        self.lanes.handovers(lane)
+    }
+
+    /// Returns the lane over which this entry is moving, or with `None`, over which any is.
+    pub fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
+        self.lanes.lane_of(sequence)
+    }
+
+    /// The number of entries that are moving over a lane.
+    pub fn moving_on(&self, lane: LaneId) -> u64 {
+        self.lanes.moving_on(lane)
+    }
+
+    /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
+    /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
+    pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
+        self.has_selector_demand()
+            .then(|| self.entries.matching().selector_demand(&self.entries, self.entries.consumers(), prefetches))?
+    }
+
+    /// Returns whether [`Queue::selector_demand`] has an answer.
+    pub fn has_selector_demand(&self) -> bool {
+        !self.paused && self.entries.matching().has_selector_demand()
+    }
+
+    // Operators' commands and shutdown.
+
+    /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's batch is durable.
+    ///
+    /// A crash can undo a removal after later entries were delivered, so the entries need a dispatch mark first.
+    /// A mark also flags their neighbors as redelivered after a restart, so a queue that delivers nothing gets none.
+    pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
+        self.paused || self.entries.consumers().len() == 0 || self.marks.prepare_removal(&self.entries, sequences, turn)
+    }
+
+    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether it did.
+    pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
+        let Some((level, place, State::Available | State::Scheduled | State::Damaged)) =
+            self.entries.find_live(sequence)
+        else {
+            return false;
+        };
+        if self.relocations.contains(level, sequence) && self.relocations.reason(level, sequence).is_none() {
+            return false;
+        }
+        self.relocations.discard(&mut self.entries, level, place, DiscardReason::MessageDeleted, turn);
+        true
+    }
+
+    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call [`Queue::prepare_removal`] first.
+    pub fn move_entries(
+        &mut self,
+        token: u64,
+        sequences: &[Sequence],
+        kind: MoveKind,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.commands.begin_listed_move(token, kind);
+        self.has_pending_work = true;
+        for &sequence in sequences {
+            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
+                self.commands.on_offered(token);
+                self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
+            }
+        }
+    }
+
+    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes no more.
+    pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
+        self.commands.allocated()?.purge_progress(token, stop)
+    }
+
+    /// Returns the token of each running purge, and how many entries it has removed.
+    pub fn purges(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.commands.purges()
+    }
+
+    /// Stops charging attempts for rollbacks, because the broker is about to end all open transactions.
+    pub fn excuse_rollbacks(&mut self) {
+        if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
+            self.transactions.excuse_rollbacks();
+        }
+    }
+
+    /// Ends the marks of this run, so that the start after an orderly stop flags only entries whose delivery has no recorded
+    /// outcome. Any later dispatch writes a new mark first.
+    pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
+        self.marks.clear(&self.entries, &self.relocations, turn);
+    }
+
+    // Memory.
+
+    /// The shard is about to give up `buffer`, into which this entry's body was put. `Some`: the entry lives, its body is
+    /// nowhere else, and the caller must hand it to the store as a volatile Enqueue in the turn's batch; from now on the
+    /// queue takes it as stored there.
+    pub fn spill(&mut self, level: u8, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
+        let Some(place) = self.entries.find(level, sequence) else {
+            return self.transactions.spill_ending(sequence, buffer);
+        };
+        let packed = &mut self.entries.slot_mut(level, place).packed;
+        if packed.state() == State::Gone || packed.has(Flag::Stored) {
+            return None;
+        }
+        let Content::Body(body) = packed.content() else { return None };
+        if body.buffer != buffer {
+            return None;
+        }
+        packed.set(Flag::Stored, true);
+        let head = packed.head();
+        if let Some(pager) = self.entries.pager_mut() {
+            pager.on_spilled();
+        }
+        Some((head, body))
+    }
+
+    /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the entry may still need
+    /// the buffer, because a relocation or a commit in progress refers to it too.
+    pub fn vacate(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        buffer: u64,
+        copy: &mut dyn FnMut(Resident) -> Resident,
+    ) -> bool {
+        let Some(place) = self.entries.find(level, sequence) else { return !self.transactions.has_decided() };
+        if self.relocations.contains(level, sequence) {
+            return false;
+        }
+        let packed = &mut self.entries.slot_mut(level, place).packed;
+        if let Content::Body(body) = packed.content()
+            && body.buffer == buffer
+            && packed.state() != State::Gone
+            && !packed.has(Flag::Stored)
+        {
+            let Resident { buffer, offset, length } = copy(body);
+            packed.place(buffer, offset, length);
+        }
+        true
+    }
+
+    /// Forgets the older half of the duplicate ids.
+    pub fn forget_half_of_ids(&mut self) {
+        self.duplicates.allocated().into_iter().for_each(Duplicates::forget_half_of_ids);
+    }
+
+    /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
+    pub fn shrink_to_fit(&mut self) {
+        let is_empty = self.entries.release_memory();
+        self.browsers.release_if(|browsers| browsers.len() == 0);
+        self.transactions.release_if(|transactions| transactions.is_empty());
+        self.lanes.release_if(|lanes| lanes.is_empty());
+        if is_empty && self.entries.consumers().len() == 0 {
+            self.marks.release_memory();
+        }
+        if self.relocations.allocated().is_some_and(|relocations| relocations.prepare_release(is_empty)) {
+            self.relocations = Lazy::default();
+        }
+        self.suspects.release_if(|_| is_empty);
+        self.commands.release_if(Commands::is_empty);
+    }
+
+    // Queries: the queue as a whole.
+
+    /// Its figures.
+    pub fn stats(&self) -> Stats {
+        let lists = || self.entries.lists();
+        // A delayed entry has no age yet, and may stand before older ones.
+        let ready = lists().filter(|_| self.entries.timers().has_delayed()).filter_map(List::peek_ready);
+        let paged = lists().filter_map(|list| list.pages.arrived_ms());
+        let oldest = lists().filter_map(|l| l.live().find(|s| s.packed.state() != State::Staged)).chain(ready);
+        let (prepared_in, prepared_out) = self.transactions.prepared_counts();
+        Stats {
+            prepared_in,
+            prepared_out,
+            consumers: (self.entries.consumers().len() + self.browsers.len()) as u64,
+            credit: self.entries.consumers().credit() + self.browsers.credit(),
+            oldest_arrived_ms: oldest.map(|s| s.packed.arrived_ms).chain(paged).min(),
+            ..self.entries.counts().with_totals().stats()
+        }
+    }
+
+    /// The number of ready entries.
+    pub fn ready(&self) -> u64 {
+        self.entries.counts().of(State::Available)
+    }
+
+    /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
+    /// none at all (`None`) until there is room.
+    pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
+        self.entries.credit_share(producers, mean_bytes, self.relocations.is_target_full())
+    }
+
+    /// Returns whether a message that bypassed the queue would overtake one in it.
+    #[inline]
+    pub fn has_backlog(&self) -> bool {
+        self.ready() > 0 || self.entries.has_unflushed() || self.transactions.has_decided()
+    }
+
+    /// Returns the lowest sequence number that may still be passed on.
+    pub fn backlog_floor(&mut self) -> Sequence {
+        let ready = self.entries.first_ready();
+        let drawn = self.transactions.first_drawn();
+        [ready, drawn, self.entries.first_staged()].into_iter().flatten().min().unwrap_or(self.entries.next_sequence())
+    }
+
+    /// Returns whether the queue has no messages, consumers, browsers, transactions or running operations.
+    pub fn is_unused(&self) -> bool {
+        self.entries.counts().live().0 == 0
+            && self.entries.consumers().len() + self.browsers.len() == 0
+            && self.transactions().next().is_none()
+            && self.commands.is_empty()
+    }
+
+    /// Returns whether deleting the queue now would interrupt a transaction, a dead letter or an operator's command.
+    pub fn has_work_in_progress(&self) -> bool {
+        self.entries.counts().of(State::Removing) > 0
+            || self.transactions().next().is_some()
+            || !self.relocations.is_empty()
+            || !self.commands.is_empty()
+    }
+
+    /// Returns how many duplicate ids are known at this broker time, in milliseconds.
+    pub fn ids_known(&mut self, now_ms: u64) -> usize {
+        self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids_known(now_ms))
+    }
+
+    /// Checks the queue against its invariants by looking at every entry; a sentence if one is broken. For tests and
+    /// simulations.
+    pub fn audit(&self) -> Result<(), &'static str> {
+        let (staged, relocating) =
+            (self.transactions.audit(&self.entries, &self.duplicates)?, self.relocations.audit(&self.entries)?);
+        self.entries.audit_indexes(staged, relocating)?;
+        if self.waits() != self.awaits().is_some() {
+            return Err("whether it waits is not what it waits for");
+        }
+        if self.has_pending_work != self.compute_pending_work() {
+            return Err("what is to be done in a dispatch is not known");
+        }
+        self.lanes.audit(&self.entries)
+    }
+
+    // Queries: consumers.
+
+    /// Credit that a consumer has left.
+    pub fn credit_of(&self, consumer: ConsumerId) -> u64 {
+        match self.entries.consumers().index(consumer) {
+            Some(index) => self.entries.consumers().get(index).credit(),
+            None => self.browsers.credit_of(consumer),
+        }
+    }
+
+    /// Whether nothing is ready, or about to be loaded or returned, that this consumer could get: a drain is complete.
+    pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
+        if self.entries.consumers().leaving().is_some()
+            || self.transactions.has_decided()
+            || self.entries.matching().may_supersede()
+            || self.entries.has_due_pages()
+        {
+            return false;
+        }
+        if self.entries.counts().of(State::Available) == 0
+            || self.paused && self.entries.consumers().index(consumer).is_some()
+        {
+            return true;
+        }
+        match self.entries.consumers().index(consumer) {
+            Some(index) => self.entries.has_nothing_for(consumer, index),
+            None => self.browsers.quiet(consumer),
+        }
+    }
+
+    /// Returns the options of a consumer or browser. `None` stands for the defaults.
+    pub fn consumer_options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
+        self.browsers.options(id).or_else(|| self.entries.matching().options(id))
+    }
+
+    // Queries: entries on their way to other queues.
+
+    /// Whether its dead-letter queue had no room the last time it was asked.
+    pub fn jammed(&self) -> bool {
+        self.relocations.dead_letter_queue().is_full()
+    }
+
+    /// How many entries wait because their dead-letter queue cannot take them.
+    pub fn waiting_for_room(&self) -> u64 {
+        self.relocations.dead_letter_queue().blocked()
+    }
+
+    /// Returns how many expired entries wait because the expiry queue cannot take them.
+    pub fn waiting_for_expiry_queue(&self) -> u64 {
+        self.relocations.expiry_queue().blocked()
+    }
+
+    /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
+    pub fn is_doomed(&self, sequence: Sequence) -> bool {
+        (0..10).any(|level| self.relocations.contains(level, sequence))
+    }
+
+    /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.
+    pub fn leaves_for(&self, entry: &EntryView<'_>) -> Option<Reason> {
+        self.relocations.reason(entry.head.level(), entry.sequence)
+    }
+
+    // Queries: transactions.
+
+    /// The transactions that have a part here and are not decided.
+    pub fn transactions(&self) -> impl Iterator<Item = TxnId> + '_ {
+        self.transactions.undecided()
+    }
+
+    /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
+    pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
+        self.transactions.prepared().filter(|_| !self.entries.id().is_transient())
+    }
+
+    /// Whether the queue must not be deleted or emptied as a whole, because something here is in doubt.
+    pub fn in_doubt(&self) -> bool {
+        self.prepared().next().is_some()
+    }
+
+    /// Returns whether the transaction has operations in this queue and can still add more.
+    pub fn is_open(&self, txn: TxnId) -> bool {
+        self.transactions.is_open(txn)
+    }
+
+    /// Returns whether the transaction was rolled back before all of its operations arrived.
+    pub fn is_rolled_back(&self, txn: TxnId) -> bool {
+        self.transactions.is_rolled_back(txn)
+    }
+
+    /// Returns whether an undecided transaction has consumed from this queue.
+    pub fn has_consumed(&self, txn: TxnId) -> bool {
+        self.transactions.has_consumed(txn)
+    }
+
+    /// What an undecided transaction does here: what it adds, then what it removes. `from`: which is the first wanted, of all.
+    pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
+        self.transactions.part(&self.entries, txn, from, max)
+    }
+
+    /// Returns the undecided transaction in which an entry was settled. Visits all such entries.
+    pub fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
+        self.transactions.settled_in(sequence)
+    }
+
+    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every undecided transaction.
+    pub fn open_work(&self, length: u64) -> OpenWork {
+        self.transactions.open_work(&self.entries, length)
+    }
+
+    /// Staged messages that are being rolled back: they are gone, but for the work.
+    pub fn rolling_back(&self) -> u64 {
+        self.transactions.rolling_back()
+    }
+
+    // Borrowed views.
+
     #[inline]
     fn dispatcher(&mut self) -> Dispatcher<'_> {
         Dispatcher { entries: &mut self.entries, marks: &mut self.marks, suspects: &mut self.suspects }
     }
 
-    fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
-        if self.browsers.allocated().is_some_and(|browsers| browsers.remove(consumer)) {
-            self.has_pending_work = self.compute_pending_work();
-        } else {
-            self.entries.unsubscribe(consumer, leaving);
-        }
+    #[inline]
+    fn settlement(&mut self) -> Settlement<'_> {
+        Settlement { entries: &mut self.entries, suspects: &mut self.suspects, relocations: &mut self.relocations }
+    }
+
+    #[inline]
+    fn parts(&mut self) -> Parts<'_> {
+        let Queue { transactions, entries, duplicates, suspects, relocations, .. } = self;
+        Parts { transactions, entries, duplicates, suspects, relocations }
+    }
+
+    fn departures(&mut self, turn: &Turn<'_>) -> Departures<'_> {
+        // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
+        let is_blocked = self.paused
+            || self.entries.consumers().leaving().is_some()
+            || self.transactions.is_ending_part(&self.entries)
+            || self.commands.move_is_open()
+            || self.entries.matching().may_supersede()
+            || self.entries.timers().is_due(turn);
+        Departures { lanes: &mut self.lanes, entries: &mut self.entries, is_blocked }
     }
 }
