@@ -78,7 +78,7 @@ pub(crate) struct Counts {
     /// Totals of [`crate::MatchingStats`], which outlive the matcher.
     pub(crate) examined: u64,
     pub(crate) superseded: u64,
-    /// Entries discarded since [`crate::Queue::take_discards`].
+    /// Entries discarded since [`crate::Entries::take_discards`].
     pub(crate) unreported: u64,
     pub(crate) latency: Latency,
 }

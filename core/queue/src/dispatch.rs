@@ -15,7 +15,7 @@ use crate::planted;
 use crate::slot::Flag;
 use crate::suspects::Suspects;
 use alloc::vec::Vec;
-use packhorse_model::{Content, Sequence};
+use packhorse_model::{Content, ContentFormat, Sequence};
 
 /// Most entries that one consumer gets at once.
 const RUN: u64 = 32;
@@ -182,7 +182,7 @@ fn give(
     // stays until it is converted.
     if pre_settled
         && !matches!(slot.packed.content(), Content::Large { .. })
-        && slot.packed.head().format == packhorse_model::ContentFormat::Amqp10
+        && slot.packed.head().format == ContentFormat::default()
     {
         let mut deliveries = 0;
         if history != NONE {

@@ -99,7 +99,7 @@ impl IndexedEntries {
         self.pager.totals()
     }
 
-    /// Returns the number of ready and scheduled entries in memory, which is what a [`Window`] limits.
+    /// Returns the number of ready and scheduled entries in memory, which is what a [`crate::Window`] limits.
     #[inline]
     pub fn resident(&self) -> u64 {
         self.pager.resident(&self.entries)
@@ -218,19 +218,15 @@ impl IndexedEntries {
         let mut levels: Vec<_> = self.entries.lists().map(|list| list.from(from).filter(is_live).peekable()).collect();
         core::iter::from_fn(move || {
             let fronts = levels.iter_mut().filter_map(|slots| Some((slots.peek()?.sequence, slots)));
-            fronts
-                .min_by_key(|(sequence, _)| *sequence)?
-                .1
-                .next()
-                .map(|slot| EntryView::new(&self.entries, &self.consumers, slot))
+            let slot = fronts.min_by_key(|(sequence, _)| *sequence)?.1.next()?;
+            Some(EntryView::new(&self.entries, &self.consumers, slot))
         })
     }
 
     /// Returns the entry with this sequence number, unless it is gone or paged.
     pub fn entry(&self, sequence: Sequence) -> Option<EntryView<'_>> {
-        self.entries
-            .find_live(sequence)
-            .map(|(level, place, _)| EntryView::new(&self.entries, &self.consumers, self.entries.slot(level, place)))
+        let (level, place, _) = self.entries.find_live(sequence)?;
+        Some(EntryView::new(&self.entries, &self.consumers, self.entries.slot(level, place)))
     }
 
     /// Returns the lowest sequence number among the ready entries, or a lower bound if that entry may be paged.

@@ -105,7 +105,7 @@ pub enum Input<'a> {
     },
     /// A consumer's word on a delivery. Answer: [`Answer::Settled`]; late and repeated words have no effect (invariant 2).
     /// Annotations in the outcome are the whole of what was added to the message so far: the front end merges them with
-    /// [`crate::Queue::overlay`], for only it can read them.
+    /// [`crate::Entries::overlay`], for only it can read them.
     Settle {
         /// The delivery.
         key: DeliveryKey,
@@ -375,7 +375,7 @@ impl Deliver {
         self.packed.content()
     }
 
-    /// Whether [`crate::Queue::overlay`] has something for it. For a pre-settled consumer the overlay is gone with the
+    /// Whether [`crate::Entries::overlay`] has something for it. For a pre-settled consumer the overlay is gone with the
     /// entry; it is in [`Effect::Overlay`], which comes just before.
     pub fn has_overlay(&self) -> bool {
         self.packed.has(Flag::Overlay)

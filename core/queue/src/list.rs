@@ -537,7 +537,7 @@ mod tests {
             message_format: 0,
             priority: 4,
             flags: HeadFlags::default(),
-            format: ContentFormat::Amqp10,
+            format: ContentFormat::default(),
         };
         Packed::new(head, Content::Body(Resident { buffer: 1, offset: 0, length: 1 }), state)
     }

@@ -35,8 +35,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut, Range};
 use packhorse_model::{
-    BrokerId, Content, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason, Resident,
-    Sequence, TxnId, planted,
+    BrokerId, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason, Resident, Sequence,
+    TxnId, planted,
 };
 use packhorse_store::{HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntry, RecoveredLane, Ticket};
 
@@ -50,7 +50,7 @@ use packhorse_store::{HandoverRun, LoadEntries, LoadedEntries, Op, RecoveredEntr
 /// |---|---|---|
 /// | [`IndexedEntries`] | consumers, timers, matcher and pager, which follow each change of an entry | `entry`, `paged`, `group_owner` |
 /// | [`Entries`] | lists, sequence numbers, histories, identity and settings | `policy`, `overlay`, `next_sequence` |
-/// | [`Capacity`] | counts and limits | `full`, `occupancy`, `latency` |
+/// | [`Capacity`](crate::Capacity) | counts and limits | `full`, `occupancy`, `latency` |
 ///
 /// The queue itself adds the owners that act on the entries: marks, suspects, transactions, duplicates, relocations,
 /// operators' commands, browsers and lanes. Each has private state, and borrows only what it needs for one call.
@@ -615,7 +615,7 @@ impl Queue {
         Arrivals { lanes, entries, marks, first_drawn: transactions.first_drawn() }.arrive(arrival, turn)
     }
 
-    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`LaneOp::Leave`].
+    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`packhorse_store::LaneOp::Leave`].
     ///
     /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry waits for its body or for
     /// unfinished work of [`Queue::dispatch`]; call again after the next dispatch.
@@ -800,13 +800,7 @@ impl Queue {
             return self.transactions.spill_ending(sequence, buffer);
         };
         let packed = &mut self.entries.slot_mut(level, place).packed;
-        if packed.state() == State::Gone || packed.has(Flag::Stored) {
-            return None;
-        }
-        let Content::Body(body) = packed.content() else { return None };
-        if body.buffer != buffer {
-            return None;
-        }
+        let body = packed.only_copy_in(buffer)?;
         packed.set(Flag::Stored, true);
         let head = packed.head();
         if let Some(pager) = self.entries.pager_mut() {
@@ -829,11 +823,7 @@ impl Queue {
             return false;
         }
         let packed = &mut self.entries.slot_mut(level, place).packed;
-        if let Content::Body(body) = packed.content()
-            && body.buffer == buffer
-            && packed.state() != State::Gone
-            && !packed.has(Flag::Stored)
-        {
+        if let Some(body) = packed.only_copy_in(buffer) {
             let Resident { buffer, offset, length } = copy(body);
             packed.place(buffer, offset, length);
         }
@@ -960,9 +950,7 @@ impl Queue {
         {
             return false;
         }
-        if self.entries.counts().of(State::Available) == 0
-            || self.paused && self.entries.consumers().index(consumer).is_some()
-        {
+        if self.ready() == 0 || self.paused && self.entries.consumers().index(consumer).is_some() {
             return true;
         }
         match self.entries.consumers().index(consumer) {

@@ -70,13 +70,8 @@ impl Settlement<'_> {
             Verdict::Back(back) => self.return_delivery(key, place, back, turn, out),
             Verdict::Rejected(detail) => {
                 self.release_delivery(key.level, place);
-                self.relocations.begin_relocation(
-                    self.entries,
-                    key,
-                    place,
-                    Cause::Letter { reason: Reason::Rejected, detail },
-                    out,
-                );
+                let cause = Cause::Letter { reason: Reason::Rejected, detail };
+                self.relocations.begin_relocation(self.entries, key, place, cause, out);
             }
         }
         true
@@ -127,17 +122,15 @@ impl Settlement<'_> {
                     let before = history.overlay.as_deref().cloned().unwrap_or_default();
                     Box::new(Overlay { annotations, ..before })
                 });
-                match event {
-                    Event::ReturnUnseen | Event::ReturnModified => {
-                        let refused_by = undeliverable_here.then(|| self.entries.consumers().get(history.consumer).id);
-                        OnCommit { destination: Destination::Back(Event::CommitUnseen), overlay, refused_by }
+                let event = match event {
+                    Event::ReturnUnseen | Event::ReturnModified => Event::CommitUnseen,
+                    _ if self.is_exhausted(index) => {
+                        return Some(Box::new(letter(Reason::DeliveryLimit, detail, overlay)));
                     }
-                    _ if self.is_exhausted(index) => letter(Reason::DeliveryLimit, detail, overlay),
-                    _ => {
-                        let refused_by = undeliverable_here.then(|| self.entries.consumers().get(history.consumer).id);
-                        OnCommit { destination: Destination::Back(Event::CommitSeen), overlay, refused_by }
-                    }
-                }
+                    _ => Event::CommitSeen,
+                };
+                let refused_by = undeliverable_here.then(|| self.entries.consumers().get(history.consumer).id);
+                OnCommit { destination: Destination::Back(event), overlay, refused_by }
             }
         }))
     }

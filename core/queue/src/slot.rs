@@ -138,6 +138,12 @@ impl Packed {
             self.status &= !(flag as u8);
         }
     }
+
+    /// Returns the body of a live entry if `buffer` has its only copy.
+    pub(crate) fn only_copy_in(&self, buffer: u64) -> Option<Resident> {
+        let Content::Body(body) = self.content() else { return None };
+        (body.buffer == buffer && self.state() != State::Gone && !self.has(Flag::Stored)).then_some(body)
+    }
 }
 
 /// An entry in its list.
@@ -178,7 +184,7 @@ mod tests {
             message_format: 0x8000_0001,
             priority: 200,
             flags: HeadFlags::PERSISTENT.with(HeadFlags::PRIORITY_SAID),
-            format: ContentFormat::Amqp10,
+            format: ContentFormat::default(),
         };
         for content in [
             Content::Body(Resident { buffer: u64::MAX, offset: u32::MAX, length: 5 }),
@@ -201,7 +207,7 @@ mod tests {
             message_format: 0,
             priority: 4,
             flags: HeadFlags::default(),
-            format: ContentFormat::Amqp10,
+            format: ContentFormat::default(),
         };
         let body = |buffer| Content::Body(Resident { buffer, offset: 0, length: 1 });
         assert!(!Packed::new(head, body(0), State::Available).resident(0));

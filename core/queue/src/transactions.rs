@@ -426,7 +426,7 @@ impl Parts<'_> {
     ) {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {
             // Nothing of it survived.
-            let part = Part::default().to_record(purpose);
+            let part = Part::default().take_record(purpose);
             out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
             return;
         }
@@ -458,7 +458,7 @@ impl Parts<'_> {
         let Some(part) = self.transactions.parts.get_mut(&txn).filter(|part| part.until.is_none()) else { return };
         part.question = None;
         let (persistent, volatile) = (part.persistent, part.volatile);
-        let part = part.to_record(purpose);
+        let part = part.take_record(purpose);
         out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent, volatile })));
     }
 

@@ -35,7 +35,7 @@ pub struct Arrival {
     pub home: bool,
 }
 
-/// The result of [`Queue::arrive`].
+/// The result of [`crate::Queue::arrive`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrived {
     /// The entry has this sequence number, and becomes ready when the turn's batch is durable.

@@ -23,7 +23,7 @@ pub enum Reclaim<'a> {
     /// The peer does not have them and will never accept these numbers. Also forgets handovers that are in doubt.
     Plain,
     /// The peer may have them. They are flagged as redelivered, and the handovers of persistent entries are kept as
-    /// [`Handover::InDoubt`], so that [`Queue::left`] can still remove the second copy.
+    /// [`Handover::InDoubt`], so that [`crate::Queue::left`] can still remove the second copy.
     InDoubt,
     /// The peer refused them, for this reason. They are dead-lettered, or become ready if this is a dead-letter queue.
     Refused(&'a str),
@@ -31,7 +31,7 @@ pub enum Reclaim<'a> {
     Unreadable,
 }
 
-/// The result of [`Queue::left`].
+/// The result of [`crate::Queue::left`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Resolved {

@@ -193,7 +193,7 @@ impl Matching {
 pub(crate) struct MatchedDispatch<'a>(pub(crate) Dispatcher<'a>);
 
 impl MatchedDispatch<'_> {
-    /// Makes up to `work` deliveries if the queue [is matching](IndexedEntries::is_matching). Returns whether more can be done.
+    /// Makes up to `work` deliveries if the queue [is matching](crate::IndexedEntries::is_matching). Returns whether more can be done.
     #[inline(never)]
     pub(crate) fn run(
         &mut self,

@@ -282,7 +282,7 @@ impl Part {
     }
 
     /// What the record is told.
-    pub(super) fn to_record(&mut self, purpose: Purpose) -> TxnPart {
+    pub(super) fn take_record(&mut self, purpose: Purpose) -> TxnPart {
         match purpose {
             Purpose::Decide => TxnPart { numbers: self.numbers, ..TxnPart::default() },
             Purpose::Commit | Purpose::Prepare => {
