@@ -1,4 +1,4 @@
-//! A queue's figures. Each follows from a change of state, told here once (invariant 6); none is counted elsewhere.
+//! A queue's statistics. Each follows from a change of state, which is reported here once (invariant 6); none is counted elsewhere.
 //!
 //! Must not know: who caused a change.
 
@@ -217,7 +217,7 @@ impl Counts {
         (backlog > 0).then_some((self.enqueued, self.acknowledged))
     }
 
-    /// The figures that follow from states.
+    /// The statistics that follow from states.
     pub(crate) fn stats(&self) -> Stats {
         Stats {
             ready: self.of(State::Available),

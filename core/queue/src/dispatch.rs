@@ -28,14 +28,14 @@ pub(crate) enum Offer {
     Nothing,
 }
 
-/// How far operators' wishes came.
+/// How far a piece of work that runs in slices has come.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// As far as they can go, or there are none.
+    /// Nothing is left that can be done.
     Done,
-    /// There is more, and it comes first.
+    /// There is more, and it must precede any delivery.
     OutOfBudget,
-    /// There is more, when something is known that wakes the queue: that the next one is marked, or that what was offered elsewhere is taken.
+    /// It waits for a mark, a load or another queue's answer, which wakes the queue.
     Blocked,
     /// There is more, after consumers have had their turn.
     Yielded,

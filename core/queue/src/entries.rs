@@ -175,17 +175,17 @@ impl Entries {
         }
     }
 
-    /// Its id.
+    /// Returns the queue's id.
     pub fn id(&self) -> QueueId {
         self.id
     }
 
-    /// Its name.
+    /// Returns the queue's name.
     pub fn name(&self) -> &QueueName {
         &self.name
     }
 
-    /// Its settings.
+    /// Returns the queue's own settings.
     pub fn settings(&self) -> &QueueSettings {
         &self.policy.queue
     }
@@ -195,7 +195,7 @@ impl Entries {
         &self.policy
     }
 
-    /// Whether it is a dead-letter queue.
+    /// Returns whether this is a dead-letter queue.
     pub fn dead_letters(&self) -> bool {
         self.dead_letters
     }
@@ -473,8 +473,8 @@ impl Entries {
 
     // New entries.
 
-    /// Draws so many numbers, one after the other, and answers the first. If the reservation of the last is not durable yet, the ticket
-    /// that makes it so: nobody may see its entry before that, for a later start must never draw the number again.
+    /// Draws `count` consecutive sequence numbers and returns the first. If their reservation is not durable yet, also
+    /// returns its ticket. Their entries must stay hidden until then, or a later start could draw the numbers again.
     pub(crate) fn draw(&mut self, count: u64, turn: &mut Turn<'_>) -> (Sequence, Option<Ticket>) {
         let first = self.next;
         self.next += count;
@@ -623,14 +623,14 @@ impl Entries {
         Some(level.list.find(sequence).expect("a staged entry is in its list"))
     }
 
-    /// An entry that is ready, or has come home, waits for a record in this turn's batch.
+    /// Keeps an entry that is ready, or has come home, from consumers until this turn's batch is durable.
     pub(crate) fn hold(&mut self, level: u8, sequence: Sequence, turn: &Turn<'_>) {
         let place = self.find(level, sequence).expect("what is ready is in its list");
         self.slot_mut(level, place).packed.set(Flag::Held, true);
         self.rare.held.push_back((turn.ticket, level, sequence));
     }
 
-    /// Whether the record that holds this entry back is in this turn's batch.
+    /// Returns whether this turn's batch has a record that a held entry waits for.
     pub(crate) fn held_by(&self, turn: &Turn<'_>) -> bool {
         self.last_hold() == Some(turn.ticket)
     }

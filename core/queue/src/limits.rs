@@ -100,18 +100,18 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Whether it has limits: producers ask for their credit.
+    /// Returns whether the queue has limits, so that producers must ask for their credit.
     #[inline]
     pub fn limited(&self) -> bool {
         self.limits.any()
     }
 
-    /// Which limit is reached.
+    /// Returns the limit that is reached, if any.
     pub fn full(&self) -> Option<Limit> {
         self.full_for(1)
     }
 
-    /// The same for a message of so many bytes, at least one.
+    /// Returns the limit that a message of `length` bytes would exceed. An empty message counts as one byte.
     fn full_for(&self, length: u64) -> Option<Limit> {
         self.limits.exceeded_by(self.occupancy(), length)
     }
@@ -159,7 +159,7 @@ impl Capacity {
         self.limits.exceeded_by((held.0.saturating_sub(messages), held.1.saturating_sub(bytes)), 1).is_some()
     }
 
-    /// Why a message of this length is to be rejected; `None`: it is to be taken.
+    /// Returns the limit for which a message of `length` bytes must be rejected, if any.
     pub fn refuses(&self, length: u64) -> Option<Limit> {
         if self.limits.on_full == OnFull::Reject { self.full_for(length) } else { None }
     }

@@ -130,8 +130,8 @@ impl DerefMut for Queue {
 impl Queue {
     // Creation and settings.
 
-    /// A queue without entries. Numbers from `next` on may be drawn, up to `reserved`; both are durable with the queue.
-    /// `dead_letters`: attempt limits do not apply and nothing is moved on to another dead-letter queue.
+    /// Returns an empty queue. The sequence numbers from `next` up to `reserved` must be durably reserved for it.
+    /// With `dead_letters`, delivery limits do not apply and nothing moves on to another dead-letter queue.
     pub fn new(
         id: QueueId,
         name: QueueName,
@@ -174,7 +174,7 @@ impl Queue {
         self.configure(Setting::Policy(policy));
     }
 
-    /// Says that it has become a dead-letter queue, or no longer is one.
+    /// Sets whether this is a dead-letter queue.
     pub fn set_dead_letters(&mut self, dead_letters: bool) {
         self.configure(Setting::DeadLetters(dead_letters));
     }
@@ -245,7 +245,7 @@ impl Queue {
 
     // Inputs.
 
-    /// Takes in what happened.
+    /// Applies an input. Work that it leaves is done by the next dispatch.
     pub fn handle(&mut self, input: Input<'_>, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Answer {
         match input {
             Input::Enqueue(message) => return Answer::Entered(self.enqueue(message, turn)),
@@ -420,8 +420,8 @@ impl Queue {
 
     // Dispatch.
 
-    /// Takes back what consumers left behind, purges, and gives entries to consumers, until `budget` entries were touched.
-    /// True: there is more to do at once; call again in the next turn.
+    /// Returns abandoned deliveries, does the pending work, and gives entries to consumers, until `budget` entries
+    /// were touched. Returns whether more can be done at once; then call it again in the next turn.
     pub fn dispatch(&mut self, turn: &mut Turn<'_>, budget: u32, out: &mut Vec<Effect>) -> bool {
         self.dispatch_with(&mut NoContents, turn, budget, out)
     }
@@ -474,7 +474,7 @@ impl Queue {
         !self.paused && self.dispatcher().take_turns(work, turn, out) || more
     }
 
-    /// What is to be done beside giving entries to consumers: ends of transactions, timers, what operators want, what overflows, what browsers see.
+    /// Runs, in this order: decided transactions, timers, last values, operators' commands, overflow and browsers.
     #[cold]
     fn run_pending_work(
         &mut self,
@@ -538,7 +538,7 @@ impl Queue {
         true
     }
 
-    /// What [`Queue::has_pending_work`] must say.
+    /// Returns whether a dispatch has work other than deliveries and timers.
     fn compute_pending_work(&self) -> bool {
         self.transactions.has_decided()
             || self.entries.drops()
@@ -549,18 +549,18 @@ impl Queue {
 
     // Polling.
 
-    /// The lowest ticket whose durability this queue waits for.
+    /// Returns the lowest ticket that the queue waits for.
     pub fn awaits(&self) -> Option<Ticket> {
         [self.entries.awaited_ticket(), self.marks.awaits(), self.transactions.awaits()].into_iter().flatten().min()
     }
 
-    /// Whether it waits for any: the same question, and cheaper, for it is asked after each message.
+    /// Returns whether [`Queue::awaits`] has a ticket. It is cheaper, because it is called after each message.
     #[inline]
     pub fn waits(&self) -> bool {
         self.entries.awaits_any_ticket() || self.marks.awaits().is_some() || self.transactions.awaits().is_some()
     }
 
-    /// The monotonic time, µs, at which [`Queue::dispatch`] has something to do even if nothing else happens.
+    /// Returns when [`Queue::dispatch`] has work even without an input, in monotonic microseconds.
     pub fn next_deadline(&self) -> Option<u64> {
         let (dead_letters, expired) = (self.relocations.dead_letter_queue(), self.relocations.expiry_queue());
         [
@@ -784,17 +784,16 @@ impl Queue {
         }
     }
 
-    /// Ends the marks of this run, so that the start after an orderly stop flags only entries whose delivery has no recorded
-    /// outcome. Any later dispatch writes a new mark first.
+    /// Ends the marks of this run, so that the start after a graceful shutdown flags only entries whose delivery has no
+    /// recorded outcome. Any later dispatch writes a new mark first.
     pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
         self.marks.clear(&self.entries, &self.relocations, turn);
     }
 
     // Memory.
 
-    /// The shard is about to give up `buffer`, into which this entry's body was put. `Some`: the entry lives, its body is
-    /// nowhere else, and the caller must hand it to the store as a volatile Enqueue in the turn's batch; from now on the
-    /// queue takes it as stored there.
+    /// Returns an entry's head and body if `buffer`, which the shard is about to evict, has the only copy. The caller
+    /// must then write a volatile `Enqueue` in the turn's batch, because the entry now counts as stored.
     pub fn spill(&mut self, level: u8, sequence: Sequence, buffer: u64) -> Option<(Head, Resident)> {
         let Some(place) = self.entries.find(level, sequence) else {
             return self.transactions.spill_ending(sequence, buffer);
@@ -853,7 +852,7 @@ impl Queue {
 
     // Queries: the queue as a whole.
 
-    /// Its figures.
+    /// Returns the queue's statistics.
     pub fn stats(&self) -> Stats {
         let lists = || self.entries.lists();
         // A delayed entry has no age yet, and may stand before older ones.
@@ -876,8 +875,8 @@ impl Queue {
         self.entries.counts().of(State::Available)
     }
 
-    /// Messages that each of so many producers may send, if its messages have so many bytes on average: at least one, or
-    /// none at all (`None`) until there is room.
+    /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at least one, or `None`
+    /// until the queue has capacity.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
         self.entries.credit_share(producers, mean_bytes, self.relocations.is_target_full())
     }
@@ -916,8 +915,7 @@ impl Queue {
         self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids_known(now_ms))
     }
 
-    /// Checks the queue against its invariants by looking at every entry; a sentence if one is broken. For tests and
-    /// simulations.
+    /// Checks the invariants by visiting every entry, and describes a violation. For tests and simulations.
     pub fn audit(&self) -> Result<(), &'static str> {
         let (staged, relocating) =
             (self.transactions.audit(&self.entries, &self.duplicates)?, self.relocations.audit(&self.entries)?);
@@ -941,7 +939,8 @@ impl Queue {
         }
     }
 
-    /// Whether nothing is ready, or about to be loaded or returned, that this consumer could get: a drain is complete.
+    /// Returns whether a drain is complete: nothing that the consumer could get is ready, or about to be loaded or
+    /// returned.
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
         if self.entries.consumers().leaving().is_some()
             || self.transactions.has_decided()
@@ -966,7 +965,7 @@ impl Queue {
 
     // Queries: entries on their way to other queues.
 
-    /// Whether its dead-letter queue had no room the last time it was asked.
+    /// Returns whether the dead-letter queue refused the last entry that it was offered.
     pub fn jammed(&self) -> bool {
         self.relocations.dead_letter_queue().is_full()
     }
@@ -981,7 +980,7 @@ impl Queue {
         self.relocations.expiry_queue().blocked()
     }
 
-    /// Whether this entry waits because its dead-letter queue cannot take it, or is offered to it just now.
+    /// Returns whether an entry is being offered to another queue, or waits for capacity there.
     pub fn is_doomed(&self, sequence: Sequence) -> bool {
         (0..10).any(|level| self.relocations.contains(level, sequence))
     }
@@ -998,12 +997,12 @@ impl Queue {
         self.transactions.undecided()
     }
 
-    /// The transactions that are in doubt, being prepared. No record names a part in a transient queue.
+    /// Returns the prepared transactions, which are in doubt. No record names a part in a transient queue.
     pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
         self.transactions.prepared().filter(|_| !self.entries.id().is_transient())
     }
 
-    /// Whether the queue must not be deleted or emptied as a whole, because something here is in doubt.
+    /// Returns whether a transaction is in doubt here, so that the queue must not be deleted or emptied as a whole.
     pub fn in_doubt(&self) -> bool {
         self.prepared().next().is_some()
     }
@@ -1023,7 +1022,7 @@ impl Queue {
         self.transactions.has_consumed(txn)
     }
 
-    /// What an undecided transaction does here: what it adds, then what it removes. `from`: which is the first wanted, of all.
+    /// Lists what an undecided transaction adds here, then what it removes: up to `max` items from index `from`.
     pub fn part(&self, txn: TxnId, from: usize, max: usize) -> Vec<PartItem> {
         self.transactions.part(&self.entries, txn, from, max)
     }
@@ -1038,7 +1037,7 @@ impl Queue {
         self.transactions.open_work(&self.entries, length)
     }
 
-    /// Staged messages that are being rolled back: they are gone, but for the work.
+    /// Returns the number of staged messages that are rolled back but still counted.
     pub fn rolling_back(&self) -> u64 {
         self.transactions.rolling_back()
     }

@@ -2,7 +2,7 @@
 //! operators move.
 //!
 //! Must not know: which queue takes them, on which shard. An entry stays acquired, with no consumer, or scheduled, until
-//! the record for both sides is written. If there is no room for a dead letter it stays here, scheduled, and is offered again.
+//! the record for both sides is written. A dead letter that its target cannot take stays here, scheduled, and is offered again.
 //! Nothing of this way is durable before that record: after a crash the entry is ready here again, and nothing is lost. But what a
 //! committed transaction has rejected is on its way again after a start, for the commit's record says so.
 
@@ -31,7 +31,7 @@ use retries::Retries;
 /// How long an entry that the dead-letter queue could not take waits before it is offered again, µs.
 pub const RETRY_US: u64 = 1_000_000;
 
-/// The words of a dead letter whose reason is `broker-crash`.
+/// The detail of a dead letter whose reason is `broker-crash`.
 pub(crate) const CRASH_DETAIL: &str = "the broker crashed right after delivering the message, three times in a row";
 
 /// Why an entry leaves for another queue.
@@ -242,7 +242,7 @@ impl Relocations {
         None
     }
 
-    /// Offers again what had no room, when its time has come.
+    /// Offers the dead letters again whose retry time has come.
     pub(crate) fn retry_dead_letters(&mut self, entries: &Entries, turn: &Turn<'_>, out: &mut Vec<Effect>) {
         while let Some((sequence, level)) = self.dead_letters.retries.pop_due(turn.now.mono_us) {
             self.offer_relocation(entries, level, sequence, out);

@@ -1,6 +1,6 @@
-//! Outcomes: what a consumer's word does to the entry that it was given.
+//! Settlement: what a consumer's outcome does to the entry that it was given.
 //!
-//! Must not know: protocols. A word is keyed by delivery, so that a late or repeated one does nothing (invariant 2).
+//! Must not know: protocols. An outcome is keyed by delivery, so that a late or repeated one does nothing (invariant 2).
 
 mod retain;
 
@@ -41,7 +41,7 @@ impl Return {
 enum Verdict {
     Acknowledged,
     Back(Return),
-    /// To the dead-letter queue, with these words.
+    /// To the dead-letter queue, with this detail.
     Rejected(String),
 }
 
