@@ -113,7 +113,7 @@ pub enum Event {
     Failed(Failure),
     /// News about an address in the store's outbox. Shard 0 only.
     Outbox(Box<(Arc<str>, OutboxEvent)>),
-    /// The reply to a [`LoadEntries`].
+    /// The reply to a [`LoadEntries`](crate::LoadEntries).
     EntriesLoaded(Box<LoadedEntries>),
 }
 

@@ -5,8 +5,9 @@
 //! any connection simple. Connections on other shards send their XA requests and receive the results by mail.
 //!
 //! A transaction's **work** stays in the queues, on any shard, as `Staged` and `Removing` entries tagged with its
-//! [`TxnId`]. The work in one queue is called a **part**. Queues know nothing of branches, and a home knows nothing of
-//! entries: it tracks only which queues have a part, how large each is, and whether an operation failed.
+//! [`TxnId`](packhorse_model::TxnId). The work in one queue is called a **part**. Queues
+//! know nothing of branches, and a home knows nothing of entries: it tracks only which queues have a part, how large
+//! each is, and whether an operation failed.
 //!
 //! A prepare or commit takes three steps, like dead-lettering:
 //!

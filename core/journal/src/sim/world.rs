@@ -44,7 +44,7 @@ impl Sim {
     /// Opens the journal on `disk` at time `now`.
     ///
     /// # Errors
-    /// As [`crate::recover`]. The error also returns the disk in its resulting state.
+    /// As [`crate::recover()`]. The error also returns the disk in its resulting state.
     pub fn open(disk: SimDisk, options: &Options, now: Now) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
         Sim::open_after(disk, options, now, UncleanExit::Crash)
     }
