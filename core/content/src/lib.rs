@@ -7,7 +7,6 @@ mod delivery;
 mod derived;
 mod error;
 mod fields;
-pub mod json;
 pub mod openwire;
 mod operator;
 mod schedule;
@@ -21,7 +20,7 @@ pub use delivery::{needs_conversion, peer_refusal, to_amqp10};
 pub use derived::{generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
 pub use fields::{Location, MessageFields, fields_length, stored_user_id};
-pub use operator::{NewMessage, StoredMessage};
+pub use operator::{NewMessage, Original, StoredMessage, lenient_limits, parse_stored};
 pub use trace::TraceParent;
 pub use trace::trace_parent;
 

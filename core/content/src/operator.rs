@@ -1,7 +1,10 @@
 //! The messages that operators read from queues and put into them. The module of each format adds its conversions.
 
-use super::MessageFields;
+use super::{MessageFields, needs_conversion};
 use bytes::Bytes;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::codec::DecodeError;
+use packhorse_amqp10::message::MessageView;
 use packhorse_model::{ContentFormat, DeadLetter, Head, Overlay};
 use packhorse_selector::{Field, Fields, Value};
 
@@ -28,6 +31,14 @@ impl StoredMessage<'_> {
         self.content.as_ref().is_some_and(|content| content.len() as u64 == self.bytes)
     }
 
+    /// Returns the sections as far as they were read. A message that [`needs_conversion`] has none before
+    /// [`StoredMessage::as_amqp10`], and one in a vendor's format has none at all.
+    pub fn view(&self) -> Option<MessageView<'_>> {
+        let content =
+            self.content.as_ref().filter(|_| !needs_conversion(&self.head) && self.head.message_format == 0)?;
+        MessageView::parse_prefix(content, Some(self.bytes), &lenient_limits()).ok()?
+    }
+
     /// Returns the message id as a JMS client prints it.
     pub fn jms_id(&self) -> Option<String> {
         self.text(Field::MessageId)
@@ -46,6 +57,44 @@ impl StoredMessage<'_> {
     pub fn fields(&self) -> MessageFields<'_> {
         MessageFields::new(&self.head, self.content.as_deref().unwrap_or_default(), self.bytes)
             .with_history(self.deliveries, Some(self.overlay))
+    }
+}
+
+/// Returns the limits for reading a message for an operator. Annotations that the broker adds may take it beyond the limit
+/// that applied on arrival.
+pub fn lenient_limits() -> Limits {
+    Limits { message_head_bytes: u32::MAX, ..Limits::default() }
+}
+
+/// Parses all of a message's content, unless it [`needs_conversion`].
+pub fn parse_stored<'a>(head: &Head, content: &'a [u8]) -> Option<Result<MessageView<'a>, DecodeError>> {
+    (!needs_conversion(head)).then(|| MessageView::parse(content, &lenient_limits()))
+}
+
+/// A format whose conversion to AMQP 1.0 loses something, so that an export also carries the original.
+#[derive(Debug)]
+pub struct Original {
+    format: ContentFormat,
+    /// The field of an export that has the original.
+    pub field: &'static str,
+    /// Returns the original, if the message is complete.
+    pub export: fn(&StoredMessage<'_>) -> Option<Vec<u8>>,
+    /// Restores a message from the result of `export`, or says why a producer could not send it.
+    pub import: fn(Vec<u8>) -> Result<NewMessage, String>,
+}
+
+impl Original {
+    /// All such formats.
+    pub const ALL: &[Original] = &[Original {
+        format: ContentFormat::OpenWire,
+        field: "openwire",
+        export: |message| message.openwire(),
+        import: NewMessage::from_openwire,
+    }];
+
+    /// Returns the one that a message has, if any.
+    pub fn of(head: &Head) -> Option<&'static Original> {
+        Original::ALL.iter().find(|original| original.format == head.format)
     }
 }
 

@@ -46,7 +46,9 @@ pub use directory::{BackupError, BackupStream, DataDirectory};
 #[cfg(feature = "failpoints")]
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};
-pub use messages::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, parse_message_line};
+pub use messages::{
+    MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, message_json, parse_message_line, print, value_json,
+};
 pub use metrics::describe_metrics;
 pub use monitoring::Monitoring;
 pub use network::{PeerUrl, check_tls_files, has_credentials, parse_bridge};
@@ -54,7 +56,6 @@ pub use node::{Node, Phase};
 pub use openapi::openapi;
 pub use packhorse_api::settings::settings_json;
 pub use packhorse_api::status::{CompactionStatus, DatabaseStatus, DiskStatus, ScrubStatus};
-pub use packhorse_content::json::{message_json, value_json};
 pub use reload::ReloadRequest;
 pub use server::{HttpLimits, Server};
 pub use traces::TraceCollector;

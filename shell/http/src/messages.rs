@@ -5,6 +5,7 @@ mod dead_letters;
 mod explain;
 mod filter;
 mod handle;
+mod json;
 pub(crate) mod pause;
 mod rates;
 mod readable;
@@ -14,6 +15,7 @@ mod single;
 mod transfer;
 
 pub(crate) use handle::QueueHandle;
+pub use json::{message_json, print, value_json};
 pub use readable::message_date;
 pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 
@@ -32,7 +34,6 @@ use axum::{Json, Router};
 use filter::Conditions;
 use packhorse_api::messages::{Enqueued, MessageFields, MessagePage};
 use packhorse_broker::MessageCommand;
-use packhorse_content::json;
 use packhorse_model::Sequence;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,8 +49,6 @@ pub(crate) const DEEP_SCANS: usize = 8;
 /// A page ends early when its scan has taken this long, or when its messages have this much content.
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 32 << 20;
-
-const MILLIS: json::ParseMillis = |text| crate::values::parse_millis(text).ok();
 
 type Answer<T> = Result<Json<T>, Problem>;
 
@@ -174,7 +173,7 @@ async fn send(
 ) -> Result<(StatusCode, Json<Enqueued>), Problem> {
     let queue = open(request)?;
     parameters(&query, &[])?;
-    let message = json::parse(upload::object(&queue.app, body).await?, MILLIS).map_err(invalid_message)?;
+    let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
     // Unlike an import, a send names no other user even for an administrator.
     queue.app.node.access().check_user_id(&queue.user, message.user_id())?;
     let (messages, stopped) = queue.change(MessageCommand::Insert(vec![message])).await?;

@@ -3,8 +3,8 @@
 use super::{DAMAGED, fail, progress, report};
 use crate::End;
 use crate::output::{self, escape};
-use packhorse_content::json::{dumped_body, dumped_fields};
 use packhorse_disk::{Message, OpenError, StoppedStore};
+use packhorse_http::print::{dumped_body, dumped_fields};
 use packhorse_model::Content;
 use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};

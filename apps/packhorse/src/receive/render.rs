@@ -2,7 +2,7 @@
 
 use crate::output::{escape_document, escape_lines};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use packhorse_content::json::{body_line, body_raw, document};
+use packhorse_http::print::{body_line, body_raw, document};
 use serde_json::Value;
 
 #[derive(Clone, Copy, PartialEq)]

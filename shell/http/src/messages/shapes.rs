@@ -65,13 +65,13 @@ mod tests {
     use super::*;
     use utoipa::PartialSchema;
 
-    /// `packhorse_content` writes and reads this JSON, so the compiler cannot compare the two.
+    /// The module `json` writes and reads these fields by name, so the compiler cannot compare the two.
     #[test]
-    fn the_content_crate_knows_every_field_of_a_message() {
+    fn every_documented_field_of_a_message_is_accepted() {
         let schema = packhorse_api::to_json(&MessageFields::schema());
         let names = schema["properties"].as_object().unwrap().keys();
         let mut object: json::Object = names.map(|name| (name.clone(), Value::Null)).collect();
         object.insert(field!(MessageFields.body).into(), "text".into());
-        assert_eq!(json::parse(object, |_| None).err(), None);
+        assert_eq!(json::parse(object).err(), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
-use super::{Answer, MILLIS, PREFIX_BYTES, QueueHandle, invalid_message, json};
+use super::{Answer, PREFIX_BYTES, QueueHandle, invalid_message, json};
 use crate::access::Caller;
 use crate::api::{Parameters, Shared, parameters};
 use crate::clients::Links;
@@ -143,7 +143,7 @@ pub(super) async fn retry_message(caller: Caller, request: MessageRequest, body:
     }
     let audit = format!("to {to}, edited: [{}]", Vec::from_iter(changes.keys().cloned()).join(", "));
     let edited = (!changes.is_empty())
-        .then(|| json::edit(&message.stored(), changes, MILLIS).map(Box::new))
+        .then(|| json::edit(&message.stored(), changes).map(Box::new))
         .transpose()
         .map_err(invalid_message)?;
     if let Some(edited) = &edited {

@@ -2,7 +2,7 @@
 
 use super::filter::{Conditions, Filter};
 use super::{
-    MAX_MESSAGE_BYTES, MILLIS, QueueHandle, QueuePath, QueueRequest, invalid_message, open, page_start, whole_number,
+    MAX_MESSAGE_BYTES, QueueHandle, QueuePath, QueueRequest, invalid_message, json, open, page_start, whole_number,
 };
 use crate::api::Parameters;
 use crate::erased::blocking;
@@ -19,7 +19,6 @@ use packhorse_api::messages::ExportError;
 use packhorse_api::operations::{Operation, OperationKind};
 use packhorse_api::{field, to_json};
 use packhorse_broker::{MessageCommand, NewMessage, Scan};
-use packhorse_content::json;
 use packhorse_model::Sequence;
 use serde_json::Value;
 use std::convert::Infallible;
@@ -43,7 +42,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
         _ if line.is_empty() => return Ok(None),
         Ok(Value::Object(object)) => match object.get(field!(ExportError.export_error)) {
             Some(error) => Err(format!("the export is incomplete: {error}")),
-            None => json::parse(object, MILLIS),
+            None => json::parse(object),
         },
         Ok(_) => Err(r#"must be a JSON object, such as {"body": "text"}"#.into()),
         Err(error) => Err(format!("must be one JSON object in UTF-8: {}", error.to_string().replace(" line 1 ", " "))),

@@ -1,21 +1,18 @@
 //! Messages as JSON, for operators and scripts (`docs/formats/messages.md`).
 
 mod compose;
-mod print;
+pub mod print;
 
-pub use compose::{ParseMillis, edit, parse};
-pub use print::{body_line, body_raw, document, dumped_body, dumped_fields};
+pub(super) use compose::{edit, parse};
 
-use crate::StoredMessage;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{Data, Map, MessageId, Value};
 use packhorse_amqp10::message::{BodySection, MessageView};
-use packhorse_model::{ContentFormat, Sequence};
+use packhorse_content::{Original, StoredMessage, lenient_limits};
+use packhorse_model::Sequence;
 use serde_json::{Value as Json, json};
 
-/// A JSON object.
-pub type Object = serde_json::Map<String, Json>;
+pub(super) type Object = serde_json::Map<String, Json>;
 
 const DEFAULT_PRIORITY: u8 = 4;
 /// Length of a body section's descriptor, type code and 32-bit size.
@@ -23,29 +20,16 @@ const BODY_FRAMING_BYTES: usize = 8;
 /// An export omits the readable copy of a larger body.
 const READABLE_BYTES: u64 = 1 << 20;
 
-/// Annotations that the broker adds may take a message beyond the limit that applied on arrival.
-fn lenient() -> Limits {
-    Limits { message_head_bytes: u32::MAX, ..Limits::default() }
-}
-
 /// Returns whether this is the message id, as JSON shows it or as a JMS client prints it.
-pub fn has_id(message: &StoredMessage<'_>, wanted: &str) -> bool {
-    if message.head.format == ContentFormat::OpenWire {
-        return message.jms_id().as_deref() == Some(wanted);
-    }
-    let Some(id) = view(message).and_then(|view| view.properties().message_id).map(id_json) else { return false };
-    message.jms_id().as_deref() == Some(wanted) || id == wanted || id["base64"] == wanted
-}
-
-fn view<'a>(message: &'a StoredMessage<'_>) -> Option<MessageView<'a>> {
-    let content = message.content.as_ref().filter(|_| message.head.message_format == 0)?;
-    MessageView::parse_prefix(content, Some(message.bytes), &lenient()).ok()?
+pub(super) fn has_id(message: &StoredMessage<'_>, wanted: &str) -> bool {
+    let id = message.view().and_then(|view| view.properties().message_id).map(id_json);
+    message.jms_id().as_deref() == Some(wanted) || id.is_some_and(|id| id == wanted || id["base64"] == wanted)
 }
 
 /// Returns the body as far as it was read: text and binary data as they are, and other values as JSON.
-pub fn body(message: &StoredMessage<'_>) -> Vec<u8> {
+pub(super) fn body(message: &StoredMessage<'_>) -> Vec<u8> {
     let message = &*message.as_amqp10();
-    let Some(view) = view(message) else { return message.content.as_deref().unwrap_or_default().into() };
+    let Some(view) = message.view() else { return message.content.as_deref().unwrap_or_default().into() };
     if !message.is_complete() {
         return view.bytes().get(view.layout().body_start() + BODY_FRAMING_BYTES..).unwrap_or_default().into();
     }
@@ -66,11 +50,11 @@ fn join_body(view: &MessageView<'_>, plain: for<'a> fn(Value<'a>) -> Option<&'a 
 }
 
 /// Returns the header, the properties and the annotations, and the body if `with_body` and it is complete.
-pub fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
+pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
     let message = &*message.as_amqp10();
     let encoded = message.encoded().filter(|_| message.head.message_format == 0).unwrap_or_default();
     let total = message.is_complete().then_some(encoded.len() as u64);
-    let mut object = match MessageView::parse_prefix(&encoded, total, &lenient()) {
+    let mut object = match MessageView::parse_prefix(&encoded, total, &lenient_limits()) {
         Ok(Some(view)) if with_body && message.is_complete() => message_json(&view),
         Ok(Some(view)) => head_json(&view),
         _ => Object::new(),
@@ -93,12 +77,12 @@ pub fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
 
 /// Returns an object from which [`parse`] restores the content byte for byte, or `None` if the
 /// content is incomplete.
-pub fn export(message: &StoredMessage<'_>, sequence: Sequence, due_in_ms: Option<u64>) -> Option<Json> {
+pub(super) fn export(message: &StoredMessage<'_>, sequence: Sequence, due_in_ms: Option<u64>) -> Option<Json> {
     let readable = message.is_complete().then(|| message.as_amqp10())?;
     let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
-    if message.head.format == ContentFormat::OpenWire {
-        object.insert("openwire".into(), BASE64_STANDARD.encode(message.openwire()?).into());
-    } else if parse(object.clone(), |_| None).ok().map(|parsed| parsed.content()) != message.content {
+    if let Some(original) = Original::of(&message.head) {
+        object.insert(original.field.into(), BASE64_STANDARD.encode((original.export)(message)?).into());
+    } else if parse(object.clone()).ok().map(|parsed| parsed.content()) != message.content {
         object.insert("amqp".into(), BASE64_STANDARD.encode(message.encoded()?).into());
     }
     if message.head.message_format != 0 {

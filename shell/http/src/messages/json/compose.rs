@@ -2,16 +2,18 @@
 //!
 //! JSON has fewer types than AMQP. If there is an original, whatever still reads the same is copied from it.
 
-use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, lenient, value_json};
-use crate::{NewMessage, StoredMessage};
+use super::{DEFAULT_PRIORITY, Object, body_json, head_json, key_text, value_json};
+use crate::values::parse_millis;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{self, Data, Map, MessageId, Properties, Value, ValueWriter};
 use packhorse_amqp10::message::{BodySection, Header, MessageView, Section, write_data, write_sequence, write_value};
+use packhorse_content::{NewMessage, Original, StoredMessage, lenient_limits};
 use packhorse_model::{DeadLetter, QueueName, Reason};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-const FIELDS: [&str; 23] = [
+/// The fields of an export, apart from those of [`Original::ALL`].
+const FIELDS: [&str; 22] = [
     "body",
     "properties",
     "annotations",
@@ -34,7 +36,6 @@ const FIELDS: [&str; 23] = [
     "dead_letter",
     "message_format",
     "amqp",
-    "openwire",
 ];
 /// Fields of a listing that describe a message's place in its queue. They are ignored.
 const DESCRIPTIVE: [&str; 11] = [
@@ -53,22 +54,23 @@ const DESCRIPTIVE: [&str; 11] = [
 /// The original of a message that has none: a header with `durable` set.
 const BLANK: &[u8] = b"\x00\x53\x70\xc0\x02\x01\x41";
 
-/// Parses a duration with a unit into milliseconds.
-pub type ParseMillis = fn(&str) -> Option<u64>;
-
 /// Builds a message from the fields of an export. An error names the field, its value and the rule that it breaks.
-pub fn parse(object: Object, millis: ParseMillis) -> Result<NewMessage, String> {
-    let mut fields = Fields::new(object, millis)?;
+pub(crate) fn parse(object: Object) -> Result<NewMessage, String> {
+    let mut fields = Fields::new(object)?;
     let base64 = |key| fields.get(key, "base64", None, |json| BASE64_STANDARD.decode(json.as_str()?).ok());
-    let originals = (base64("amqp")?, base64("openwire")?);
+    let (amqp, mut originals) = (base64("amqp")?, Vec::new());
+    for original in Original::ALL {
+        originals.extend(base64(original.field)?.map(|bytes| (original, bytes)));
+    }
     let message_format = fields.number("message_format", None, u32::MAX)?.unwrap_or(0);
     let deliveries = fields.number("delivery_count", None, u32::MAX)?.unwrap_or(0);
-    let mut message = match originals {
-        (Some(_), Some(_)) => return Err("the fields amqp and openwire exclude each other".into()),
-        (None, Some(original)) => fields.apply_to_openwire(original)?,
+    let given = Vec::from_iter(amqp.iter().map(|_| "amqp").chain(originals.iter().map(|(original, _)| original.field)));
+    let mut message = match (amqp, originals.pop()) {
+        _ if given.len() > 1 => return Err(format!("the fields {} exclude each other", given.join(" and "))),
+        (_, Some((original, bytes))) => fields.apply_to_original((original.import)(bytes)?)?,
         (Some(opaque), _) if message_format != 0 => NewMessage::new(opaque, message_format)?,
         (Some(original), _) => NewMessage::new(fields.apply_to(&original)?, 0)?,
-        _ if fields.object.contains_key("body") => NewMessage::new(fields.apply_to(BLANK)?, message_format)?,
+        _ if fields.0.contains_key("body") => NewMessage::new(fields.apply_to(BLANK)?, message_format)?,
         _ => return Err("the field body is required".into()),
     };
     message.deliveries = deliveries;
@@ -79,27 +81,25 @@ pub fn parse(object: Object, millis: ParseMillis) -> Result<NewMessage, String> 
 }
 
 /// Returns a copy of a message with other values for some fields. Null removes a field.
-pub fn edit(stored: &StoredMessage<'_>, changes: Object, millis: ParseMillis) -> Result<NewMessage, String> {
+pub(crate) fn edit(stored: &StoredMessage<'_>, changes: Object) -> Result<NewMessage, String> {
     let stored = stored.as_amqp10();
     let original = stored.encoded().filter(|_| stored.is_complete() && stored.head.message_format == 0);
     let original = original.ok_or("the message is unreadable or has a vendor's format, so it cannot be edited")?;
-    let mut fields = Fields::new(changes, millis)?;
+    let mut fields = Fields::new(changes)?;
     let mut message = NewMessage::new(fields.apply_to(&original)?, 0)?;
     // The message has served its original delay.
     message.delay_ms = fields.number("delay_ms", None, u64::MAX)?.or(Some(0));
     Ok(message)
 }
 
-struct Fields {
-    object: Object,
-    millis: ParseMillis,
-}
+struct Fields(Object);
 
 impl Fields {
-    fn new(object: Object, millis: ParseMillis) -> Result<Fields, String> {
-        match object.keys().find(|key| !FIELDS.contains(&key.as_str()) && !DESCRIPTIVE.contains(&key.as_str())) {
-            Some(key) => Err(format!("unknown field {key:.100}; expected {}", FIELDS.join(", "))),
-            None => Ok(Fields { object, millis }),
+    fn new(object: Object) -> Result<Fields, String> {
+        let known = Vec::from_iter(FIELDS.into_iter().chain(Original::ALL.iter().map(|original| original.field)));
+        match object.keys().find(|key| !known.contains(&key.as_str()) && !DESCRIPTIVE.contains(&key.as_str())) {
+            Some(key) => Err(format!("unknown field {key:.100}; expected {}", known.join(", "))),
+            None => Ok(Fields(object)),
         }
     }
 
@@ -111,7 +111,7 @@ impl Fields {
         original: Option<T>,
         parse: impl FnOnce(&'a Json) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        match self.object.get(key) {
+        match self.0.get(key) {
             None => Ok(original),
             Some(Json::Null) => Ok(None),
             Some(json) => {
@@ -126,29 +126,25 @@ impl Fields {
         original: Option<T>,
         max: T,
     ) -> Result<Option<T>, String> {
-        let duration = |json: &Json| (self.millis)(json.as_str().filter(|_| key.ends_with("_ms"))?)?.try_into().ok();
+        let duration =
+            |json: &Json| parse_millis(json.as_str().filter(|_| key.ends_with("_ms"))?).ok()?.try_into().ok();
         self.get(key, &format!("a whole number from 0 to {max}"), original, |json| {
             whole_number(json).or_else(|| duration(json))
         })
     }
 
     /// Returns the original if the fields agree with it, and otherwise an edited copy of its AMQP form.
-    fn apply_to_openwire(&mut self, original: Vec<u8>) -> Result<NewMessage, String> {
-        let original = NewMessage::from_openwire(original)?;
+    fn apply_to_original(&mut self, original: NewMessage) -> Result<NewMessage, String> {
         let Some(converted) = original.to_amqp10() else { return Ok(original) };
         let edited = self.apply_to(&converted)?;
-        if edited == (Fields { object: Object::new(), ..*self }).apply_to(&converted)? {
-            Ok(original)
-        } else {
-            NewMessage::new(edited, 0)
-        }
+        if edited == Fields(Object::new()).apply_to(&converted)? { Ok(original) } else { NewMessage::new(edited, 0) }
     }
 
     fn apply_to(&mut self, original: &[u8]) -> Result<Vec<u8>, String> {
-        let view =
-            MessageView::parse(original, &lenient()).map_err(|error| format!("amqp is not a message: {error}"))?;
+        let view = MessageView::parse(original, &lenient_limits())
+            .map_err(|error| format!("amqp is not a message: {error}"))?;
         let unchanged = head_json(&view);
-        self.object.retain(|key, value| unchanged.get(key) != Some(&*value));
+        self.0.retain(|key, value| unchanged.get(key) != Some(&*value));
         let (layout, mut out) = (view.layout(), Vec::new());
         self.header(view.header())?.encode(&mut out);
         self.put_section(
@@ -171,7 +167,7 @@ impl Fields {
             view.application_properties(),
             &original[application],
         )?;
-        match self.object.get("body").filter(|body| **body != body_json(&view)) {
+        match self.0.get("body").filter(|body| **body != body_json(&view)) {
             Some(body) => put_body(&mut out, body, view.body().next())?,
             None => out.extend_from_slice(&original[layout.body_start()..]),
         }
@@ -220,7 +216,7 @@ impl Fields {
         original: Option<Map<'_>>,
         encoded: &[u8],
     ) -> Result<(), String> {
-        if !self.object.contains_key(key) {
+        if !self.0.contains_key(key) {
             out.extend_from_slice(encoded);
         } else if let Some(object) =
             self.get(key, "an object", None, Json::as_object)?.filter(|object| !object.is_empty())
