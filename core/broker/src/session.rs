@@ -12,11 +12,13 @@ mod channel;
 mod heartbeats;
 mod inspect;
 mod output;
+mod peer_login;
 mod publish;
 mod pump;
 mod reading;
+mod transactions;
 
-pub(crate) use admission::Credentials;
+pub(crate) use admission::{Credentials, Introduction};
 pub(crate) use channel::{
     AckId, AckMode, AckTarget, Channel, Command, Encoder, Failure, Found, Heading, Reply, SubscriberTarget,
     Temporaries, Terms,
@@ -24,8 +26,10 @@ pub(crate) use channel::{
 pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
 pub(crate) use output::{KEPT_BYTES, Output, Piece};
+pub(crate) use peer_login::{DialReply, DialStep, PeerLogin};
 pub(crate) use publish::{Body, Message, Upload};
 pub(crate) use pump::{Control, Delivery, Pump, Sink, Stored, Unsent};
+pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 
 use crate::error::Error;
 use crate::io::{Effect, Endpoint, Protocol, Security};

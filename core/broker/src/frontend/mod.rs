@@ -79,7 +79,7 @@ impl Frontend {
                 security.websocket,
             ))),
             Protocol::Amqp10 => {
-                Frontend::Amqp10(Box::new(amqp10::Connection::new(broker, origin, endpoint, security, secret)))
+                Frontend::Amqp10(Box::new(amqp10::Connection::accepted(broker, session, endpoint, &security, secret)))
             }
         }
     }
@@ -93,14 +93,15 @@ impl Frontend {
         plan: DialPlan,
         secret: u64,
     ) -> Frontend {
-        Frontend::Amqp10(Box::new(amqp10::Connection::dialed(broker, origin, endpoint, token, plan, secret)))
+        let session = Session::new(broker, origin, &endpoint, &Security::default(), secret);
+        Frontend::Amqp10(Box::new(amqp10::Connection::dialed(broker, session, endpoint, token, plan, secret)))
     }
 
     fn session(&mut self) -> Option<&mut Session> {
         match self {
             Frontend::Stomp(connection) => Some(&mut connection.channel.session),
 
-            Frontend::Amqp10(_) => None,
+            Frontend::Amqp10(connection) => Some(&mut connection.session),
 
             _ => None,
         }
@@ -110,7 +111,7 @@ impl Frontend {
         match self {
             Frontend::Stomp(connection) => connection.on_notice(broker, notice),
 
-            Frontend::Amqp10(_) => {}
+            Frontend::Amqp10(connection) => connection.on_notice(broker, notice),
 
             _ => {}
         }
@@ -118,7 +119,7 @@ impl Frontend {
 
     pub(crate) fn is_authenticated(&self) -> bool {
         match self {
-            Frontend::Amqp10(connection) => connection.is_authenticated(),
+            Frontend::Amqp10(connection) => connection.session.peer.is_authenticated,
             Frontend::OpenWire(connection) => connection.is_authenticated(),
             Frontend::Stomp(connection) => connection.channel.session.peer.is_authenticated,
             #[cfg(test)]
@@ -222,7 +223,10 @@ impl Frontend {
         limit: usize,
     ) -> Vec<ClientReport> {
         match self {
-            Frontend::Amqp10(connection) => connection.inspect(broker, kind, filter, limit),
+            Frontend::Amqp10(connection) => {
+                let (sessions, parts) = (connection.report().sessions, connection.list_parts(kind));
+                connection.session.describe_parts(broker, "amqp-1.0", sessions, parts, filter).take(limit).collect()
+            }
             Frontend::OpenWire(connection) => connection.inspect(broker, kind, filter, limit),
             Frontend::Stomp(connection) => {
                 let channel = &connection.channel;
@@ -251,7 +255,10 @@ impl Frontend {
 
     pub(crate) fn report(&self) -> Report {
         match self {
-            Frontend::Amqp10(connection) => connection.report(),
+            Frontend::Amqp10(connection) => {
+                let own = connection.report();
+                Report { transactions: own.transactions + connection.session.txns.len(), ..own }
+            }
             Frontend::OpenWire(connection) => connection.report(),
             Frontend::Stomp(connection) => {
                 let channel = &connection.channel;

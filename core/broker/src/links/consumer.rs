@@ -7,7 +7,6 @@ mod download;
 use super::settle::{RETURN_SEEN, Unsettled};
 use super::{Broker, ConsumerSpec, TxnWork};
 use crate::config::Config;
-use crate::error::{Error, ErrorKind};
 use crate::mail::{CloseReason, Deliver, LinkRef, Request, TxnHandle};
 use bytes::Bytes;
 use download::Download;
@@ -164,17 +163,12 @@ impl Consumer {
     }
 
     /// Notes that the peer has issued credit, for deliveries that are acquired in `txn` if it names one.
-    pub(crate) fn on_credit(&mut self, txns: &mut TxnWork, txn: Option<TxnHandle>) -> Result<(), Error> {
-        if txn.is_some() && self.spec.subscription.pre_settled {
-            let text = "pre-settled deliveries cannot be acquired in a transaction; attach without that mode";
-            return Err(Error::new(ErrorKind::NotImplemented, text));
-        }
+    pub(crate) fn on_credit(&mut self, txns: &mut TxnWork, txn: Option<TxnHandle>) {
         self.drained = false;
         self.set_acquisition(
             txns,
             txn.filter(|_| !self.spec.subscription.browses).map_or(Acquisition::Plain, Acquisition::In),
         );
-        Ok(())
     }
 
     fn set_acquisition(&mut self, txns: &mut TxnWork, new: Acquisition) {

@@ -8,6 +8,7 @@ use crate::mail::{AdminMail, Answer, Body, LinksMail, Principal, REGISTRY, Recei
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_access::Right;
+use packhorse_model::{QueueId, QueueKind};
 
 /// A request that needs no link.
 #[derive(Debug)]
@@ -18,6 +19,9 @@ pub(crate) enum Operation<'a> {
     Delete(&'a str),
     /// Removes a durable subscription, unless it has a consumer.
     RemoveSubscription(SubscriptionKey),
+    /// Removes the queue of a consumer that has just closed, if it is a durable subscription without other consumers.
+    /// The answer is `Answer::Unsubscribed`.
+    EndSubscription(QueueId),
     /// Waits until all that this shard has asked of any queue is durable.
     Barrier,
 }
@@ -34,6 +38,10 @@ impl Broker<'_> {
             Operation::Create(address) => self.create_destination(receipt, user, address)?,
             Operation::Delete(address) => self.delete_destination(receipt, user, address)?,
             Operation::RemoveSubscription(key) => self.remove_subscription(receipt, user, key),
+            Operation::EndSubscription(queue) if queue.kind() == QueueKind::Subscription && !queue.is_transient() => {
+                self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, Some(receipt.link)).into())
+            }
+            Operation::EndSubscription(_) => return Ok(0),
             Operation::Barrier => return Ok(self.barrier(receipt)),
         }
         Ok(1)

@@ -5,7 +5,7 @@
 
 use super::Broker;
 use crate::command::Stall;
-use crate::options::{FailoverServer, Secret};
+use crate::options::Secret;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::wire_struct;
 use packhorse_model::{BrokerId, QueueName};
@@ -29,27 +29,17 @@ pub(crate) struct NodeLogin {
     peer: Option<Introduction>,
 }
 
-impl Broker<'_> {
-    pub(crate) fn is_clustered(&self) -> bool {
-        self.cx.network.cluster.is_some()
-    }
-
-    pub(crate) fn failover_servers(&self) -> &[FailoverServer] {
-        &self.cx.network.failover_servers
-    }
-
-    /// Returns `None` unless this broker is in a cluster.
-    pub(crate) fn begin_node_login(&mut self, dials: bool) -> Option<NodeLogin> {
-        let (nonce, cluster) = (self.nonce(), self.cx.network.cluster.as_ref()?);
-        let (broker, incarnation) = (self.id(), self.cx.incarnation);
-        let own = Introduction { cluster: QueueName::new(&cluster.name).ok()?, broker, incarnation, nonce };
-        Some(NodeLogin { secret: cluster.secret.clone(), dials, own, peer: None })
-    }
-}
-
 impl NodeLogin {
     /// The name of the SASL mechanism.
     pub(crate) const MECHANISM: &str = "PACKHORSE-CLUSTER";
+
+    /// Returns `None` unless this broker is in a cluster.
+    pub(crate) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
+        let (nonce, cluster) = (broker.nonce(), broker.cx.network.cluster.as_ref()?);
+        let (id, incarnation) = (broker.cx.storage.broker_id(), broker.cx.incarnation);
+        let own = Introduction { cluster: QueueName::new(&cluster.name).ok()?, broker: id, incarnation, nonce };
+        Some(NodeLogin { secret: cluster.secret.clone(), dials, own, peer: None })
+    }
 
     pub(crate) fn introduction(&self) -> Vec<u8> {
         self.own.encode()

@@ -8,8 +8,7 @@ use super::relay::{Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Numbering, Pacing, Payload, Principal,
-    ProducerSignal, TxnHandle,
+    Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Pacing, Payload, Principal, ProducerSignal, TxnHandle,
 };
 use crate::topology::Route;
 use bytes::Bytes;
@@ -85,8 +84,8 @@ pub(crate) struct Producer {
     pub(super) route: Route,
     relay: Option<Box<Relay>>,
     credit: CreditPolicy,
-    /// The client's numbering, and the id under which the queue knows this user's producer.
-    numbering: Option<Box<(Numbering, ProducerId)>>,
+    /// The id under which the queue knows a producer that numbers its messages.
+    numbered_as: Option<Box<ProducerId>>,
     upload: Option<Upload>,
     backlog: VecDeque<Backlogged>,
     backlog_bytes: u64,
@@ -101,9 +100,7 @@ impl Producer {
             route,
             relay: (route.queue == Route::NONE.queue).then(Box::default),
             credit: CreditPolicy::new(spec.bridges),
-            numbering: spec
-                .numbering
-                .map(|numbering| Box::new((numbering, ProducerId(user.scope(numbering.producer.0))))),
+            numbered_as: spec.numbering.map(|numbering| Box::new(ProducerId(user.scope(numbering.producer.0)))),
             user,
             client,
             upload: None,
@@ -138,26 +135,16 @@ impl Producer {
         self.uses_credit = false;
     }
 
-    /// Limits the credit that [`Broker::renew_credit`] gives to a bridge.
-    pub(crate) fn set_bridge_window(&mut self, window: u32) {
-        self.credit.window = window;
-    }
-
-    /// Keeps the ids of pulled messages apart from those of producers: a message may have been here before.
-    pub(crate) fn scope(&self, id: DuplicateId) -> DuplicateId {
-        if self.credit.bridges() { DuplicateId::of(&id.0) } else { id }
-    }
-
-    pub(crate) fn numbering(&self) -> Option<&Numbering> {
-        self.numbering.as_deref().map(|(numbering, _)| numbering)
-    }
-
-    /// Returns the identity of message `number`, if the producer numbers its messages.
-    pub(crate) fn identify(&mut self, number: u64, lowest: u64) -> Option<Identity> {
-        let (Numbering { next, .. }, producer) = self.numbering.as_deref_mut()?;
-        let fresh = number >= *next;
-        *next = (*next).max(number.saturating_add(1));
-        Some(Identity::Number(Numbered { producer: *producer, number, lowest, fresh }))
+    /// Returns the identity under which the queue knows a message of this producer.
+    ///
+    /// Numbers belong to the user. Ids of pulled messages are kept apart, because a message may have been here before.
+    #[inline]
+    pub(crate) fn scope(&self, identity: Identity) -> Identity {
+        match (identity, self.numbered_as.as_deref()) {
+            (Identity::Id(id), _) if self.credit.bridges() => Identity::Id(DuplicateId::of(&id.0)),
+            (Identity::Number(numbered), Some(&producer)) => Identity::Number(Numbered { producer, ..numbered }),
+            _ => identity,
+        }
     }
 
     pub(crate) fn has_backlog(&self) -> bool {
@@ -382,6 +369,10 @@ impl Broker<'_> {
             }
             ProducerSignal::LargeSynced(_) | ProducerSignal::DestinationCreated(_) | ProducerSignal::Backlogged => {
                 of.update_backlog(signal)
+            }
+            ProducerSignal::BridgeWindow(window) => {
+                of.credit.window = window;
+                return (credit > window).then_some(window);
             }
             _ if of.closed => {}
             ProducerSignal::StoreChanged => return self.renew_credit(of, credit),

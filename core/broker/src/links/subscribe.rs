@@ -1,8 +1,8 @@
 //! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that subscription's queue.
 
 use super::{Broker, ConsumerSpec};
-use crate::mail::{Binding, ClientKey, Join, LinkRef, Principal, REGISTRY, SubscriptionKey, TopicsMail};
-use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
+use crate::mail::{Binding, ClientKey, Join, LinkRef, Principal, SubscriptionKey, TopicsMail};
+use packhorse_model::{Address, Pattern, QueueName};
 use std::sync::Arc;
 
 /// The subscription that a consumer of a topic asks for. The default is one of its own, which ends with the link.
@@ -50,15 +50,5 @@ impl Broker<'_> {
 
     pub(crate) fn durable_subscription(&self, key: &SubscriptionKey) -> Option<Arc<Binding>> {
         self.topology.subscriptions().by_key(key).map(|(_, binding)| binding.clone())
-    }
-
-    /// Removes the durable subscription of a consumer that has just closed, unless it has other consumers.
-    /// Returns whether `queue` is one, and `Answer::Unsubscribed` follows.
-    pub(crate) fn unsubscribe(&mut self, link: LinkRef, queue: QueueId) -> bool {
-        let is_durable = queue.kind() == QueueKind::Subscription && !queue.is_transient();
-        if is_durable {
-            self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, Some(link)).into());
-        }
-        is_durable
     }
 }

@@ -50,6 +50,16 @@ struct Association {
     deliveries: Vec<TransactedDelivery>,
 }
 
+/// What a front end may know about one of its connection's transactions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TxnState {
+    pub(crate) txn: TxnId,
+    /// The transaction still takes work.
+    pub(crate) is_active: bool,
+    /// It is an XA branch.
+    pub(crate) is_branch: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct TxnWork {
     pub(super) user: Principal,
@@ -121,14 +131,20 @@ impl TxnWork {
         self.associations.remove(&handle).map(|association| association.deliveries).unwrap_or_default()
     }
 
+    #[inline]
+    pub(crate) fn txn_state(&self, handle: TxnHandle) -> Option<TxnState> {
+        let Association { txn, active, xid, .. } = self.associations.get(&handle)?;
+        Some(TxnState { txn: *txn, is_active: *active, is_branch: xid.is_some() })
+    }
+
     /// Returns the transaction and the control link that began the association.
-    pub(crate) fn get(&self, handle: TxnHandle) -> Option<(TxnId, Control)> {
+    pub(super) fn get(&self, handle: TxnHandle) -> Option<(TxnId, Control)> {
         self.associations.get(&handle).map(|association| (association.txn, association.control))
     }
 
     /// Returns the transaction, if it still takes work.
     #[inline]
-    pub(crate) fn active_id(&self, handle: TxnHandle) -> Option<TxnId> {
+    pub(super) fn active_id(&self, handle: TxnHandle) -> Option<TxnId> {
         self.associations.get(&handle).filter(|association| association.active).map(|association| association.txn)
     }
 
@@ -169,7 +185,7 @@ impl TxnWork {
         self.associations.iter().filter(move |(_, association)| is_match(association)).map(|(handle, _)| *handle)
     }
 
-    pub(crate) fn xid(&self, handle: TxnHandle) -> Option<&Xid> {
+    pub(super) fn xid(&self, handle: TxnHandle) -> Option<&Xid> {
         self.associations.get(&handle)?.xid.as_ref()
     }
 
@@ -248,5 +264,24 @@ impl TxnWork {
     /// Returns the number of associations and unanswered requests.
     pub(crate) fn len(&self) -> usize {
         self.associations.len() + self.questions.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_model::{ConnectionId, ShardId};
+
+    #[test]
+    fn a_closing_link_rolls_back_only_its_own_active_transactions() {
+        let txn = |number| TxnId { run: 3, number, home: ShardId(1) };
+        let control = |number| Control { connection: ConnectionId(1), number, shard: ShardId(0) };
+        let mut txns = TxnWork::default();
+        let mine = txns.insert(txn(5), control(1), None);
+        let ending = txns.insert(txn(6), control(1), None);
+        let other = txns.insert(txn(7), control(2), None);
+        txns.deactivate(ending);
+        assert_eq!(txns.begun_by(control(1)).collect::<Vec<_>>(), [mine]);
+        assert_eq!(txns.begun_by(control(2)).collect::<Vec<_>>(), [other]);
     }
 }

@@ -125,6 +125,8 @@ pub(crate) enum ProducerSignal {
     },
     Overdraft(Overdraft),
     SettingsChanged,
+    /// The most credit that a bridge wants to give from now on.
+    BridgeWindow(u32),
     /// Back-pressure from the store has begun or ended.
     StoreChanged,
     LargeWritten {

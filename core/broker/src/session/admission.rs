@@ -1,10 +1,11 @@
 //! From an accepted socket to an admitted client: the login, the user's connection limit and client ids.
 
-use super::{Notice, Session};
+use super::{Notice, PeerLogin, Session};
 use crate::error::Error;
 use crate::links::{Broker, LoginStep, XaMode};
 use crate::mail::{ClientIdEvent, Exclusivity};
 use packhorse_access::Verdict;
+use packhorse_model::ClientSession;
 use packhorse_sasl::Mechanism;
 use std::sync::Arc;
 
@@ -19,8 +20,20 @@ pub(crate) enum Credentials<'a> {
     Sasl(Mechanism, Option<&'a [u8]>),
     /// The response to a challenge.
     Response(&'a [u8]),
-    /// The result of another node's proof, which is throttled like a password.
-    Node(Result<LoginStep, Error>),
+    /// The first message of another node of the cluster.
+    NodeIntroduction(&'a mut PeerLogin, &'a [u8]),
+    /// That node's response to the challenge. The result is throttled like that of a password.
+    NodeProof(&'a mut PeerLogin, &'a [u8]),
+}
+
+/// What a client states about itself after its login.
+#[derive(Default)]
+pub(crate) struct Introduction {
+    /// The client session to join, and the number of its next commit.
+    pub(crate) client_session: Option<(ClientSession, u64)>,
+    /// Whether to claim [`super::Peer::client_id`].
+    pub(crate) claims_id: bool,
+    pub(crate) exclusivity: Option<Exclusivity>,
 }
 
 /// What the connection waits for before it may work.
@@ -92,7 +105,8 @@ impl Session {
             Credentials::Password { user, password } => broker.authenticate_password(login, user, password),
             Credentials::Sasl(mechanism, response) => broker.authenticate(login, mechanism, response),
             Credentials::Response(response) => broker.continue_login(login, response),
-            Credentials::Node(result) => Ok(broker.throttle_node_login(login, result)),
+            Credentials::NodeIntroduction(node, introduction) => node.challenge_node(broker, introduction),
+            Credentials::NodeProof(node, proof) => Ok(broker.throttle_node_login(login, node.check_node(proof))),
         };
         if std::mem::take(&mut self.admission.is_logged_out) {
             self.txns.reset();
@@ -124,6 +138,18 @@ impl Session {
         self.admission.deadline_ms =
             result.is_err().then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));
         result
+    }
+
+    /// As [`Session::admit`] with explicit XA, and then acts on what the client has stated.
+    pub(crate) fn admit_client(&mut self, broker: &mut Broker<'_>, client: Introduction) -> Result<(), Error> {
+        self.admit(broker, XaMode::Explicit)?;
+        if let Some((session, next)) = client.client_session {
+            broker.join_session(&mut self.txns, self.peer.origin.connection, session, next);
+        }
+        if client.claims_id {
+            self.claim_client_id(broker, self.peer.client_id.clone(), client.exclusivity);
+        }
+        Ok(())
     }
 
     /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`] follows.

@@ -97,10 +97,7 @@ impl Session {
             }
             Body::Uploaded => broker.finish_large(from),
         };
-        let identity = identity.map(|identity| match identity {
-            Identity::Id(id) => Identity::Id(from.scope(id)),
-            numbered => numbered,
-        });
+        let identity = identity.map(|identity| from.scope(identity));
         let result = broker.publish(from, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
         self.reading.observe(from, self.uses_credit);
         Ok(result)

@@ -8,7 +8,7 @@ use crate::content;
 use crate::content::stream::{Outline, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, DeliveryId, Settlement, Settling, TxnWork, Window};
+use crate::links::{Broker, Consumer, DeliveryId, Settlement, Settling, TransactedDelivery, TxnWork, Window};
 use crate::mail::{Answer, CloseReason, Deliver, LinkRef, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, QueueId, TxnId};
@@ -90,6 +90,10 @@ pub(crate) trait Sink {
 
 /// A request to a consumer other than sending and settling.
 pub(crate) enum Control<'a> {
+    /// The peer has issued credit, for deliveries that are acquired in the transaction if it names one.
+    Credit(&'a mut TxnWork, Option<TxnHandle>),
+    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
+    BridgeWindow(u32, Window),
     /// Withdraws all credit from the queue until the pump runs again.
     RevokeCredit,
     /// Returns the deliveries that have not been sent to their queue.
@@ -116,6 +120,12 @@ pub(crate) struct PumpState {
     pub(crate) queue: QueueId,
     /// Deliveries wait to be sent.
     pub(crate) has_pending: bool,
+    /// The number of deliveries that are pending or unsettled.
+    pub(crate) in_flight: u64,
+    /// The peer holds deliveries that it could settle.
+    pub(crate) has_unsettled: bool,
+    /// The consumer has been given a message that a settlement removes.
+    pub(crate) has_consumed: bool,
     pub(crate) is_halted: bool,
     /// The `limit` of an `Answer::Drained` that is current and leaves credit unused.
     pub(crate) unused_limit: Option<u64>,
@@ -154,6 +164,9 @@ impl Pump {
             link: consumer.link(),
             queue: consumer.queue(),
             has_pending: consumer.has_pending(),
+            in_flight: consumer.in_flight(),
+            has_unsettled: consumer.has_unsettled(),
+            has_consumed: consumer.has_consumed(),
             is_halted: consumer.is_halted(),
             unused_limit: consumer.unused_limit(),
         }
@@ -386,6 +399,26 @@ impl Pump {
         broker.settle(&mut self.consumer, txns, settlement)
     }
 
+    /// Returns the transaction that an unsettled delivery is part of.
+    #[inline]
+    pub(crate) fn enlisted_in(&self, delivery: DeliveryId) -> Option<TxnHandle> {
+        self.consumer.transaction_of(delivery)
+    }
+
+    pub(super) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
+        broker.stop_acquiring(&mut self.consumer, txns, window);
+    }
+
+    pub(super) fn complete(
+        &mut self,
+        broker: &mut Broker<'_>,
+        delivery: TransactedDelivery,
+        committed: bool,
+        is_sending: bool,
+    ) -> Result<Settling, Error> {
+        broker.complete(&mut self.consumer, delivery, committed, is_sending)
+    }
+
     /// Acknowledges the leading `deliveries` in a transaction with one request, and without confirms.
     ///
     /// Returns how many it took. The next one needs [`Pump::settle`].
@@ -414,6 +447,11 @@ impl Pump {
     pub(crate) fn control_consumer(&mut self, broker: &mut Broker<'_>, control: Control<'_>) {
         let consumer = &mut *self.consumer;
         match control {
+            Control::Credit(txns, txn) => consumer.on_credit(txns, txn),
+            Control::BridgeWindow(limit, window) => {
+                consumer.set_bridge_window(limit);
+                broker.grant(consumer, window);
+            }
             Control::RevokeCredit => broker.grant(consumer, Window::CLOSED),
             Control::ReturnPending => broker.return_pending(consumer),
             Control::Halt(answer_to) => broker.halt(consumer, answer_to),

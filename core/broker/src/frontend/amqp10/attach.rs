@@ -9,15 +9,15 @@ use super::rollback::Tags;
 use super::subscription::{self, Lookup};
 use super::terminus::{self, Node, Termini};
 use super::{Connection, disposition};
-use crate::frontend::clip;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, ConsumerSpec, Destination, Producer, ProducerSpec};
-use crate::mail::{CloseReason, Numbering, Subscription};
+use crate::links::{Broker, ConsumerSpec, Destination, FoundNode, LinkSpec, NodeQuery, Producer, ProducerSpec};
+use crate::mail::{CloseReason, LinkRef, Numbering, Subscription};
+use crate::session::{self, Peer, Pump, clip};
 use packhorse_amqp10::codec::{Attach, AttachTarget, Map, ReceiverSettleMode, Role, SenderSettleMode, Source, Symbols};
 use packhorse_amqp10::engine::{AttachEvent, LinkReply};
-use packhorse_amqp10::producer::{self, Opening};
+use packhorse_amqp10::producer;
 use packhorse_amqp10::rollback::{self, Enrollment};
-use packhorse_model::{Outcome, ProducerId, QueueName, Temporary};
+use packhorse_model::{Outcome, ProducerId, Temporary};
 use packhorse_queue::ConsumerOptions;
 use std::sync::Arc;
 
@@ -25,6 +25,103 @@ use std::sync::Arc;
 fn follows_jms_mapping(source: &Source<'_>) -> bool {
     let kinds = ["queue", "topic", "temporary-queue", "temporary-topic"];
     source.default_outcome.is_some() && kinds.iter().any(|kind| source.capabilities.contains(kind))
+}
+
+/// What a link keeps from the peer's `attach` until the broker has opened it.
+#[derive(Debug, Default)]
+pub(super) struct Opening {
+    termini: Termini,
+    tags: Option<Box<Tags>>,
+    numbering: Option<Numbering>,
+    /// The `txn-id` of a `flow` that was pipelined behind the `attach`.
+    pub(super) credit_txn: Option<Vec<u8>>,
+}
+
+/// A peer's request for a link.
+struct Request<'a> {
+    attach: &'a Attach<'a>,
+    link: LinkRef,
+    name: Arc<str>,
+    peer: &'a Peer,
+    /// The peer's `max-frame-size`, which the reply must fit.
+    max_frame: u32,
+}
+
+impl Request<'_> {
+    fn open_as_producer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
+        let node = terminus::target(self.attach)?;
+        let found = self.find(broker, &node)?;
+        let node = Node { address: found.address.as_deref().or(node.address), ..node };
+        let invalid = |why: String| Refused::new("amqp:invalid-field", why);
+        let numbering = producer::Opening::read(self.attach.properties).map_err(invalid)?;
+        let numbering = numbering.map(|producer::Opening { producer, lowest, next }| Numbering {
+            producer: ProducerId(producer),
+            lowest,
+            next,
+        });
+        if numbering.is_some() && node.address.is_none() {
+            return Err(invalid("a producer that numbers its messages must have an address".into()));
+        }
+        self.open(broker, &node, &found, LinkSpec::Producer(ProducerSpec { numbering, bridges: false }))?;
+        let termini = Termini::for_producer(self.attach, Some(&node), self.max_frame);
+        Ok(Opening { termini, numbering, ..Opening::default() })
+    }
+
+    fn open_as_consumer(&self, broker: &mut Broker<'_>) -> Result<Opening, Refused> {
+        let (attach, container) = (self.attach, &self.peer.client_id);
+        let lookup = attach.source.is_none().then(|| Lookup::find(broker, attach, container)).transpose()?;
+        let source = attach.source.or(lookup.as_ref().map(Lookup::source)).unwrap_or_default();
+        let node = terminus::source(&source)?;
+        let found = self.find(broker, &node)?;
+        let node = Node { address: found.address.as_deref().or(node.address), ..node };
+        let pre_settled = attach.snd_settle_mode == SenderSettleMode::Settled;
+        let default_outcome =
+            terminus::default_outcome(&source).and_then(|outcome| disposition::outcome_of(&outcome.into()));
+        let filters = Filters::read(&source)?;
+        let requested = || subscription::requested(attach.name, &source, container, filters.no_local);
+        let topic = found.is_topic.then(|| lookup.as_ref().map_or_else(requested, Lookup::spec));
+        let termini = Termini::for_consumer(attach, &node, &source, topic.as_ref(), self.max_frame);
+        let mut options = consumer_options(attach.properties.unwrap_or_default())?;
+        options.selector = filters.selector;
+        let browses = !found.is_topic && terminus::browses(&source);
+        let spec = ConsumerSpec {
+            options,
+            topic: Box::new(topic.unwrap_or_default()),
+            subscription: Subscription { pre_settled, browses, bridges: false },
+            default_outcome: default_outcome.unwrap_or(Outcome::ReturnUnseen),
+        };
+        self.open(broker, &node, &found, LinkSpec::Consumer(spec))?;
+        // Pre-settled deliveries cannot be taken back.
+        let tags = Enrollment::read(attach.properties).filter(|_| !pre_settled).map(Tags::new).map(Box::new);
+        Ok(Opening { termini, tags, ..Opening::default() })
+    }
+
+    /// Names a dynamic node, or looks an address up. Fails if the peer expects a temporary node where none can be.
+    fn find(&self, broker: &mut Broker<'_>, node: &Node<'_>) -> Result<FoundNode, Refused> {
+        let is_temporary =
+            node.capabilities.contains("temporary-queue") || node.capabilities.contains("temporary-topic");
+        match node.address {
+            _ if node.dynamic => {
+                Ok(broker.find_node(NodeQuery::Temporary { link: self.link, is_topic: node.wants_topic() }))
+            }
+            Some(address) if is_temporary && Temporary::parse(address).is_none() => {
+                Err(Refused::new("amqp:not-found", format!("there is no temporary destination \"{}\"", clip(address))))
+            }
+            Some(address) => Ok(broker.find_node(NodeQuery::Address { address, bare_is_topic: node.bare_is_topic() })),
+            None => Ok(FoundNode::default()),
+        }
+    }
+
+    fn open(&self, broker: &mut Broker<'_>, node: &Node<'_>, found: &FoundNode, spec: LinkSpec) -> Result<(), Refused> {
+        let destination = Destination {
+            address: node.address,
+            bare_is_topic: found.bare_is_topic,
+            client_id: self.peer.client_id.clone(),
+            link_name: self.name.clone(),
+            peer: self.peer.address.clone(),
+        };
+        Ok(broker.open_link(self.link, &self.peer.user, destination, spec)?)
+    }
 }
 
 impl Connection {
@@ -39,139 +136,54 @@ impl Connection {
             session: event.session,
             name: name.clone(),
             settles_second: attach.rcv_settle_mode == ReceiverSettleMode::Second,
+            is_pre_settled: attach.snd_settle_mode == SenderSettleMode::Settled,
             may_reject: attach.source.is_none_or(|source| terminus::allows(&source, "amqp:rejected:list")),
             is_jms: attach.source.is_some_and(|source| follows_jms_mapping(&source)),
             owed: 0,
         });
         let _ = self.engine.set_link_token(event.link, token);
+        let (link, max_frame) = (self.links.link_ref(token), self.engine.peer_max_frame_size());
+        let request = Request { attach: &attach, link, name, peer: &self.session.peer, max_frame };
         // The event's role is the broker's.
         let opening = match (event.role, attach.target) {
             (Role::Receiver, Some(AttachTarget::Coordinator(_))) => return self.accept_coordinator(token, &attach),
-            (Role::Receiver, _) => self.open_producer(broker, token, name, &attach),
-            (Role::Sender, _) => self.open_consumer(broker, token, name, &attach),
+            (Role::Receiver, _) => request.open_as_producer(broker),
+            (Role::Sender, _) => request.open_as_consumer(broker),
         };
-        // Pre-settled deliveries cannot be taken back.
-        let enrollment =
-            Enrollment::read(attach.properties).filter(|_| attach.snd_settle_mode != SenderSettleMode::Settled);
-        let tags = enrollment.map(|enrollment| Box::new(Tags::new(enrollment)));
-        match (opening, self.links.get(token)) {
-            (Ok(termini), Some(link)) => {
-                link.kind = Kind::Opening { termini: Box::new(termini), credit_txn: None, tags }
+        match opening {
+            Ok(opening) => {
+                self.links.get(token).expect("the link was just inserted").kind = Kind::Opening(opening.into())
             }
-            (Ok(_), None) => unreachable!("the link was just inserted"),
-            (Err(why), _) => {
-                broker.cancel_open(self.links.link_ref(token));
+            Err(why) => {
+                self.session.close_link(broker, session::Link::Opening(link), CloseReason::Clean);
                 self.refuse_attach(broker, token, &why);
             }
         }
     }
 
-    fn open_producer(
-        &self,
-        broker: &mut Broker<'_>,
-        token: u64,
-        name: Arc<str>,
-        attach: &Attach<'_>,
-    ) -> Result<Termini, Refused> {
-        let node = terminus::target(attach)?;
-        let temporary = self.name_dynamic(broker, token, &node)?;
-        let node = Node { address: temporary.as_ref().map(QueueName::as_str).or(node.address), ..node };
-        let opening = Opening::read(attach.properties).map_err(|why| Refused::new("amqp:invalid-field", why))?;
-        if opening.is_some() && node.address.is_none() {
-            return Err(Refused::new(
-                "amqp:invalid-field",
-                "a producer that numbers its messages must have an address",
-            ));
-        }
-        let numbering = opening.map(|Opening { producer, lowest, next }| Numbering {
-            producer: ProducerId(producer),
-            lowest,
-            next,
-        });
-        let (link, to) = (self.links.link_ref(token), self.destination(broker, &node, name));
-        broker.open_producer(link, &self.peer.principal, to, ProducerSpec { numbering, bridges: false })?;
-        Ok(Termini::for_producer(attach, Some(&node), self.engine.peer_max_frame_size()))
-    }
-
-    fn open_consumer(
-        &self,
-        broker: &mut Broker<'_>,
-        token: u64,
-        name: Arc<str>,
-        attach: &Attach<'_>,
-    ) -> Result<Termini, Refused> {
-        let lookup = attach.source.is_none().then(|| Lookup::find(broker, attach, &self.peer.container)).transpose()?;
-        let source = attach.source.or(lookup.as_ref().map(Lookup::source)).unwrap_or_default();
-        let node = terminus::source(&source)?;
-        let temporary = self.name_dynamic(broker, token, &node)?;
-        let node = Node { address: temporary.as_ref().map(QueueName::as_str).or(node.address), ..node };
-        let pre_settled = attach.snd_settle_mode == SenderSettleMode::Settled;
-        let default_outcome =
-            terminus::default_outcome(&source).and_then(|outcome| disposition::outcome_of(&outcome.into()));
-        let filters = Filters::read(&source)?;
-        let from = self.destination(broker, &node, name);
-        let is_topic = node.address.is_some_and(|address| broker.is_topic(address, from.bare_is_topic));
-        let requested = || subscription::requested(attach.name, &source, &self.peer.container, filters.no_local);
-        let topic = is_topic.then(|| lookup.as_ref().map_or_else(requested, Lookup::spec));
-        let termini = Termini::for_consumer(attach, &node, &source, topic.as_ref(), self.engine.peer_max_frame_size());
-        let mut options = consumer_options(attach.properties.unwrap_or_default())?;
-        options.selector = filters.selector;
-        let spec = ConsumerSpec {
-            options,
-            topic: Box::new(topic.unwrap_or_default()),
-            subscription: Subscription {
-                pre_settled,
-                browses: !is_topic && terminus::browses(&source),
-                bridges: false,
-            },
-            default_outcome: default_outcome.unwrap_or(Outcome::ReturnUnseen),
-        };
-        broker.open_consumer(self.links.link_ref(token), &self.peer.principal, from, spec)?;
-        Ok(termini)
-    }
-
-    /// Returns the name for a dynamic node. Fails if the peer expects a temporary node where none can be.
-    fn name_dynamic(&self, broker: &mut Broker<'_>, token: u64, node: &Node<'_>) -> Result<Option<QueueName>, Refused> {
-        let is_temporary =
-            node.capabilities.contains("temporary-queue") || node.capabilities.contains("temporary-topic");
-        match node.address {
-            _ if node.dynamic => Ok(Some(broker.name_temporary(self.links.link_ref(token), node.wants_topic()))),
-            Some(address) if is_temporary && Temporary::parse(address).is_none() => {
-                Err(Refused::new("amqp:not-found", format!("there is no temporary destination \"{}\"", clip(address))))
-            }
-            _ => Ok(None),
-        }
-    }
-
-    fn destination<'a>(&self, broker: &Broker<'_>, node: &Node<'a>, link_name: Arc<str>) -> Destination<'a> {
-        Destination {
-            address: node.address,
-            bare_is_topic: node.bare_is_topic(broker),
-            client_id: self.peer.container.clone(),
-            link_name,
-            peer: self.peer.address.clone(),
-        }
-    }
-
     pub(super) fn accept_producer(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>, floor: Option<u64>) {
-        let token = token_of(producer.link());
-        let properties =
-            producer.numbering().zip(floor).map(|(numbering, floor)| producer::answer(numbering.producer.0, floor));
+        let token = token_of(producer.producer_state().link);
+        let Opening { termini, numbering, .. } = self.take_opening(token);
+        let properties = numbering.zip(floor).map(|(numbering, floor)| producer::answer(numbering.producer.0, floor));
         let properties = properties.as_deref().and_then(|bytes| Map::from_encoded(bytes, &self.limits).ok());
-        let max_message_size = broker.config().max_message_bytes;
-        self.accept(broker, token, Kind::Producer(Inbound::new(producer)), max_message_size, properties);
-        self.update_producer_flow(broker, token);
+        self.accept(broker, token, Kind::Producer(Inbound::new(producer, numbering)), &termini, properties);
+        self.renew_producer_credit(broker, token);
     }
 
-    pub(super) fn accept_consumer(&mut self, broker: &mut Broker<'_>, consumer: Box<Consumer>) {
-        let token = token_of(consumer.link());
-        let (credit_txn, tags) = match self.links.get(token) {
-            Some(Link { kind: Kind::Opening { credit_txn, tags, .. }, .. }) => (credit_txn.take(), tags.take()),
-            _ => (None, None),
-        };
-        self.accept(broker, token, Kind::Consumer(Outbound::new(consumer, tags)), 0, None);
+    pub(super) fn accept_consumer(&mut self, broker: &mut Broker<'_>, pump: Pump) {
+        let token = token_of(pump.pump_state().link);
+        let Opening { termini, tags, credit_txn, .. } = self.take_opening(token);
+        self.accept(broker, token, Kind::Consumer(Outbound::new(pump, tags)), &termini, None);
         // The peer may have issued credit before the reply.
-        self.on_credit(broker, token, credit_txn.as_deref());
+        self.use_credit(broker, token, credit_txn.as_deref(), false);
+    }
+
+    /// Returns the default for a bridge's link, which the peer has not asked for.
+    fn take_opening(&mut self, token: u64) -> Opening {
+        match self.links.get(token).map(|link| &mut link.kind) {
+            Some(Kind::Opening(opening)) => std::mem::take(opening),
+            _ => Opening::default(),
+        }
     }
 
     fn accept(
@@ -179,27 +191,21 @@ impl Connection {
         broker: &mut Broker<'_>,
         token: u64,
         opened: Kind,
-        max_message_size: u64,
+        termini: &Termini,
         properties: Option<Map<'_>>,
     ) {
         let rollback = matches!(opened, Kind::Consumer(Outbound { tags: Some(_), .. })).then_some(rollback::CAPABILITY);
-        let replaced = self.links.get(token).map(|link| (link.wire.id, std::mem::replace(&mut link.kind, opened)));
+        let max_message_size = if let Kind::Producer(_) = opened { broker.env().config.max_message_bytes } else { 0 };
+        let link = self.links.get(token).expect("closing a link cancels its open");
+        link.kind = opened;
+        let id = link.wire.id;
         if let Some(plain) = self.plain() {
             return plain.wake(token);
         }
-        let Some((id, Kind::Opening { termini, .. })) = replaced else {
-            unreachable!("closing a link cancels its open")
-        };
         let offered: Vec<_> = rollback.into_iter().chain(termini.capability()).collect();
         let offered_capabilities = if offered.is_empty() { Symbols::default() } else { Symbols::from_slice(&offered) };
-        if self
-            .engine
-            .accept_link(
-                id,
-                &LinkReply { max_message_size, properties, offered_capabilities, ..termini.reply(&self.limits) },
-            )
-            .is_err()
-        {
+        let reply = LinkReply { max_message_size, properties, offered_capabilities, ..termini.reply(&self.limits) };
+        if self.engine.accept_link(id, &reply).is_err() {
             self.close_link(broker, token, CloseReason::Clean);
         }
     }

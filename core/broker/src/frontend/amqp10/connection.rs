@@ -1,82 +1,72 @@
 //! An AMQP 1.0 connection: dispatches the events of the engine and the broker, and ends each turn.
 
-use super::detach::{CONNECTION_BARRIER, DeferredClose, LINK_BARRIER};
+use super::consumer::Outflow;
+use super::coordinator::Coordinators;
+use super::detach::{CONNECTION_BARRIER, LINK_BARRIER, Teardown};
 use super::dial::Dialing;
-use super::link::{Kind, LinkTable, token_of};
-use super::login::Peer;
+use super::inspect::Visible;
+use super::link::{LinkTable, token_of};
 use super::remote::Remote;
-use super::rollback::PendingRollback;
+use super::rollback::Rollbacks;
 use crate::config::Config;
-use crate::frontend::{Report, Status};
-use crate::io::{Effect, Endpoint, Security};
-use crate::links::{self, Broker, TxnWork};
-use crate::mail::{Answer, CloseReason, DialPlan, LinkRef, Principal, TxnHandle};
+use crate::greeting::Greeting;
+use crate::io::{Endpoint, Security};
+use crate::links::{self, Broker, Settling};
+use crate::mail::{Answer, CloseReason, DialPlan, Principal};
+use crate::session::{Pause, Session, Status, Turn, TxnEvent, earliest};
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::engine::{self, Chunks, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig, SessionId};
+use packhorse_amqp10::engine::{self, Chunks, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::Mechanism;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Timeouts of a connection that this broker dials.
 const DIAL_HANDSHAKE_MS: u32 = 10_000;
 const DIAL_IDLE_MS: u32 = 15_000;
 
+/// How the peer has reached the broker.
+pub(super) struct Listener {
+    /// The broker's address that the peer connected to.
+    pub(super) address: String,
+    /// Whether the peer needs failover servers with TLS. `None` over WebSocket, for which none are known.
+    pub(super) failover_tls: Option<bool>,
+    /// The other protocol that the peer has begun with.
+    pub(super) foreign: Option<Greeting>,
+}
+
 pub(crate) struct Connection {
+    pub(crate) session: Session,
     pub(super) id: ConnectionId,
-    pub(super) peer: Peer,
+    pub(super) listener: Listener,
     /// Set if the peer is another broker.
     pub(super) remote: Option<Box<Remote>>,
     pub(super) engine: engine::Connection,
     pub(super) limits: Limits,
     pub(super) links: LinkTable,
-    /// The number under which operators know each session.
-    pub(super) sessions: BTreeMap<SessionId, u32>,
-    sessions_begun: u32,
-    /// When the connection began, in monotonic milliseconds.
-    pub(super) began_ms: u64,
-    /// An operator has closed the connection, and no longer sees it.
-    pub(super) is_dismissed: bool,
-    pub(super) txns: TxnWork,
-    /// The newest transaction that has had a multi-frame delivery. Newer ones have no incomplete delivery.
-    pub(super) newest_fragmented_txn: Option<TxnHandle>,
-    /// Coordinator links with a request that waits for a producer's backlog.
-    pub(super) stalled_coordinators: BTreeSet<u64>,
-    /// Rollbacks in progress, by coordinator link.
-    pub(super) rollbacks: BTreeMap<u64, PendingRollback>,
-    /// Consumer links that wait for the session window or for space in the output, oldest first.
-    pub(super) blocked: Vec<u64>,
-    /// Producer links that buffer so much that the socket must not be read.
-    pub(super) pausing_links: u32,
-    /// Consumer links whose deliveries the broker has taken back, until the peer's `detach` shows that it knows.
-    pub(super) revoked: BTreeSet<(SessionId, u64)>,
-    pub(super) deferred_closes: Vec<DeferredClose>,
-    /// A consumer link has closed, whose settlements may not be durable yet.
-    pub(super) has_consumed: bool,
-    /// Answers that the reply to the peer's `close` still waits for.
-    pub(super) close_barriers: u32,
+    pub(super) outflow: Outflow,
+    pub(super) coordinators: Coordinators,
+    pub(super) rollbacks: Rollbacks,
+    pub(super) teardown: Teardown,
+    pub(super) visible: Visible,
     /// The connection takes no more input, and the shard forgets it after this turn.
     pub(super) closed: bool,
-    /// Reused buffer for the header of an outgoing message.
-    pub(super) header: Vec<u8>,
     /// Reused buffer for the outcomes of one `disposition`.
     pub(super) outcomes: Vec<DeliveryOutcome>,
     /// Input that the engine has not consumed.
     pub(super) unread: Vec<u8>,
-    paused: bool,
+    /// While a login or a claim to the container id is being checked: the input that followed it.
+    pub(super) pipelined: Option<Vec<u8>>,
 }
 
 impl Connection {
-    pub(crate) fn new(
+    pub(crate) fn accepted(
         broker: &Broker<'_>,
-        origin: LinkRef,
+        session: Session,
         endpoint: Endpoint,
-        security: Security,
+        security: &Security,
         secret: u64,
     ) -> Connection {
-        let config = broker.config();
-        let limits = limits(config);
-        let peer = Peer::new(origin.connection, endpoint, security, secret);
-        let mechanisms = broker.mechanisms(&peer.login);
+        let (env, mechanisms) = (broker.env(), session.sasl_mechanisms(broker));
+        let (config, limits) = (env.config, limits(env.config));
         let server = ServerConfig {
             limits,
             container_id: config.broker_name.as_str().into(),
@@ -88,22 +78,21 @@ impl Connection {
             seed: secret,
             ..ServerConfig::default()
         };
-        let mut connection =
-            Connection::with_engine(broker, origin, peer, engine::Connection::server(server, broker.mono_ms()), limits);
-        connection.offer_mechanisms(broker, &mechanisms);
-        connection
+        let mut engine = engine::Connection::server(server, env.mono_ms);
+        engine.sasl_mechanisms(&super::login::offer(&mechanisms, env.network.cluster.is_some()));
+        Connection::with_engine(session, endpoint, security, engine, limits)
     }
 
     /// Takes the client's role on a socket that this broker has dialed.
     pub(crate) fn dialed(
         broker: &Broker<'_>,
-        origin: LinkRef,
+        mut session: Session,
         endpoint: Endpoint,
         token: u64,
         plan: DialPlan,
         secret: u64,
     ) -> Connection {
-        let limits = limits(broker.config());
+        let limits = limits(broker.env().config);
         let client = ClientConfig {
             limits,
             idle_timeout_ms: DIAL_IDLE_MS,
@@ -111,47 +100,38 @@ impl Connection {
             seed: secret,
             ..ClientConfig::default()
         };
-        let mut peer = Peer::new(origin.connection, endpoint, Security::default(), secret);
-        peer.principal = Principal::System;
-        let mut connection =
-            Connection::with_engine(broker, origin, peer, engine::Connection::client(client, broker.mono_ms()), limits);
+        session.peer.user = Principal::System;
+        let engine = engine::Connection::client(client, broker.env().mono_ms);
+        let mut connection = Connection::with_engine(session, endpoint, &Security::default(), engine, limits);
         connection.remote.get_or_insert_default().dialing = Some(Dialing::new(token, plan));
         connection
     }
 
     fn with_engine(
-        broker: &Broker<'_>,
-        origin: LinkRef,
-        peer: Peer,
+        session: Session,
+        endpoint: Endpoint,
+        security: &Security,
         engine: engine::Connection,
         limits: Limits,
     ) -> Connection {
+        let failover_tls = (!security.websocket).then_some(security.encrypted);
         Connection {
-            id: origin.connection,
-            peer,
+            id: session.peer.origin.connection,
+            listener: Listener { address: endpoint.local, failover_tls, foreign: None },
             remote: None,
             engine,
             limits,
-            links: LinkTable::new(origin),
-            sessions: BTreeMap::new(),
-            sessions_begun: 0,
-            began_ms: broker.mono_ms(),
-            is_dismissed: false,
-            txns: TxnWork::default(),
-            newest_fragmented_txn: None,
-            stalled_coordinators: BTreeSet::new(),
-            rollbacks: BTreeMap::new(),
-            blocked: Vec::new(),
-            pausing_links: 0,
-            revoked: BTreeSet::new(),
-            deferred_closes: Vec::new(),
-            has_consumed: false,
-            close_barriers: 0,
+            links: LinkTable::new(session.peer.origin),
+            outflow: Outflow::default(),
+            coordinators: Coordinators::default(),
+            rollbacks: Rollbacks::default(),
+            teardown: Teardown::default(),
+            visible: Visible::default(),
             closed: false,
-            header: Vec::new(),
             outcomes: Vec::new(),
             unread: Vec::new(),
-            paused: false,
+            pipelined: None,
+            session,
         }
     }
 
@@ -159,10 +139,10 @@ impl Connection {
         if self.closed {
             return;
         }
-        let (mut partial, now_ms) = (std::mem::take(&mut self.unread), broker.mono_ms());
+        let (mut partial, now_ms) = (std::mem::take(&mut self.unread), broker.env().mono_ms);
         let mut input = Input { partial: &mut partial, fresh };
         loop {
-            if let Some(pipelined) = &mut self.peer.pipelined {
+            if let Some(pipelined) = &mut self.pipelined {
                 pipelined.extend_from_slice(input.fresh);
                 break;
             }
@@ -174,7 +154,9 @@ impl Connection {
             }
         }
         self.unread = partial;
-        self.after_remote_input(broker);
+        if let Some(remote) = &mut self.remote {
+            remote.report_received(broker, &self.session.peer);
+        }
     }
 
     fn on_frame(&mut self, broker: &mut Broker<'_>, event: Event<'_>) {
@@ -195,10 +177,7 @@ impl Connection {
                 self.on_detach(broker, token, closed, error.as_ref(), answered)
             }
             Event::LinkFailed { token, fault, .. } => self.on_link_failed(broker, token, &fault),
-            Event::SessionBegun { session, .. } => {
-                self.sessions_begun = self.sessions_begun.wrapping_add(1);
-                self.sessions.insert(session, self.sessions_begun);
-            }
+            Event::SessionBegun { session, .. } => self.visible.add_session(session),
             Event::SessionEnded { session, error, answered, .. } => {
                 self.on_end(broker, session, error.as_ref(), answered)
             }
@@ -218,14 +197,14 @@ impl Connection {
         match event {
             _ if self.closed => {}
             links::Event::Link(link, answer) => self.on_answer(broker, token_of(link), answer),
-            links::Event::Login(verdict) => self.on_login(broker, verdict),
-            links::Event::AccessChanged => self.check_admission(broker),
             links::Event::ProducerOpened { producer, floor } => self.accept_producer(broker, producer, floor),
-            links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer),
-            links::Event::Transaction(answer) => self.on_txn_answer(broker, answer),
+            links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer.into()),
+            links::Event::Transaction(answer) => self.on_txn_event(broker, TxnEvent::Answer(answer)),
             links::Event::Peer(event) => self.on_peer_event(broker, event),
-            links::Event::ClientId(event) => self.on_client_id(broker, event),
-            links::Event::Directory(_) => {}
+            links::Event::Login(_)
+            | links::Event::AccessChanged
+            | links::Event::ClientId(_)
+            | links::Event::Directory(_) => {}
             links::Event::Superseded => {
                 let why = "another connection of the same client session asks for a commit's outcome";
                 self.force_close(broker, CloseReason::Stolen, why);
@@ -239,64 +218,52 @@ impl Connection {
             Answer::Confirmed { first, last } => self.on_confirmed(token, first, last),
             Answer::Rejected { tag, error } => self.on_rejected(broker, token, tag, error),
             Answer::Producer(signal) => self.on_signal(broker, token, signal),
-            Answer::Deliver(deliver) => self.on_deliver(broker, token, deliver),
-            Answer::Drained { limit } => self.on_drained(broker, token, limit),
+            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+                self.run_pump(broker, token, Some(answer))
+            }
             Answer::Halted => self.on_halted(broker, token),
-            Answer::LargeLoaded(chunk) => self.on_large_loaded(broker, token, chunk),
-            Answer::Settled { tag: CONNECTION_BARRIER } => self.close_barriers -= 1,
+            Answer::Settled { tag: CONNECTION_BARRIER } => self.teardown.on_barrier(),
             Answer::Settled { tag: LINK_BARRIER } | Answer::Unsubscribed => self.links.answered(token, 1),
             Answer::Settled { tag } => {
-                self.after_settlement(token, links::Settling::Confirm(tag));
-                self.links.answered(token, 1);
+                if let Some(link) = self.links.get(token) {
+                    link.wire.after_settlement(&mut self.engine, Settling::Confirm(tag));
+                    link.wire.answered(1);
+                }
             }
             Answer::Ended(error) | Answer::Discarded(error) => self.on_ended(broker, token, error),
         }
     }
 
     pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
-        let remote_deadline_ms = if self.remote.is_some() { self.end_remote_turn(broker) } else { None };
+        let (remote_deadline_ms, now_ms) = (self.end_remote_turn(broker), broker.env().mono_ms);
+        let mut turn = Turn::default();
         if !self.closed {
             self.send_deferred_closes(broker);
-            self.engine.flush(broker.mono_ms());
-            self.update_reading(broker);
-            if self.engine.output_len() > 0 {
-                broker.effect(Effect::Output { connection: self.id });
+            self.engine.flush(now_ms);
+            turn.has_output = self.engine.output_len() > 0;
+            turn.pause = match &self.pipelined {
+                // A silent peer is still read while its login is checked, so that hanging up cancels the check.
+                Some(bytes) => (!bytes.is_empty()).then_some(Pause::Broker),
+                None => (!self.engine.wants_read()).then_some(Pause::Peer),
+            };
+            if self.engine.wants_close() {
+                self.close_links(broker, None, CloseReason::Lost);
+                self.closed = true;
             }
-            if !self.engine.wants_close() {
-                let deadline_ms =
-                    self.peer.admission_deadline_ms.or(self.peer.claim.deadline_ms()).or(self.engine.next_deadline());
-                return Status::Open { deadline_ms: deadline_ms.into_iter().chain(remote_deadline_ms).min() };
-            }
-            self.close_links(broker, None, CloseReason::Lost);
-            self.closed = true;
-            broker.effect(Effect::Close { connection: self.id });
         }
-        self.end_remote_turn(broker);
-        broker.close_connection(&mut self.txns, self.id);
-        Status::Closed
-    }
-
-    fn update_reading(&mut self, broker: &mut Broker<'_>) {
-        let publishes = || self.links.iter().any(|link| matches!(link.kind, Kind::Producer(_)));
-        // A silent peer is still read while its login is checked, so that hanging up cancels the check.
-        let has_pipelined = self.peer.pipelined.as_ref().map(|bytes| !bytes.is_empty());
-        let by_broker =
-            has_pipelined == Some(true) || self.pausing_links > 0 || broker.pauses_producers() && publishes();
-        // A peer that does not read its output is not read either, but its idle timeout keeps running.
-        let paused = by_broker || has_pipelined.is_none() && !self.engine.wants_read() && !self.engine.wants_close();
-        if std::mem::replace(&mut self.paused, paused) != paused {
-            self.engine.set_reading(!by_broker, broker.mono_ms());
-            broker.effect(Effect::Reading { connection: self.id, paused });
+        if self.closed {
+            self.end_remote_turn(broker);
         }
+        let status = self.session.end_turn(broker, Turn { is_finished: self.closed, ..turn });
+        let Status::Open { deadline_ms: admission_ms } = status else { return status };
+        self.engine.set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
+        // The engine's timeout for the `open` must not cut an admission or a claim short.
+        Status::Open { deadline_ms: earliest(admission_ms.or(self.engine.next_deadline()), remote_deadline_ms) }
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
-        self.check_claim_deadline(broker);
-        if !self.closed && self.peer.admission_deadline_ms.is_some_and(|at| at <= broker.mono_ms()) {
-            self.check_admission(broker);
-        }
         if !self.closed
-            && let Err(fault) = self.engine.on_tick(broker.mono_ms())
+            && let Err(fault) = self.engine.on_tick(broker.env().mono_ms)
         {
             self.on_fault(broker, &fault);
         }
@@ -308,27 +275,22 @@ impl Connection {
 
     pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
         self.engine.advance_output(count);
-        let has_space = !self.blocked.is_empty() && self.engine.output_len() <= self.limits.output_bytes / 2;
+        let has_space = self.outflow.has_blocked() && self.engine.output_len() <= self.limits.output_bytes / 2;
         if has_space {
             self.unblock(broker, None);
         }
-        has_space || self.has_unsent_frames() || self.paused && self.engine.wants_read()
+        has_space
+            || self.remote.as_ref().is_some_and(|remote| remote.has_unsent_frames())
+            || self.session.peer.pause.is_some() && self.engine.wants_read()
     }
 
     pub(crate) fn shrink(&mut self) {
         self.engine.shrink_to_fit();
         self.links.shrink_to_fit();
-        (self.header, self.outcomes) = (Vec::new(), Vec::new());
+        self.outflow.shrink_to_fit();
+        self.outcomes = Vec::new();
         if self.unread.is_empty() {
             self.unread = Vec::new();
-        }
-    }
-
-    pub(crate) fn report(&self) -> Report {
-        Report {
-            sessions: self.sessions.len(),
-            links: self.links.iter().len(),
-            transactions: self.txns.len() + self.rollbacks.len(),
         }
     }
 }

@@ -1,34 +1,36 @@
-//! Links on which the peer receives: passes its credit on, and sends deliveries whole or in chunks.
+//! Links on which the peer receives: encodes what their pumps deliver, and gives blocked links their turns.
 
 use super::errors::Refused;
-use super::link::{Kind, Link};
+use super::link::{Kind, Link, Wire};
+use super::plain::Plain;
 use super::rollback::Tags;
 use super::{Connection, txn_id};
 use crate::content::amqp10::{Front, Stamp, put_front};
-use crate::content::needs_conversion;
-use crate::content::stream::{Progress, Target};
-use crate::frontend::clip;
-use crate::io::Level;
-use crate::links::{Broker, Consumer, DeliveryId, Window};
-use crate::mail::Deliver;
+use crate::content::stream::{Outline, Target};
+use crate::links::{Broker, Window};
+use crate::mail::Answer;
+use crate::session::{Control, Delivery, Pump, Sink, Unsent, clip};
 use bytes::{Buf, Bytes};
+use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{DeliveryState, Map, TransactionalState};
-use packhorse_amqp10::engine::{self, LinkId, Misuse, Piece, SHARE_FROM_BYTES, SendParams, SessionId};
-use packhorse_model::{Content, EntryKey};
+use packhorse_amqp10::engine::{self, LinkId, Misuse, Piece, SendParams, SessionId};
+use packhorse_model::EntryKey;
 
 /// Size above which a body is sent in chunks, so that the output stays within its limit.
-const WHOLE_UP_TO_BYTES: u64 = 256 << 10;
+const WHOLE_UP_TO_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Outbound {
-    pub(super) consumer: Box<Consumer>,
+    pub(super) pump: Pump,
     pub(super) tags: Option<Box<Tags>>,
     sending: Option<Box<Sending>>,
+    /// The link is listed in [`Outflow::blocked`].
+    is_blocked: bool,
 }
 
 impl Outbound {
-    pub(super) fn new(consumer: Box<Consumer>, tags: Option<Box<Tags>>) -> Outbound {
-        Outbound { consumer, tags, sending: None }
+    pub(super) fn new(pump: Pump, tags: Option<Box<Tags>>) -> Outbound {
+        Outbound { pump, tags, sending: None, is_blocked: false }
     }
 
     /// Aborts the delivery in progress, if any.
@@ -39,8 +41,8 @@ impl Outbound {
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
-        self.consumer.shrink_to_fit();
-        if let Some(tags) = self.tags.as_mut().filter(|_| self.consumer.in_flight() == 0) {
+        self.pump.free_spare();
+        if let Some(tags) = self.tags.as_mut().filter(|_| self.pump.pump_state().in_flight == 0) {
             tags.forget_deliveries();
         }
     }
@@ -55,32 +57,231 @@ impl Outbound {
 struct Sending {
     header: Vec<u8>,
     chunk: Bytes,
+    /// Nothing follows `chunk`.
+    is_last: bool,
     /// The source of a large message's header, and its length, until the first chunk has been read.
     unrendered: Option<(Front, u64)>,
-    delivery: Option<DeliveryId>,
 }
 
 impl Sending {
+    /// Takes the next chunk. `length` overrides that of the stored content, if the header is still to be rendered.
+    fn push(&mut self, chunk: Bytes, length: Option<u64>, broker_ms: u64, limits: &Limits) {
+        let skip = self.unrendered.take().and_then(|(front, stored)| {
+            put_front(&mut self.header, &front, &chunk, length.unwrap_or(stored), broker_ms, limits)
+        });
+        self.chunk = chunk.slice(skip.unwrap_or(0)..);
+    }
+
     /// Sends as much as the engine takes. Returns whether the delivery is complete.
-    fn send(&mut self, engine: &mut engine::Connection, link: LinkId, more_follows: bool) -> Result<bool, Misuse> {
+    fn send(&mut self, engine: &mut engine::Connection, link: LinkId) -> Result<bool, Misuse> {
         if !self.header.is_empty() {
-            let sent = engine.send_chunk(link, Piece::Copy(&self.header), self.chunk.is_empty() && !more_follows)?;
+            let sent = engine.send_chunk(link, Piece::Copy(&self.header), self.chunk.is_empty() && self.is_last)?;
             self.header.drain(..sent.consumed);
             if sent.done || !self.header.is_empty() {
                 return Ok(sent.done);
             }
         }
-        if self.chunk.is_empty() && more_follows {
+        if self.chunk.is_empty() && !self.is_last {
             return Ok(false);
         }
-        let sent = engine.send_chunk(link, Piece::Share(&self.chunk), !more_follows)?;
+        let sent = engine.send_chunk(link, Piece::Share(&self.chunk), self.is_last)?;
         self.chunk.advance(sent.consumed);
         Ok(sent.done)
     }
 }
 
+/// What the consumer links of a connection share.
+#[derive(Default)]
+pub(super) struct Outflow {
+    /// Links that wait for the session window, for space in the output or for a chunk, oldest first.
+    blocked: Vec<u64>,
+    /// Reused buffer for the header of an outgoing message.
+    header: Vec<u8>,
+}
+
+impl Outflow {
+    pub(super) fn has_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.header = Vec::new();
+    }
+}
+
 pub(super) fn window(engine: &engine::Connection, link: LinkId) -> Window {
     Window { credit: engine.credit(link), drain: engine.draining(link) }
+}
+
+/// Encodes the deliveries of one link while its pump runs.
+struct Sender<'a> {
+    engine: &'a mut engine::Connection,
+    limits: &'a Limits,
+    header: &'a mut Vec<u8>,
+    wire: &'a Wire,
+    tags: &'a mut Option<Box<Tags>>,
+    sending: &'a mut Option<Box<Sending>>,
+    /// The bridge that the link belongs to, and the link's token.
+    bridge: Option<(&'a mut Plain, u64)>,
+    /// Why the link must be detached.
+    failure: Option<Misuse>,
+}
+
+impl Sender<'_> {
+    /// Calls `send` with the fields of a delivery's first `transfer`, and with the source of its header.
+    #[inline]
+    fn with_params(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        send: impl FnOnce(&mut Self, &SendParams<'_>, Front, &mut Delivery) -> Result<(), Misuse>,
+    ) -> Result<(), Unsent> {
+        let message = &mut delivery.message;
+        let txn_id = delivery.txn.map(|(txn, handle)| txn_id::encode(txn, handle));
+        let state =
+            txn_id.as_ref().map(|id| DeliveryState::Transactional(TransactionalState { txn_id: id, outcome: None }));
+        let tag = self.tags.as_mut().map(|tags| tags.assign(delivery.id));
+        let params = SendParams {
+            tag: tag.as_ref().map(|tag| &tag[..]),
+            token: delivery.id.map_or(0, |id| id.0 as u64),
+            settled: delivery.id.is_none(),
+            format: message.head.message_format,
+            state: state.as_ref(),
+            ..SendParams::default()
+        };
+        let stamp = self.bridge.as_mut().map(|(plain, token)| {
+            plain.wake(*token);
+            let entry = EntryKey { queue: delivery.queue, sequence: message.key.sequence };
+            Stamp::new(broker.env().id, entry, &message.head)
+        });
+        let front = Front {
+            head: message.head,
+            deliveries: message.deliveries,
+            overlay: std::mem::take(&mut message.overlay),
+            stamp,
+            qualifies_reply_to: !self.wire.is_jms,
+        };
+        send(self, &params, front, delivery)
+            .map_err(|misuse| self.refuse(delivery, misuse, delivery.message.content.length()))
+    }
+
+    /// Skips a message that is too large for the peer. Any other error ends the link.
+    #[cold]
+    fn refuse(&mut self, delivery: &Delivery, misuse: Misuse, length: u64) -> Unsent {
+        // A pre-settled message cannot be skipped without losing it silently.
+        if misuse != Misuse::TooLarge || delivery.id.is_none() {
+            return self.fail(misuse);
+        }
+        self.abort();
+        let (name, max) = (clip(&self.wire.name), self.engine.peer_max_message_size(self.wire.id).unwrap_or(0));
+        Unsent::TooLarge(format!(
+            "link \"{name}\" accepts messages of at most {max} bytes, so a message of {length} bytes was skipped"
+        ))
+    }
+
+    fn fail(&mut self, misuse: Misuse) -> Unsent {
+        self.failure = Some(misuse);
+        Unsent::Failed
+    }
+
+    fn exceeds_peer_limit(&self, length: u64) -> bool {
+        self.engine.peer_max_message_size(self.wire.id).is_some_and(|max| max > 0 && length > max)
+    }
+
+    fn begin_chunks(&mut self, params: &SendParams<'_>, sending: Sending) -> Result<(), Misuse> {
+        self.engine.begin_delivery(self.wire.id, params).map(|()| *self.sending = Some(Box::new(sending)))
+    }
+
+    /// Continues the delivery in progress, if there is one.
+    #[inline]
+    fn flush(&mut self) -> Result<(), Unsent> {
+        let Some(sending) = self.sending.as_mut() else { return Ok(()) };
+        let is_complete = sending.send(self.engine, self.wire.id).map_err(|misuse| self.fail(misuse))?;
+        self.sending.take_if(|_| is_complete);
+        Ok(())
+    }
+}
+
+impl Sink for Sender<'_> {
+    const SHARE_FROM_BYTES: u64 = engine::SHARE_FROM_BYTES as u64;
+
+    fn target(&self) -> Target {
+        Target::Amqp10
+    }
+
+    fn window(&self) -> Window {
+        window(self.engine, self.wire.id)
+    }
+
+    #[inline]
+    fn can_begin(&self) -> bool {
+        self.engine.sendable(self.wire.id)
+    }
+
+    fn can_continue(&self) -> bool {
+        self.sending.as_ref().is_none_or(|sending| sending.chunk.is_empty() && !sending.is_last)
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.sending.is_some()
+    }
+
+    #[inline]
+    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+        self.with_params(broker, delivery, |this, params, front, delivery| {
+            let (id, length) = (this.wire.id, delivery.message.content.length());
+            this.header.clear();
+            let skip =
+                put_front(this.header, &front, content, length, broker.env().broker_ms, this.limits).unwrap_or(0);
+            let (rest, mut shared) = (&content[skip..], delivery.message.body.take());
+            shared.iter_mut().for_each(|bytes| bytes.advance(skip));
+            if content.len() <= WHOLE_UP_TO_BYTES && this.engine.fits(id, this.header.len() + rest.len()) {
+                let piece = shared.as_ref().map_or(Piece::Copy(rest), Piece::Share);
+                return this.engine.send(id, params, &[Piece::Copy(this.header), piece]).map(drop);
+            }
+            let chunk = shared.unwrap_or_else(|| Bytes::copy_from_slice(rest));
+            this.begin_chunks(params, Sending { header: this.header.clone(), chunk, is_last: true, unrendered: None })
+        })?;
+        self.flush()
+    }
+
+    fn announce(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, is_converted: bool) -> Result<(), Unsent> {
+        self.with_params(broker, delivery, |this, params, front, delivery| {
+            let length = delivery.message.content.length();
+            if !is_converted && this.exceeds_peer_limit(length) {
+                return Err(Misuse::TooLarge);
+            }
+            this.begin_chunks(params, Sending { unrendered: Some((front, length)), ..Sending::default() })
+        })
+    }
+
+    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+        let Some(sending) = self.sending.as_mut() else { return Ok(false) };
+        sending.push(outline.fields.clone(), Some(outline.fields.len() as u64), broker.env().broker_ms, self.limits);
+        let length = (sending.header.len() + sending.chunk.len()) as u64 + outline.length;
+        if self.exceeds_peer_limit(length) {
+            return Err(self.refuse(delivery, Misuse::TooLarge, length));
+        }
+        self.flush().map(|()| false)
+    }
+
+    fn append(&mut self, broker: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        if let Some(sending) = self.sending.as_mut() {
+            sending.push(chunk, None, broker.env().broker_ms, self.limits);
+            sending.is_last = is_last;
+        }
+        self.flush()
+    }
+
+    fn abort(&mut self) {
+        if self.sending.take().is_some() {
+            let _ = self.engine.abort_delivery(self.wire.id);
+        }
+    }
+
+    fn drained(&mut self) {
+        let _ = self.engine.drained(self.wire.id);
+    }
 }
 
 impl Connection {
@@ -96,178 +297,74 @@ impl Connection {
         let id =
             properties.and_then(|properties| properties.get("txn-id")).map(|id| id.as_binary().unwrap_or_default());
         match self.links.get(token) {
-            Some(Link { kind: Kind::Opening { credit_txn, .. }, .. }) => *credit_txn = id.map(Vec::from),
+            Some(Link { kind: Kind::Opening(opening), .. }) => opening.credit_txn = id.map(Vec::from),
             // A blocked link waits for its turn, even if its own frame opens the window.
-            _ if opened.is_some() && self.blocked.contains(&token) => _ = self.note_credit(broker, token, id),
-            _ => self.on_credit(broker, token, id),
+            _ => self.use_credit(broker, token, id, opened.is_some()),
         }
         if opened.is_some() {
             self.unblock(broker, opened);
         }
     }
 
-    pub(super) fn on_credit(&mut self, broker: &mut Broker<'_>, token: u64, txn_id: Option<&[u8]>) {
-        if self.note_credit(broker, token, txn_id) {
-            self.resume(broker, token);
-        }
-    }
-
-    /// Records the transaction that the link's credit is for. Returns whether the link is still open.
-    fn note_credit(&mut self, broker: &mut Broker<'_>, token: u64, txn_id: Option<&[u8]>) -> bool {
-        let Some((_, outbound)) = self.links.outbound(token) else { return false };
-        let txn = txn_id.map(|id| txn_id::resolve(&self.txns, id)).transpose();
-        let result = txn.and_then(|txn| Ok(outbound.consumer.on_credit(&mut self.txns, txn)?));
-        result.inspect_err(|why| self.fail_link(broker, token, why)).is_ok()
-    }
-
-    pub(super) fn on_drained(&mut self, broker: &mut Broker<'_>, token: u64, limit: u64) {
+    /// Records the transaction that the link's credit is for, and uses the credit unless the link awaits its turn.
+    pub(super) fn use_credit(&mut self, broker: &mut Broker<'_>, token: u64, txn_id: Option<&[u8]>, takes_turns: bool) {
         let Some((wire, outbound)) = self.links.outbound(token) else { return };
-        broker.on_drained(&mut outbound.consumer, limit, window(&self.engine, wire.id));
-        if finish_drain(&mut self.engine, wire.id, outbound) {
-            broker.grant(&mut outbound.consumer, window(&self.engine, wire.id));
-        }
-    }
-
-    #[inline]
-    pub(super) fn on_deliver(&mut self, broker: &mut Broker<'_>, token: u64, deliver: Deliver) {
-        // The queue takes back the deliveries of a closed link.
-        let Some((wire, outbound)) = self.links.outbound(token) else { return };
-        if let Some(deliver) = broker.on_deliver(&mut outbound.consumer, deliver, self.engine.sendable(wire.id)) {
-            self.send(broker, token, deliver);
-            if let Some((wire, outbound)) = self.links.outbound(token) {
-                broker.regrant(&mut outbound.consumer, || window(&self.engine, wire.id));
+        let txns = &mut self.session.txns;
+        let txn = match txn_id.map(|id| txn_id::resolve(txns, id)).transpose() {
+            Ok(Some(_)) if wire.is_pre_settled => {
+                let why = "pre-settled deliveries cannot be acquired in a transaction; attach without that mode";
+                return self.fail_link(broker, token, &Refused::new("amqp:not-implemented", why));
             }
-        } else if outbound.consumer.has_pending() {
-            self.block(broker, token);
+            Ok(txn) => txn,
+            Err(why) => return self.fail_link(broker, token, &why),
+        };
+        outbound.pump.control_consumer(broker, Control::Credit(txns, txn));
+        if !(takes_turns && outbound.is_blocked) {
+            self.run_pump(broker, token, None);
         }
     }
 
-    fn block(&mut self, broker: &mut Broker<'_>, token: u64) {
-        if let Some((wire, outbound)) = self.links.outbound(token)
-            && outbound.consumer.set_blocked(true)
-        {
-            self.blocked.push(token);
-            broker.grant(&mut outbound.consumer, window(&self.engine, wire.id));
+    /// Passes an answer to a link's pump. Without one, sends what waits and passes the peer's credit on.
+    #[inline]
+    pub(super) fn run_pump(&mut self, broker: &mut Broker<'_>, token: u64, answer: Option<Answer>) {
+        // The queue takes back the deliveries of a closed link.
+        let Some((wire, Outbound { pump, tags, sending, is_blocked })) = self.links.outbound(token) else { return };
+        let Outflow { blocked, header } = &mut self.outflow;
+        let bridge = self.remote.as_mut().and_then(|remote| Some((remote.plain.as_mut()?, token)));
+        let (engine, limits) = (&mut self.engine, &self.limits);
+        let mut sender = Sender { engine, limits, header, wire, tags, sending, bridge, failure: None };
+        // A link that has had its turn goes to the end of the list if it blocks again.
+        let has_turn = !matches!(answer, Some(Answer::Deliver(_) | Answer::Drained { .. }));
+        if has_turn && std::mem::take(is_blocked) {
+            blocked.retain(|other| *other != token);
+        }
+        let blocks =
+            (!has_turn || sender.flush().is_ok()) && pump.pump(broker, &mut self.session.txns, answer, &mut sender);
+        if let Some(misuse) = sender.failure {
+            let id = wire.id;
+            self.fail_sending(broker, token, id, misuse);
+        } else if blocks && !std::mem::replace(is_blocked, true) {
+            blocked.push(token);
         }
     }
 
     /// Resumes the blocked links of one session, or of all. The first that sends may fill the window, so it comes last next time.
     pub(super) fn unblock(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>) {
         let mut first = None;
-        for token in std::mem::take(&mut self.blocked) {
+        for token in std::mem::take(&mut self.outflow.blocked) {
             let Some((wire, outbound)) = self.links.outbound(token) else { continue };
             if session.is_some_and(|session| session != wire.session) {
-                self.blocked.push(token);
+                self.outflow.blocked.push(token);
             } else {
-                outbound.consumer.set_blocked(false);
+                outbound.is_blocked = false;
                 let written = self.engine.output_len();
-                self.resume(broker, token);
+                self.run_pump(broker, token, None);
                 first = first.or((self.engine.output_len() > written).then_some(token));
             }
         }
-        if let Some(index) = self.blocked.iter().position(|token| Some(*token) == first) {
-            self.blocked[index..].rotate_left(1);
+        if let Some(index) = self.outflow.blocked.iter().position(|token| Some(*token) == first) {
+            self.outflow.blocked[index..].rotate_left(1);
         }
-    }
-
-    /// Sends what waits on a link. If all of it fits, the queue may dispatch more.
-    fn resume(&mut self, broker: &mut Broker<'_>, token: u64) {
-        if self.links.outbound(token).is_some_and(|(_, outbound)| outbound.consumer.set_blocked(false)) {
-            self.blocked.retain(|blocked| *blocked != token);
-        }
-        self.send_chunks(broker, token);
-        while let Some((wire, outbound)) = self.links.outbound(token).filter(|(_, outbound)| !outbound.is_sending()) {
-            if outbound.consumer.has_pending() && !self.engine.sendable(wire.id) {
-                return self.block(broker, token);
-            }
-            let Some(next) = outbound.consumer.pop_pending() else {
-                finish_drain(&mut self.engine, wire.id, outbound);
-                return broker.grant(&mut outbound.consumer, window(&self.engine, wire.id));
-            };
-            self.send(broker, token, next);
-        }
-    }
-
-    /// Sends a delivery whole, or begins to send it in chunks. The link must be able to send.
-    fn send(&mut self, broker: &mut Broker<'_>, token: u64, mut deliver: Deliver) {
-        let Some((wire, outbound)) = self.links.outbound(token) else { return };
-        let mut is_streamed = false;
-        if needs_conversion(&deliver.head) {
-            let Some(is_whole) = broker.convert_to_amqp10(&mut outbound.consumer, &mut deliver) else { return };
-            is_streamed = !is_whole;
-        }
-        let (delivery, txn) = outbound.consumer.begin_delivery(&mut self.txns, &deliver);
-        if is_streamed {
-            broker.begin_conversion(&mut outbound.consumer, &deliver, delivery, Target::Amqp10);
-        }
-        let txn_id = txn.map(|(txn, handle)| txn_id::encode(txn, handle));
-        let state =
-            txn_id.as_ref().map(|id| DeliveryState::Transactional(TransactionalState { txn_id: id, outcome: None }));
-        let tag = outbound.tags.as_mut().map(|tags| tags.assign(delivery));
-        let params = SendParams {
-            tag: tag.as_ref().map(|tag| &tag[..]),
-            token: delivery.map_or(0, |id| id.0 as u64),
-            settled: delivery.is_none(),
-            format: deliver.head.message_format,
-            state: state.as_ref(),
-            ..SendParams::default()
-        };
-        let (id, length) = (wire.id, deliver.content.length());
-        let stamp = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()).map(|plain| {
-            plain.wake(token);
-            let entry = EntryKey { queue: outbound.consumer.queue(), sequence: deliver.key.sequence };
-            Stamp::new(broker.id(), entry, &deliver.head)
-        });
-        let front = Front {
-            head: deliver.head,
-            deliveries: deliver.deliveries,
-            overlay: deliver.overlay,
-            stamp,
-            qualifies_reply_to: !wire.is_jms,
-        };
-        let mut begin = |engine: &mut engine::Connection, rest| {
-            engine.begin_delivery(id, &params).map(|()| outbound.sending = Some(Box::new(rest)))
-        };
-        let result = match deliver.content {
-            Content::Large { .. } if !is_streamed && exceeds_peer_limit(&self.engine, id, length) => {
-                Err(Misuse::TooLarge)
-            }
-            Content::Body(place) if !is_streamed => {
-                let shared =
-                    deliver.body.or_else(|| (length >= SHARE_FROM_BYTES as u64).then(|| broker.share_body(place)));
-                let content = shared.as_deref().unwrap_or_else(|| broker.body(place));
-                self.header.clear();
-                let skip =
-                    put_front(&mut self.header, &front, content, length, broker.broker_ms(), &self.limits).unwrap_or(0);
-                let (rest, shared_rest) = (&content[skip..], shared.as_ref().map(|bytes| bytes.slice(skip..)));
-                if length <= WHOLE_UP_TO_BYTES && self.engine.fits(id, self.header.len() + rest.len()) {
-                    let piece = shared_rest.as_ref().map_or(Piece::Copy(rest), Piece::Share);
-                    self.engine.send(id, &params, &[Piece::Copy(&self.header), piece]).map(drop)
-                } else {
-                    let chunk = shared_rest.unwrap_or_else(|| Bytes::copy_from_slice(rest));
-                    begin(&mut self.engine, Sending { header: self.header.clone(), chunk, ..Sending::default() })
-                }
-            }
-            _ => begin(&mut self.engine, Sending { unrendered: Some((front, length)), delivery, ..Sending::default() }),
-        };
-        match (result, delivery) {
-            (Ok(()), _) if outbound.is_sending() => self.send_chunks(broker, token),
-            (Ok(()), _) => {}
-            (Err(Misuse::TooLarge), Some(delivery)) => self.pass_over(broker, token, delivery, length),
-            // A pre-settled message cannot be passed over without losing it silently.
-            (Err(misuse), _) => self.fail_sending(broker, token, id, misuse),
-        }
-    }
-
-    #[cold]
-    fn pass_over(&mut self, broker: &mut Broker<'_>, token: u64, delivery: DeliveryId, length: u64) {
-        let Some((wire, outbound)) = self.links.outbound(token) else { return };
-        let (name, max) = (clip(&wire.name), self.engine.peer_max_message_size(wire.id).unwrap_or(0));
-        let text = format!(
-            "link \"{name}\" accepts messages of at most {max} bytes, so a message of {length} bytes was skipped"
-        );
-        broker.log(Level::Warn, self.id, text);
-        broker.pass_over(&mut outbound.consumer, delivery);
     }
 
     #[cold]
@@ -284,63 +381,4 @@ impl Connection {
         };
         self.fail_link(broker, token, &why);
     }
-
-    /// Continues the delivery in progress, and blocks the link if it cannot be completed now.
-    fn send_chunks(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some((wire, outbound)) = self.links.outbound(token) else { return };
-        let (id, Some(sending)) = (wire.id, &mut outbound.sending) else { return };
-        match sending.send(&mut self.engine, id, outbound.consumer.has_unread()) {
-            Ok(true) => {
-                outbound.sending = None;
-                broker.end_delivery(&mut outbound.consumer);
-            }
-            Ok(false) => {
-                if sending.chunk.is_empty() {
-                    broker.read_large(&mut outbound.consumer);
-                }
-                self.block(broker, token);
-            }
-            Err(misuse) => self.fail_sending(broker, token, id, misuse),
-        }
-    }
-
-    pub(super) fn on_large_loaded(&mut self, broker: &mut Broker<'_>, token: u64, chunk: Option<Bytes>) {
-        let Some((wire, outbound)) = self.links.outbound(token) else { return };
-        if outbound.consumer.take_stale_read() {
-            return self.resume(broker, token);
-        }
-        let Some(sending) = &mut outbound.sending else { return };
-        let render = |sending: &mut Sending, broker: &Broker<'_>, start: &Bytes, whole: Option<u64>| {
-            let skip = sending.unrendered.take().and_then(|(front, stored)| {
-                put_front(&mut sending.header, &front, start, whole.unwrap_or(stored), broker.broker_ms(), &self.limits)
-            });
-            sending.chunk = start.slice(skip.unwrap_or(0)..);
-        };
-        match broker.on_large_loaded(&mut outbound.consumer, chunk) {
-            Some(Progress::Preparing) => return,
-            Some(Progress::Ready(outline)) => {
-                render(sending, broker, &outline.fields, Some(outline.fields.len() as u64));
-                let (id, length) = (wire.id, (sending.header.len() + sending.chunk.len()) as u64 + outline.length);
-                if exceeds_peer_limit(&self.engine, id, length) {
-                    let Some(delivery) = sending.delivery else {
-                        return self.fail_sending(broker, token, id, Misuse::TooLarge);
-                    };
-                    outbound.abort(&mut self.engine, id);
-                    self.pass_over(broker, token, delivery, length);
-                }
-            }
-            Some(Progress::Chunk(chunk)) => render(sending, broker, &chunk, None),
-            None => outbound.abort(&mut self.engine, wire.id),
-        }
-        self.resume(broker, token);
-    }
-}
-
-fn exceeds_peer_limit(engine: &engine::Connection, link: LinkId, length: u64) -> bool {
-    engine.peer_max_message_size(link).is_some_and(|max| max > 0 && length > max)
-}
-
-/// Answers the peer's drain if it is complete. Returns whether it was.
-fn finish_drain(engine: &mut engine::Connection, link: LinkId, outbound: &mut Outbound) -> bool {
-    !outbound.is_sending() && engine.draining(link) && outbound.consumer.take_drained() && engine.drained(link).is_ok()
 }

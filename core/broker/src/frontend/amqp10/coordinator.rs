@@ -2,21 +2,22 @@
 
 use super::consumer::window;
 use super::errors::Refused;
-use super::link::{Kind, token_of};
+use super::link::{Kind, Link, LinkTable, token_of};
 use super::requests::{self, BadRequest};
 use super::terminus::Termini;
 use super::{Connection, txn_id};
 use crate::io::Level;
-use crate::links::{Asker, Broker, TxnResponse};
-use crate::mail::{TxnAnswer, TxnHandle};
+use crate::links::{Asker, Broker, Settling, TxnResponse};
+use crate::mail::{LinkRef, TxnHandle};
+use crate::session::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, Attach, Declared, DeliveryState, Symbols};
-use packhorse_amqp10::engine::{LinkReply, TransferEvent};
+use packhorse_amqp10::engine::{self, LinkReply, TransferEvent};
 use packhorse_amqp10::message::MessageView;
 use packhorse_amqp10::rollback::Rollback;
 use packhorse_amqp10::transaction;
 use packhorse_txn::Code;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 //= amqp10 4.5.7
 const CAPABILITIES: [&str; 4] =
@@ -34,6 +35,84 @@ pub(super) struct Coordinator {
     requests: VecDeque<(u64, Vec<u8>)>,
 }
 
+impl Coordinator {
+    /// Returns how many complete requests have not been passed on.
+    pub(super) fn waiting_requests(&self) -> u32 {
+        self.requests.len() as u32
+    }
+}
+
+/// What the coordinator links of a connection share.
+#[derive(Default)]
+pub(super) struct Coordinators {
+    /// Links with a request that waits for a producer's backlog.
+    stalled: BTreeSet<u64>,
+    /// The newest transaction that has had a multi-frame delivery. Newer ones have no incomplete delivery.
+    newest_fragmented_txn: Option<TxnHandle>,
+}
+
+impl Coordinators {
+    pub(super) fn note_partial_delivery(&mut self, txn: Option<TxnHandle>) {
+        self.newest_fragmented_txn = self.newest_fragmented_txn.max(txn);
+    }
+
+    /// Lends the links to the session layer for the end of a transaction.
+    fn lend<'a>(&self, links: &'a mut LinkTable, engine: &'a mut engine::Connection) -> impl TxnLinks + use<'a> {
+        LentLinks { links, engine, newest_fragmented_txn: self.newest_fragmented_txn }
+    }
+}
+
+struct LentLinks<'a> {
+    links: &'a mut LinkTable,
+    engine: &'a mut engine::Connection,
+    newest_fragmented_txn: Option<TxnHandle>,
+}
+
+impl TxnLinks for LentLinks<'_> {
+    fn consumer_end(&mut self, link: LinkRef) -> Option<ConsumerEnd<'_>> {
+        let (wire, outbound) = self.links.outbound(token_of(link))?;
+        Some(ConsumerEnd {
+            is_sending: outbound.is_sending(),
+            pump: &mut outbound.pump,
+            window: window(self.engine, wire.id),
+        })
+    }
+
+    fn has_partial_delivery(&self, txn: TxnHandle) -> bool {
+        let is_partial =
+            |link: &Link| matches!(&link.kind, Kind::Producer(inbound) if inbound.partial_txn() == Some(txn));
+        Some(txn) <= self.newest_fragmented_txn && self.links.iter().any(is_partial)
+    }
+
+    fn on_completed(&mut self, link: LinkRef, settling: Settling) {
+        if let Some(link) = self.links.get(token_of(link)) {
+            link.wire.after_settlement(self.engine, settling);
+        }
+    }
+}
+
+impl Link {
+    fn renew_request_credit(&self, engine: &mut engine::Connection) {
+        let credit = CREDIT.saturating_sub(self.wire.owed);
+        if matches!(self.kind, Kind::Coordinator(_)) && engine.credit(self.wire.id) <= credit / 2 {
+            let _ = engine.grant(self.wire.id, credit);
+        }
+    }
+
+    fn respond(&mut self, engine: &mut engine::Connection, tag: u64, state: &DeliveryState<'_>) {
+        self.settle_incoming(engine, tag, state, 0);
+        self.wire.answered(1);
+        self.renew_request_credit(engine);
+    }
+
+    pub(super) fn respond_encoded(&mut self, engine: &mut engine::Connection, tag: u64, bytes: &[u8]) {
+        match transaction::as_state(bytes, &Limits::default()) {
+            Ok(state) => self.respond(engine, tag, &state),
+            Err(error) => debug_assert!(false, "an encoded response is a valid value: {error}"),
+        }
+    }
+}
+
 impl Connection {
     /// Transactions belong to their connection, so a coordinator link has no address and steals no name.
     pub(super) fn accept_coordinator(&mut self, token: u64, attach: &Attach<'_>) {
@@ -47,15 +126,7 @@ impl Connection {
             ..termini.reply(&self.limits)
         };
         let _ = self.engine.accept_link(link.wire.id, &reply);
-        self.renew_request_credit(token);
-    }
-
-    fn renew_request_credit(&mut self, token: u64) {
-        let Some((wire, _)) = self.links.coordinator(token) else { return };
-        let credit = CREDIT.saturating_sub(wire.owed);
-        if self.engine.credit(wire.id) <= credit / 2 {
-            let _ = self.engine.grant(wire.id, credit);
-        }
+        link.renew_request_credit(&mut self.engine);
     }
 
     pub(super) fn on_request_frame(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
@@ -75,12 +146,14 @@ impl Connection {
             coordinator.requests.push_back((frame.delivery_id.into(), std::mem::take(&mut coordinator.partial)));
             self.submit_requests(broker, frame.token);
         }
-        self.renew_request_credit(frame.token);
+        if let Some(link) = self.links.get(frame.token) {
+            link.renew_request_credit(&mut self.engine);
+        }
     }
 
     /// Retries the requests that wait for a producer's backlog.
     pub(super) fn resume_requests(&mut self, broker: &mut Broker<'_>) {
-        for token in std::mem::take(&mut self.stalled_coordinators) {
+        for token in std::mem::take(&mut self.coordinators.stalled) {
             self.submit_requests(broker, token);
         }
     }
@@ -92,13 +165,15 @@ impl Connection {
                 Ok(false) => {
                     if let Some((_, coordinator)) = self.links.coordinator(token) {
                         coordinator.requests.push_front((tag, message));
-                        self.stalled_coordinators.insert(token);
+                        self.coordinators.stalled.insert(token);
                     }
                     return;
                 }
                 Err(BadRequest::Refused(why)) => self.refuse_request(broker, token, tag, &why),
                 Err(BadRequest::InvalidXa(why)) => {
-                    self.respond_encoded(token, tag, &requests::encode_code(Code::Invalid, Some(&why)))
+                    if let Some(link) = self.links.get(token) {
+                        link.respond_encoded(&mut self.engine, tag, &requests::encode_code(Code::Invalid, Some(&why)));
+                    }
                 }
             }
         }
@@ -116,86 +191,56 @@ impl Connection {
         if let Some(rollback) = Rollback::read(&message).map_err(|why| Refused::new("amqp:decode-error", why))? {
             return Ok(self.begin_rollback(broker, token, tag, &rollback)?);
         }
-        let (request, link) = (self.decode_request(broker.id(), &message)?, self.links.link_ref(token));
-        if let Some((handle, abandons)) = request.ends(&self.txns, link) {
-            if !abandons && self.has_partial_delivery(handle) {
+        let max_frame = self.engine.peer_max_frame_size();
+        let request = requests::decode(&message, &self.limits, &self.session, broker.env().id, max_frame)?;
+        match self.command(broker, TxnCommand::Request(Asker { link: self.links.link_ref(token), tag }, request)) {
+            Ok(()) => {}
+            Err(Unfinished::Backlog) => return Ok(false),
+            Err(Unfinished::PartialDelivery) => {
                 //= amqp10 4.4.1
                 let why = "a delivery in the transaction is not complete; send its last frame before ending the work";
                 self.fail_link(broker, token, &Refused::new("amqp:transaction:rollback", why));
                 self.links.answered(token, 1);
-                return Ok(true);
             }
-            if self.txns.has_backlog(handle) {
-                return Ok(false);
-            }
-            self.stop_acquiring(broker, handle);
         }
-        broker.transact(&mut self.txns, Asker { link, tag }, request);
         Ok(true)
     }
 
-    fn has_partial_delivery(&self, handle: TxnHandle) -> bool {
-        Some(handle) <= self.newest_fragmented_txn
-            && self
-                .links
-                .iter()
-                .any(|link| matches!(&link.kind, Kind::Producer(inbound) if inbound.partial_txn() == Some(handle)))
+    pub(super) fn command(&mut self, broker: &mut Broker<'_>, command: TxnCommand) -> Result<(), Unfinished> {
+        self.session.command_txn(broker, command, &mut self.coordinators.lend(&mut self.links, &mut self.engine))
     }
 
-    pub(super) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, handle: TxnHandle) {
-        for link in self.txns.take_acquirers(handle) {
-            if let Some((wire, outbound)) = self.links.outbound(token_of(link)) {
-                broker.stop_acquiring(&mut outbound.consumer, &mut self.txns, window(&self.engine, wire.id));
-            }
+    pub(super) fn on_txn_event(&mut self, broker: &mut Broker<'_>, event: TxnEvent) {
+        let closed = if let TxnEvent::ControlClosed(link) = event { Some(token_of(link)) } else { None };
+        let Concluded { failed, response, abandoned } =
+            self.session.conclude_txn(broker, event, &mut self.coordinators.lend(&mut self.links, &mut self.engine));
+        closed.into_iter().for_each(|token| self.links.answered(token, abandoned as u32));
+        for (link, error) in failed {
+            self.fail_link(broker, token_of(link), &error.into());
         }
-    }
-
-    pub(super) fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
-        let (ended, response) = broker.on_txn_answer(&mut self.txns, answer);
-        self.complete_deliveries(broker, ended);
         let Some((Asker { link, tag }, response)) = response else { return };
-        let token = token_of(link);
-        if self.rollbacks.get(&token).is_some_and(|rollback| rollback.awaits_discharge(tag)) {
-            return self.finish_rollback(broker, token);
-        }
-        match response {
-            TxnResponse::Begun(txn, handle) => {
-                self.respond(token, tag, &DeliveryState::Declared(Declared { txn_id: &txn_id::encode(txn, handle) }))
+        let (token, engine) = (token_of(link), &mut self.engine);
+        match (response, self.links.get(token)) {
+            _ if self.rollbacks.awaits_discharge(token, tag) => self.finish_rollback(broker, token),
+            (TxnResponse::Failed(error), _) => self.refuse_request(broker, token, tag, &error.into()),
+            (_, None) => {}
+            (TxnResponse::Begun(txn, handle), Some(link)) => {
+                link.respond(engine, tag, &DeliveryState::Declared(Declared { txn_id: &txn_id::encode(txn, handle) }))
             }
-            TxnResponse::Discharged => self.respond(token, tag, &DeliveryState::Accepted),
-            TxnResponse::Failed(error) => self.refuse_request(broker, token, tag, &error.into()),
-            TxnResponse::Xa(reply) => self.respond_encoded(token, tag, &requests::encode_reply(&reply)),
-            TxnResponse::Status(status) => self.respond_encoded(token, tag, &requests::encode_status(status)),
+            (TxnResponse::Discharged, Some(link)) => link.respond(engine, tag, &DeliveryState::Accepted),
+            (TxnResponse::Xa(reply), Some(link)) => link.respond_encoded(engine, tag, &requests::encode_reply(&reply)),
+            (TxnResponse::Status(status), Some(link)) => {
+                link.respond_encoded(engine, tag, &requests::encode_status(status))
+            }
         }
     }
 
     fn refuse_request(&mut self, broker: &mut Broker<'_>, token: u64, tag: u64, why: &Refused) {
         broker.log(Level::Info, self.id, format!("a request for a transaction was refused: {why}"));
-        self.reject(broker, token, Some(tag), why);
-        self.links.answered(token, 1);
-        self.renew_request_credit(token);
-    }
-
-    pub(super) fn respond_encoded(&mut self, token: u64, tag: u64, bytes: &[u8]) {
-        match transaction::as_state(bytes, &Limits::default()) {
-            Ok(state) => self.respond(token, tag, &state),
-            Err(error) => debug_assert!(false, "an encoded response is a valid value: {error}"),
+        self.reject(broker, token, Some(tag), None, why);
+        if let Some(link) = self.links.get(token) {
+            link.wire.answered(1);
+            link.renew_request_credit(&mut self.engine);
         }
-    }
-
-    fn respond(&mut self, token: u64, tag: u64, state: &DeliveryState<'_>) {
-        self.settle_incoming(token, tag, state, 0);
-        self.links.answered(token, 1);
-        self.renew_request_credit(token);
-    }
-
-    pub(super) fn close_coordinator(&mut self, broker: &mut Broker<'_>, token: u64, coordinator: &Coordinator) {
-        let link = self.links.link_ref(token);
-        for handle in self.txns.begun_by(link.control()).collect::<Vec<_>>() {
-            self.stop_acquiring(broker, handle);
-        }
-        let (ended, abandoned) = broker.close_control(&mut self.txns, link);
-        self.links.answered(token, (coordinator.requests.len() + abandoned) as u32);
-        self.complete_deliveries(broker, ended);
     }
 }

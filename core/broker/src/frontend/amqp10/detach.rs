@@ -5,14 +5,16 @@ use super::errors::{Refused, describe};
 use super::link::{Kind, Link};
 use super::remote::lost;
 use crate::error::{Error, ErrorKind};
-use crate::frontend::{Closing, clip};
+use crate::frontend::Closing;
 use crate::greeting::Greeting;
-use crate::io::{Effect, Level};
-use crate::links::Broker;
+use crate::io::Level;
+use crate::links::{Broker, Operation, TxnMark};
 use crate::mail::{CloseReason, Receipt};
+use crate::session::{self, TxnEvent, clip};
 use packhorse_amqp10::codec;
 use packhorse_amqp10::engine::{Fault, SessionId, Told};
 use packhorse_txn::Cause;
+use std::collections::BTreeSet;
 
 /// Tags of the barriers that the reply to a link's or the connection's close waits for. No delivery id is this large.
 pub(super) const LINK_BARRIER: u64 = u64::MAX;
@@ -20,10 +22,33 @@ pub(super) const CONNECTION_BARRIER: u64 = u64::MAX - 1;
 
 /// A reply that waits until the affected links have no pending work.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum DeferredClose {
+enum DeferredClose {
     Detach { token: u64, closed: bool },
     End(SessionId),
     Close,
+}
+
+/// The state of links, sessions and the connection between one side's close and the other's.
+#[derive(Default)]
+pub(super) struct Teardown {
+    deferred: Vec<DeferredClose>,
+    /// Consumer links whose deliveries the broker has taken back, until the peer's `detach` shows that it knows.
+    revoked: BTreeSet<(SessionId, u64)>,
+    /// A consumer link has closed, whose settlements may not be durable yet.
+    has_consumed: bool,
+    /// Answers that the reply to the peer's `close` still waits for.
+    barriers: u32,
+}
+
+impl Teardown {
+    pub(super) fn on_barrier(&mut self) {
+        self.barriers -= 1;
+    }
+
+    /// Returns whether the peer may still try to settle deliveries of this session that were taken back.
+    pub(super) fn has_revoked(&self, session: SessionId) -> bool {
+        self.revoked.range((session, 0)..=(session, u64::MAX)).next().is_some()
+    }
 }
 
 impl Connection {
@@ -37,22 +62,19 @@ impl Connection {
     ) {
         let Some(name) = self.links.get(token).map(|link| link.wire.name.clone()) else { return };
         let reason = self.peer_reason(broker, format_args!("detached link \"{}\"", clip(&name)), error);
-        let consumed = self.links.outbound(token).map(|(_, outbound)| outbound.consumer.queue());
+        let consumed = self.links.outbound(token).map(|(_, outbound)| outbound.pump.pump_state().queue);
         if !answered {
             self.await_settlements(broker, token);
         }
         self.close_link(broker, token, reason);
         //= amqp10 2.6.6
-        if closed
-            && consumed.is_some_and(|queue| broker.unsubscribe(self.links.link_ref(token), queue))
-            && let Some(link) = self.links.get(token)
-        {
-            link.wire.owed += 1;
+        if let Some(queue) = consumed.filter(|_| closed) {
+            self.await_operation(broker, token, Operation::EndSubscription(queue));
         }
         if answered {
             self.remove_link(broker, token);
         } else {
-            self.deferred_closes.push(DeferredClose::Detach { token, closed });
+            self.teardown.deferred.push(DeferredClose::Detach { token, closed });
         }
     }
 
@@ -70,9 +92,9 @@ impl Connection {
         self.close_links(broker, Some(session), reason);
         if answered {
             self.remove_links(broker, session);
-            self.sessions.remove(&session);
+            self.visible.remove_session(session);
         } else {
-            self.deferred_closes.push(DeferredClose::End(session));
+            self.teardown.deferred.push(DeferredClose::End(session));
         }
     }
 
@@ -81,21 +103,27 @@ impl Connection {
         self.close_links(broker, None, reason);
         if !answered {
             // This also covers links that the broker has detached.
-            if self.has_consumed {
-                self.close_barriers +=
-                    broker.barrier(Receipt { link: self.links.link_ref(0), tag: CONNECTION_BARRIER });
+            if self.teardown.has_consumed {
+                let receipt = Receipt { link: self.links.link_ref(0), tag: CONNECTION_BARRIER };
+                self.teardown.barriers +=
+                    broker.operate(receipt, &self.session.peer.user, Operation::Barrier).unwrap_or(0);
             }
-            self.deferred_closes.push(DeferredClose::Close);
+            self.teardown.deferred.push(DeferredClose::Close);
         }
     }
 
     /// Makes the reply to a consumer's end wait until its settlements are durable.
     fn await_settlements(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let link = self.links.link_ref(token);
-        if let Some((wire, outbound)) = self.links.outbound(token)
-            && outbound.consumer.has_consumed()
-        {
-            wire.owed += broker.barrier(Receipt { link, tag: LINK_BARRIER });
+        if self.links.outbound(token).is_some_and(|(_, outbound)| outbound.pump.pump_state().has_consumed) {
+            self.await_operation(broker, token, Operation::Barrier);
+        }
+    }
+
+    /// Begins an operation that cannot fail, and makes the reply to a link's end wait for its answers.
+    fn await_operation(&mut self, broker: &mut Broker<'_>, token: u64, operation: Operation<'_>) {
+        let receipt = Receipt { link: self.links.link_ref(token), tag: LINK_BARRIER };
+        if let Some(link) = self.links.get(token) {
+            link.wire.owed += broker.operate(receipt, &self.session.peer.user, operation).unwrap_or(0);
         }
     }
 
@@ -116,7 +144,7 @@ impl Connection {
         broker.log(Level::Warn, self.id, format!("link \"{name}\" ended: {fault}"));
         // The frame that the engine refused may have been a settlement in any transaction.
         if self.links.outbound(token).is_some() {
-            broker.fail_all_txns(&self.txns, Cause::OperationFailed);
+            broker.mark_txn(&self.session.txns, TxnMark::AllFailed(Cause::OperationFailed));
         }
         self.close_link(broker, token, CloseReason::Failed);
     }
@@ -124,18 +152,18 @@ impl Connection {
     pub(super) fn on_session_failed(&mut self, broker: &mut Broker<'_>, session: SessionId, fault: &Fault) {
         broker.log(Level::Warn, self.id, format!("session ended: {fault}"));
         // The engine drops the frames that follow on this session, which may be work for any coordinator.
-        broker.fail_all_txns(&self.txns, Cause::OperationFailed);
+        broker.mark_txn(&self.session.txns, TxnMark::AllFailed(Cause::OperationFailed));
         self.remove_links(broker, session);
     }
 
     pub(super) fn on_fault(&mut self, broker: &mut Broker<'_>, fault: &Fault) {
-        let (peer, local) = (&self.peer.address, &self.peer.local_address);
-        let text = match (fault.told, self.peer.foreign) {
+        let (peer, local) = (&self.session.peer.address, &self.listener.address);
+        let text = match (fault.told, self.listener.foreign) {
             (Told::TlsHello, _) => format!("{peer} speaks TLS to a port without TLS ({local}); use amqp:// here"),
             (_, Some(greeting)) => format!("connection from {peer} closed: {}", greeting.explain("AMQP 1.0")),
             _ => format!("connection from {peer} ended: {fault}"),
         };
-        if !self.is_dialed() {
+        if self.remote.as_ref().is_none_or(|remote| remote.dialing.is_none()) {
             broker.log(Level::Warn, self.id, text);
         }
         self.note_failure(|| lost(format!("{fault}; check the peer's address, and whether it expects TLS")));
@@ -144,18 +172,22 @@ impl Connection {
 
     /// Names the protocol for the log. The engine still answers with its own header, as the standard requires.
     pub(crate) fn expect_foreign(&mut self, greeting: Greeting) {
-        self.peer.foreign = Some(greeting);
+        self.listener.foreign = Some(greeting);
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         match why {
             _ if self.closed => {}
-            Closing::Shutdown if self.is_session() => {}
+            Closing::Shutdown if self.remote.as_ref().is_some_and(|remote| remote.is_registered()) => {}
             Closing::Shutdown => self.force_close(broker, CloseReason::Shutdown, "the broker is stopping"),
             Closing::Lost(how) => {
                 self.note_failure(|| lost(how));
                 if self.links.iter().len() > 0 {
-                    broker.log(Level::Info, self.id, format!("connection from {} lost: {how}", self.peer.address));
+                    broker.log(
+                        Level::Info,
+                        self.id,
+                        format!("connection from {} lost: {how}", self.session.peer.address),
+                    );
                 }
                 self.close_links(broker, None, CloseReason::Lost);
                 self.closed = true;
@@ -171,10 +203,9 @@ impl Connection {
         self.note_failure(|| lost(why.to_string()));
         self.close_links(broker, None, reason);
         // Before the protocol headers are exchanged there is no `close` to send.
-        if self.engine.close(Some(&why.error()), broker.mono_ms()).is_err() && !self.engine.wants_close() {
+        if self.engine.close(Some(&why.error()), broker.env().mono_ms).is_err() && !self.engine.wants_close() {
             self.close_links(broker, None, CloseReason::Lost);
             self.closed = true;
-            broker.effect(Effect::Close { connection: self.id });
         }
     }
 
@@ -183,7 +214,7 @@ impl Connection {
         let Some(Link { wire, kind, .. }) = self.links.get(token) else { return };
         match kind {
             Kind::Closed => {}
-            Kind::Opening { .. } => self.refuse_attach(broker, token, &error.into()),
+            Kind::Opening(_) => self.refuse_attach(broker, token, &error.into()),
             _ if error.kind == ErrorKind::Stolen => {
                 let id = wire.id;
                 broker.log(
@@ -218,16 +249,22 @@ impl Connection {
     pub(super) fn close_link(&mut self, broker: &mut Broker<'_>, token: u64, reason: CloseReason) {
         let Some(link) = self.links.get(token) else { return };
         match std::mem::replace(&mut link.kind, Kind::Closed) {
-            Kind::Opening { .. } | Kind::Attaching => broker.cancel_open(self.links.link_ref(token)),
-            Kind::Producer(inbound) => self.close_producer(broker, token, inbound, reason),
-            Kind::Consumer(outbound) => {
-                self.has_consumed |= outbound.consumer.has_consumed();
-                if matches!(reason, CloseReason::Failed | CloseReason::Stolen) && outbound.consumer.has_unsettled() {
-                    self.revoked.insert((link.wire.session, token));
-                }
-                broker.close_consumer(*outbound.consumer, &mut self.txns, reason);
+            Kind::Opening(_) | Kind::Attaching => {
+                self.session.close_link(broker, session::Link::Opening(self.links.link_ref(token)), reason);
             }
-            Kind::Coordinator(coordinator) => self.close_coordinator(broker, token, &coordinator),
+            Kind::Producer(inbound) => self.close_inbound(broker, token, inbound, reason),
+            Kind::Consumer(outbound) => {
+                let state = outbound.pump.pump_state();
+                self.teardown.has_consumed |= state.has_consumed;
+                if matches!(reason, CloseReason::Failed | CloseReason::Stolen) && state.has_unsettled {
+                    self.teardown.revoked.insert((link.wire.session, token));
+                }
+                self.session.close_link(broker, session::Link::Consumer(outbound.pump), reason);
+            }
+            Kind::Coordinator(coordinator) => {
+                link.wire.answered(coordinator.waiting_requests());
+                self.on_txn_event(broker, TxnEvent::ControlClosed(self.links.link_ref(token)));
+            }
             Kind::Closed => {}
         }
     }
@@ -236,7 +273,8 @@ impl Connection {
     pub(super) fn close_links(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>, reason: CloseReason) {
         self.links.tokens(session).into_iter().for_each(|token| self.close_link(broker, token, reason));
         if session.is_none() {
-            self.release_claim(broker);
+            self.session.release_client_ids(broker);
+            self.unread.extend(self.pipelined.take().unwrap_or_default());
         }
     }
 
@@ -244,7 +282,7 @@ impl Connection {
     fn remove_link(&mut self, broker: &mut Broker<'_>, token: u64) {
         self.close_link(broker, token, CloseReason::Lost);
         if let Some(link) = self.links.get(token) {
-            self.revoked.remove(&(link.wire.session, token));
+            self.teardown.revoked.remove(&(link.wire.session, token));
         }
         self.links.remove(token);
     }
@@ -254,9 +292,9 @@ impl Connection {
     }
 
     pub(super) fn send_deferred_closes(&mut self, broker: &mut Broker<'_>) {
-        let mut deferred = std::mem::take(&mut self.deferred_closes);
+        let mut deferred = std::mem::take(&mut self.teardown.deferred);
         deferred.retain(|close| !self.try_send_close(broker, *close));
-        self.deferred_closes = deferred;
+        self.teardown.deferred = deferred;
     }
 
     fn try_send_close(&mut self, broker: &mut Broker<'_>, close: DeferredClose) -> bool {
@@ -280,13 +318,13 @@ impl Connection {
                 }
                 let _ = self.engine.end(session, None);
                 self.remove_links(broker, session);
-                self.sessions.remove(&session);
+                self.visible.remove_session(session);
             }
-            DeferredClose::Close if self.close_barriers > 0 || self.links.iter().any(Link::has_pending_work) => {
+            DeferredClose::Close if self.teardown.barriers > 0 || self.links.iter().any(Link::has_pending_work) => {
                 return false;
             }
             DeferredClose::Close => {
-                let _ = self.engine.close(None, broker.mono_ms());
+                let _ = self.engine.close(None, broker.env().mono_ms);
             }
         }
         true

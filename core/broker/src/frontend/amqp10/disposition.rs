@@ -1,9 +1,8 @@
 //! Turns a consumer's `disposition` into settlements (`docs/amqp.md` has the table of outcomes).
 
 use super::errors::Refused;
-use super::link::{Link, token_of};
 use super::{Connection, txn_id};
-use crate::links::{Broker, DeliveryId, Ended, Settlement, Settling};
+use crate::links::{Broker, DeliveryId, Settlement, Settling, TxnMark};
 use crate::mail::TxnHandle;
 use bytes::Bytes;
 use packhorse_amqp10::codec::{self, DeliveryState, TransactionalState};
@@ -22,7 +21,7 @@ impl Connection {
         state: Option<&DeliveryState<'_>>,
     ) {
         // The range may also cover revoked deliveries, which the engine has forgotten.
-        if self.revoked.range((session, 0)..=(session, u64::MAX)).next().is_some() {
+        if self.teardown.has_revoked(session) {
             self.on_stale_disposition(broker, state);
         }
         let mut outcomes = std::mem::take(&mut self.outcomes);
@@ -50,18 +49,14 @@ impl Connection {
     /// Acknowledges the leading settled deliveries of one link together. Returns how many those are.
     fn accept_in_txn(&mut self, broker: &mut Broker<'_>, outcomes: &[DeliveryOutcome], id: &[u8]) -> usize {
         let token = outcomes[0].link_token;
-        let (Ok(handle), Some((_, outbound))) = (txn_id::resolve(&self.txns, id), self.links.outbound(token)) else {
+        let (Ok(handle), Some((_, outbound))) = (txn_id::resolve(&self.session.txns, id), self.links.outbound(token))
+        else {
             return 0;
         };
         let run = outcomes.iter().take_while(|next| {
             next.link_token == token && next.settled && !next.repeated && matches!(next.state, Decision::Transactional)
         });
-        broker.accept_in(
-            &mut outbound.consumer,
-            &mut self.txns,
-            handle,
-            run.map(|next| DeliveryId(next.token as usize)),
-        )
+        outbound.pump.accept_in(broker, &mut self.session.txns, handle, run.map(|next| DeliveryId(next.token as usize)))
     }
 
     #[inline]
@@ -73,24 +68,28 @@ impl Connection {
     ) -> Result<(), Refused> {
         let (token, delivery) = (given.link_token, DeliveryId(given.token as usize));
         let confirm = (!given.settled).then_some(u64::from(given.delivery_id));
-        let Some((_, outbound)) = self.links.outbound(token) else {
+        let Some((wire, outbound)) = self.links.outbound(token) else {
             // The link is closed, and its queue has taken the delivery back.
-            self.after_settlement(token, confirm.map_or(Settling::Silent, Settling::Confirm));
+            if let Some((link, tag)) = self.links.get(token).zip(confirm) {
+                link.wire.after_settlement(&mut self.engine, Settling::Confirm(tag));
+            }
             self.on_stale_disposition(broker, state);
             return Ok(());
         };
         let in_txn = |broker: &mut Broker<'_>, handle: TxnHandle, state: Option<DeliveryState<'_>>| match state {
             None | Some(DeliveryState::Received(_)) => Ok((Some(handle), None)),
             Some(state) => outcome_of(&state).map(|outcome| (Some(handle), Some(outcome))).ok_or_else(|| {
-                broker.fail_txn(&self.txns, handle, Cause::OperationFailed);
+                broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
                 unknown_outcome()
             }),
         };
-        let (txn, outcome) = match (given.state, state, outbound.consumer.transaction_of(delivery)) {
+        let (txn, outcome) = match (given.state, state, outbound.pump.enlisted_in(delivery)) {
             _ if given.repeated => return Ok(()),
-            (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => {
-                in_txn(broker, txn_id::resolve(&self.txns, state.txn_id)?, state.outcome.map(DeliveryState::from))?
-            }
+            (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => in_txn(
+                broker,
+                txn_id::resolve(&self.session.txns, state.txn_id)?,
+                state.outcome.map(DeliveryState::from),
+            )?,
             (_, _, Some(handle)) => in_txn(broker, handle, state.copied())?,
             (Decision::Other | Decision::Declared, ..) => return Err(unknown_outcome()),
             (decision, ..) => (None, outcome(decision, state)),
@@ -98,8 +97,8 @@ impl Connection {
         // Outside transactions the engine has already applied the default outcome.
         if outcome.is_some() || txn.is_some() && given.settled {
             let settling =
-                broker.settle(&mut outbound.consumer, &mut self.txns, Settlement { delivery, outcome, confirm, txn });
-            self.after_settlement(token, settling);
+                outbound.pump.settle(broker, &mut self.session.txns, Settlement { delivery, outcome, confirm, txn });
+            wire.after_settlement(&mut self.engine, settling);
         }
         Ok(())
     }
@@ -107,33 +106,9 @@ impl Connection {
     /// Fails a transaction that tries to settle a delivery that is gone: its other work relies on that settlement.
     pub(super) fn on_stale_disposition(&mut self, broker: &mut Broker<'_>, state: Option<&DeliveryState<'_>>) {
         if let Some(DeliveryState::Transactional(state)) = state
-            && let Ok(handle) = txn_id::resolve(&self.txns, state.txn_id)
+            && let Ok(handle) = txn_id::resolve(&self.session.txns, state.txn_id)
         {
-            broker.fail_txn(&self.txns, handle, Cause::Stale);
-        }
-    }
-
-    #[inline]
-    pub(super) fn after_settlement(&mut self, token: u64, settling: Settling) {
-        match (settling, self.links.get(token)) {
-            (Settling::Pending, Some(Link { wire, .. })) => wire.owed += 1,
-            (Settling::Confirm(tag), Some(Link { wire, .. })) => {
-                let _ = self.engine.settle_outgoing(wire.session, tag as u32);
-            }
-            _ => {}
-        }
-    }
-
-    /// Completes the deliveries of a transaction that has ended.
-    pub(super) fn complete_deliveries(&mut self, broker: &mut Broker<'_>, Ended { deliveries, committed }: Ended) {
-        for delivery in deliveries {
-            let token = token_of(delivery.link);
-            let Some((_, outbound)) = self.links.outbound(token) else { continue };
-            let is_sending = outbound.is_sending();
-            match broker.complete(&mut outbound.consumer, delivery, committed, is_sending) {
-                Ok(settling) => self.after_settlement(token, settling),
-                Err(error) => self.fail_link(broker, token, &error.into()),
-            }
+            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::Stale));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! AMQP error conditions for the broker's errors.
 
 use crate::error::{Error, ErrorKind};
-use crate::frontend::clip;
+use crate::session::clip;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, DeliveryState, Map, Rejected, ValueWriter};
 use packhorse_amqp10::producer::{DEDUP_LOST, DEDUP_UNDECIDED};

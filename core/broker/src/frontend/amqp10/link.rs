@@ -1,12 +1,12 @@
 //! A connection's table of links. A *token* names a link in the engine: its generation and its slot.
 
+use super::attach::Opening;
 use super::consumer::Outbound;
 use super::coordinator::Coordinator;
 use super::producer::Inbound;
-use super::rollback::Tags;
-use super::terminus::Termini;
+use crate::links::Settling;
 use crate::mail::LinkRef;
-use packhorse_amqp10::engine::{LinkId, SessionId};
+use packhorse_amqp10::engine::{self, LinkId, SessionId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -25,6 +25,8 @@ pub(super) struct Wire {
     pub(super) name: Arc<str>,
     /// Whether the link's receiver settles only after the sender has.
     pub(super) settles_second: bool,
+    /// Whether the link's sender settles every delivery as it sends it.
+    pub(super) is_pre_settled: bool,
     /// Whether the source allows the outcome `rejected`. If not, a refusal detaches the link.
     pub(super) may_reject: bool,
     /// Whether the consumer follows the JMS mapping, and so reads its annotations.
@@ -36,12 +38,7 @@ pub(super) struct Wire {
 #[derive(Debug)]
 pub(super) enum Kind {
     /// The peer's `attach` is not answered yet.
-    Opening {
-        termini: Box<Termini>,
-        /// The `txn-id` of a `flow` that was pipelined behind the `attach`.
-        credit_txn: Option<Vec<u8>>,
-        tags: Option<Box<Tags>>,
-    },
+    Opening(Box<Opening>),
     /// A bridge's link that waits for the peer's `attach`, and then for its queue.
     Attaching,
     Producer(Inbound),
@@ -51,9 +48,29 @@ pub(super) enum Kind {
     Closed,
 }
 
+impl Wire {
+    /// Confirms the settlement of an outgoing delivery, or notes that the confirmation is owed.
+    #[inline]
+    pub(super) fn after_settlement(&mut self, engine: &mut engine::Connection, settling: Settling) {
+        match settling {
+            Settling::Pending => self.owed += 1,
+            Settling::Confirm(tag) => _ = engine.settle_outgoing(self.session, tag as u32),
+            Settling::Silent => {}
+        }
+    }
+
+    /// Notes that `count` owed answers were given or have become void.
+    #[inline]
+    pub(super) fn answered(&mut self, count: u32) {
+        debug_assert!(self.owed >= count, "every answer was owed");
+        self.owed = self.owed.saturating_sub(count);
+    }
+}
+
 impl Link {
     pub(super) fn has_pending_work(&self) -> bool {
-        self.wire.owed > 0 || matches!(&self.kind, Kind::Producer(inbound) if inbound.producer.has_backlog())
+        self.wire.owed > 0
+            || matches!(&self.kind, Kind::Producer(inbound) if inbound.producer.producer_state().has_backlog)
     }
 }
 
@@ -138,12 +155,11 @@ impl LinkTable {
         pairs.map(|(_, token)| *token).collect()
     }
 
-    /// Notes that `count` owed answers were given or have become void.
+    /// As [`Wire::answered`], unless the link is gone.
     #[inline]
     pub(super) fn answered(&mut self, token: u64, count: u32) {
-        if let Some(Link { wire, .. }) = self.get(token) {
-            debug_assert!(wire.owed >= count, "every answer was owed");
-            wire.owed = wire.owed.saturating_sub(count);
+        if let Some(link) = self.get(token) {
+            link.wire.answered(count);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The AMQP 1.0 front end, between the protocol engine and the link layer.
+//! The AMQP 1.0 front end, between the protocol engine and the session layer.
 //!
 //! Engine commands fail when the peer has ended the link or session meanwhile. Such errors are ignored here, because
 //! the engine reports that end as an event.

@@ -6,19 +6,23 @@
 mod bridge_link;
 
 use super::Connection;
+use super::consumer::window;
 use super::disposition::outcome_of;
 use super::errors::describe;
-use super::link::{Kind, Link, Wire};
+use super::link::{Kind, Link, LinkTable, Wire};
+use super::remote::session_of;
 use crate::command::{LinkState, Stall, Traffic};
+use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, ConsumerSpec, DeliveryId, Destination, ProducerSpec, Settlement};
-use crate::mail::{CloseReason, LinkRole, PlainStatus, Principal, Subscription};
+use crate::links::{Broker, ConsumerSpec, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec, Settlement};
+use crate::mail::{CloseReason, LinkRole, PlainStatus, Principal, ProducerSignal, Subscription};
 use crate::options::Bridge;
+use crate::session::{Control, Peer, Session};
 use bridge_link::BridgeLink;
 use packhorse_amqp10::codec::{
     self, Attach, AttachTarget, DeliveryState, Role, SenderSettleMode, Source, Symbols, Target,
 };
-use packhorse_amqp10::engine::{Decision, Event, Misuse, SessionId};
+use packhorse_amqp10::engine::{self, Decision, DeliveryOutcome, Event, Misuse, SessionId};
 use packhorse_model::{Outcome, QueueId, QueueName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,10 +106,6 @@ impl Plain {
         }
     }
 
-    fn forget_session(&mut self, session: SessionId) {
-        self.sessions.retain(|(shared, _)| *shared != session);
-    }
-
     fn address(&self, name: &QueueName) -> String {
         match self.prefix.as_str() {
             "/queues/" => format!("/queues/{}", utf8_percent_encode(name.as_str(), NON_ALPHANUMERIC)),
@@ -126,6 +126,184 @@ impl Plain {
             _ => busy("it released one".into()),
         }
     }
+
+    fn forget_session(&mut self, session: SessionId) {
+        self.sessions.retain(|(shared, _)| *shared != session);
+    }
+
+    /// Schedules a new attach for a link that is about to be closed. Returns what to log, if the reason is a new one.
+    fn on_link_failure(&mut self, token: u64, failed: Option<&Link>, why: &str, now_ms: u64) -> Option<String> {
+        let link = self.touch(token)?;
+        (link.token, link.was_refused) = (None, failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)));
+        let is_new = link.back_off(Stall::new("link-refused", format!("the link to the peer failed: {why}")), now_ms);
+        let text = is_new.then(|| format!("the bridge's link for queue \"{}\" failed: {why}", link.name));
+        self.by_token.remove(&token);
+        let session = failed.map(|link| link.wire.session);
+        if let Some((_, count)) = self.sessions.iter_mut().find(|(shared, _)| Some(*shared) == session) {
+            *count = count.saturating_sub(1);
+        }
+        text
+    }
+
+    /// Opens a link in the broker, after the peer has accepted it.
+    fn open_link(&mut self, broker: &mut Broker<'_>, peer: &Peer, links: &LinkTable, token: u64) -> Result<(), Error> {
+        let (Some((_, role)), Some(link)) = (self.by_token.get(&token).copied(), self.touch(token)) else {
+            return Ok(());
+        };
+        link.stall = None;
+        let queue = Destination {
+            address: Some(link.name.as_str()),
+            bare_is_topic: false,
+            client_id: peer.origin.connection.to_string().into(),
+            link_name: token.to_string().into(),
+            peer: peer.address.clone(),
+        };
+        let spec = match role {
+            LinkRole::Producer => LinkSpec::Producer(ProducerSpec { numbering: None, bridges: true }),
+            LinkRole::Consumer => LinkSpec::Consumer(ConsumerSpec {
+                subscription: Subscription { pre_settled: false, browses: false, bridges: true },
+                options: Default::default(),
+                topic: Box::default(),
+                default_outcome: Outcome::ReturnUnseen,
+            }),
+        };
+        broker.open_link(links.link_ref(token), &Principal::System, queue, spec)
+    }
+
+    /// Settles a pushed message as the peer has decided.
+    fn on_outcome(
+        &mut self,
+        broker: &mut Broker<'_>,
+        session: &mut Session,
+        engine: &engine::Connection,
+        links: &mut LinkTable,
+        given: &DeliveryOutcome,
+        state: Option<&DeliveryState<'_>>,
+    ) {
+        let (outcome, token, now_ms) = (self.judge(given.state, state), given.link_token, broker.env().mono_ms);
+        let (Some(link), Some((wire, outbound))) = (self.touch(token), links.outbound(token)) else { return };
+        let outcome = link.on_answer(outcome, now_ms);
+        if link.current_window(now_ms) == 0 {
+            outbound.pump.control_consumer(broker, Control::BridgeWindow(0, window(engine, wire.id)));
+        }
+        let settlement = Settlement { delivery: DeliveryId(given.token as usize), outcome, confirm: None, txn: None };
+        outbound.pump.settle(broker, &mut session.txns, settlement);
+    }
+
+    fn pop_due(&mut self, now_ms: u64) -> Option<Key> {
+        self.due.first().filter(|(at_ms, _)| *at_ms <= now_ms)?;
+        self.due.pop_first().map(|(_, key)| key)
+    }
+
+    /// Returns the token and the current window of a link that is attached. Otherwise attaches it, if it is needed.
+    fn attach_if_needed(
+        &mut self,
+        broker: &Broker<'_>,
+        engine: &mut engine::Connection,
+        links: &mut LinkTable,
+        key: Key,
+    ) -> Option<(u64, u32)> {
+        let (link, now_ms) = (self.links.get(&key)?, broker.env().mono_ms);
+        let (token, window) = (link.token, if self.closing.is_some() { 0 } else { link.current_window(now_ms) });
+        if token.is_none()
+            && window > 0
+            && let Err(misuse) = self.attach(broker, engine, links, key)
+        {
+            let why = Stall::new("link-refused", format!("the link cannot be attached: {misuse}"));
+            self.links.get_mut(&key)?.back_off(why, now_ms);
+        }
+        Some((token?, window))
+    }
+
+    /// Reports a link's state, and schedules its retry or removes it. `flow` is set if the link is open.
+    fn report(
+        &mut self,
+        broker: &mut Broker<'_>,
+        engine: &mut engine::Connection,
+        peer: &Peer,
+        key: Key,
+        flow: Option<(u64, u64)>,
+    ) {
+        let Some(link) = self.links.get_mut(&key) else { return };
+        let state = match (flow, &link.stall) {
+            (Some(_), _) => LinkState::Up,
+            (None, Some(_)) => LinkState::Refused,
+            (None, None) => LinkState::Handshaking,
+        };
+        let (credit, moving) = flow.unwrap_or_default();
+        let traffic = Traffic { moving, ..std::mem::take(&mut link.traffic) };
+        let status = Box::new(PlainStatus { state, stall: link.stall.clone(), credit, traffic });
+        broker.report_peer(session_of(peer), PeerReport::Plain(key.0, key.1, status));
+        if broker.env().mono_ms < link.retry_at_ms {
+            self.due.insert((link.retry_at_ms, key));
+        } else if link.window == 0
+            && link.token.is_none()
+            && let Some(session) = self.links.remove(&key).and_then(|link| link.own_session)
+        {
+            let _ = engine.end(session, None);
+        }
+    }
+
+    fn attach(
+        &mut self,
+        broker: &Broker<'_>,
+        engine: &mut engine::Connection,
+        links: &mut LinkTable,
+        key: Key,
+    ) -> Result<(), Misuse> {
+        let session = self.choose_session(engine, key)?;
+        self.attaches += 1;
+        let (name, address) = (format!("bridge-{}", self.attaches), self.address(&self.links[&key].name));
+        // Without the capability, Artemis would create a topic and drop the messages.
+        let (address, capabilities) = (Some(address.as_str()), Symbols::one("queue"));
+        let source = Source { outcomes: OUTCOMES, ..Source::default() };
+        let (role, source, target) = match key.1 {
+            LinkRole::Consumer => (Role::Sender, source, Target { address, capabilities, ..Target::default() }),
+            LinkRole::Producer => (Role::Receiver, Source { address, capabilities, ..source }, Target::default()),
+        };
+        let attach = Attach {
+            name: &name,
+            role,
+            snd_settle_mode: SenderSettleMode::Unsettled,
+            source: Some(source),
+            target: Some(AttachTarget::Target(target)),
+            max_message_size: (role == Role::Receiver).then_some(broker.env().config.max_message_bytes),
+            ..Attach::default()
+        };
+        let id = engine.attach(session, &attach, 0).inspect_err(|_| self.forget_session(session))?;
+        // A rejection could make the peer drop the message, so a refusal detaches the link instead.
+        let token = links.insert(Wire {
+            id,
+            session,
+            name: name.into(),
+            settles_second: false,
+            is_pre_settled: false,
+            may_reject: false,
+            is_jms: false,
+            owed: 0,
+        });
+        links.get(token).expect("the link was just inserted").kind = Kind::Attaching;
+        self.by_token.insert(token, key);
+        self.links.entry(key).and_modify(|link| link.token = Some(token));
+        engine.set_link_token(id, token)
+    }
+
+    fn choose_session(&mut self, engine: &mut engine::Connection, key: Key) -> Result<SessionId, Misuse> {
+        let link = self.links.get_mut(&key).ok_or(Misuse::NoLink)?;
+        link.own_session = link.own_session.filter(|session| engine.session_token(*session).is_some());
+        // Once the peer's sessions are used up, the link has to share one again.
+        if link.own_session.is_none() && link.was_refused && !self.sessions.is_empty() {
+            link.own_session = engine.begin(0).ok();
+        }
+        if let Some(session) = link.own_session {
+            return Ok(session);
+        }
+        if let Some((session, count)) = self.sessions.iter_mut().find(|(_, count)| *count < LINKS_PER_SESSION) {
+            *count += 1;
+            return Ok(*session);
+        }
+        engine.begin(0).inspect(|session| self.sessions.push((*session, 1)))
+    }
 }
 
 impl Connection {
@@ -137,6 +315,7 @@ impl Connection {
     /// Returns whether the event needs no further handling.
     pub(super) fn on_plain_event(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
         let reason = |error: &Option<codec::Error<'_>>| error.as_ref().map_or("the peer ended it".into(), describe);
+        let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()) else { return false };
         match event {
             // The peer must not get at any queue by itself, because this connection has every permission.
             Event::Attach(attach) if !attach.answer => {
@@ -144,9 +323,21 @@ impl Connection {
                 let _ = self.engine.refuse_link(attach.link, &error);
             }
             Event::Attach(attach) if attach.refused => {}
-            Event::Attach(attach) => self.open_bridge_link(broker, attach.token),
+            Event::Attach(attach) => {
+                if let Err(error) = plain.open_link(broker, &self.session.peer, &self.links, attach.token) {
+                    self.fail_link(broker, attach.token, &error.into());
+                }
+            }
             Event::Disposition { ours: true, session, state, .. } => {
-                self.on_push_outcomes(broker, *session, state.as_ref())
+                self.engine.take_outcomes(&mut self.outcomes);
+                let is_new =
+                    |given: &DeliveryOutcome| !given.repeated && (given.settled || given.state != Decision::Received);
+                for given in self.outcomes.drain(..).filter(is_new) {
+                    if !given.settled {
+                        let _ = self.engine.settle_outgoing(*session, given.delivery_id);
+                    }
+                    plain.on_outcome(broker, &mut self.session, &self.engine, &mut self.links, &given, state.as_ref());
+                }
             }
             Event::Detached { token, closed, error, answered, .. } => {
                 self.note_link_failure(broker, *token, &reason(error));
@@ -158,7 +349,7 @@ impl Connection {
             }
             _ => {
                 match event {
-                    Event::Credit { token, .. } => self.plain().into_iter().for_each(|plain| plain.wake(*token)),
+                    Event::Credit { token, .. } => plain.wake(*token),
                     Event::LinkFailed { token, fault, .. } => {
                         self.note_link_failure(broker, *token, &fault.to_string())
                     }
@@ -182,87 +373,25 @@ impl Connection {
 
     /// Schedules a new attach for a bridge's link that is about to be closed.
     pub(super) fn note_link_failure(&mut self, broker: &mut Broker<'_>, token: u64, why: &str) {
-        let session = self.links.get(token).map(|link| link.wire.session);
-        let (id, was_refused) =
-            (self.id, self.links.get(token).is_some_and(|link| matches!(link.kind, Kind::Attaching)));
-        let Some(plain) = self.plain() else { return };
-        let Some(link) = plain.touch(token) else { return };
-        (link.token, link.was_refused) = (None, was_refused);
-        if link.back_off(Stall::new("link-refused", format!("the link to the peer failed: {why}")), broker.mono_ms()) {
-            broker.log(Level::Warn, id, format!("the bridge's link for queue \"{}\" failed: {why}", link.name));
-        }
-        plain.by_token.remove(&token);
-        if let Some((_, count)) = plain.sessions.iter_mut().find(|(shared, _)| Some(*shared) == session) {
-            *count = count.saturating_sub(1);
-        }
-    }
-
-    fn open_bridge_link(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some(plain) = self.plain() else { return };
-        let (Some((_, role)), Some(link)) = (plain.by_token.get(&token).copied(), plain.touch(token)) else { return };
-        link.stall = None;
-        let (name, link, user) = (link.name.clone(), self.links.link_ref(token), &Principal::System);
-        let queue = Destination {
-            address: Some(name.as_str()),
-            bare_is_topic: false,
-            client_id: self.id.to_string().into(),
-            link_name: token.to_string().into(),
-            peer: self.peer.address.clone(),
-        };
-        let subscription = Subscription { pre_settled: false, browses: false, bridges: true };
-        let opening = match role {
-            LinkRole::Producer => {
-                broker.open_producer(link, user, queue, ProducerSpec { numbering: None, bridges: true })
-            }
-            LinkRole::Consumer => broker.open_consumer(
-                link,
-                user,
-                queue,
-                ConsumerSpec {
-                    subscription,
-                    options: Default::default(),
-                    topic: Box::default(),
-                    default_outcome: Outcome::ReturnUnseen,
-                },
-            ),
-        };
-        opening.unwrap_or_else(|error| self.fail_link(broker, token, &error.into()));
-    }
-
-    fn on_push_outcomes(&mut self, broker: &mut Broker<'_>, session: SessionId, state: Option<&DeliveryState<'_>>) {
-        self.engine.take_outcomes(&mut self.outcomes);
-        let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()) else { return };
-        for given in self
-            .outcomes
-            .drain(..)
-            .filter(|given| !given.repeated && (given.settled || given.state != Decision::Received))
+        if let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut())
+            && let Some(text) =
+                plain.on_link_failure(token, self.links.get(token).as_deref(), why, broker.env().mono_ms)
         {
-            if !given.settled {
-                let _ = self.engine.settle_outgoing(session, given.delivery_id);
-            }
-            let (outcome, token) = (plain.judge(given.state, state), given.link_token);
-            let (Some(link), Some((wire, outbound))) = (plain.touch(token), self.links.outbound(token)) else {
-                continue;
-            };
-            let outcome = link.on_answer(outcome, broker.mono_ms());
-            if link.current_window(broker.mono_ms()) == 0 {
-                outbound.consumer.set_bridge_window(0);
-                broker.grant(&mut outbound.consumer, super::consumer::window(&self.engine, wire.id));
-            }
-            let settlement =
-                Settlement { delivery: DeliveryId(given.token as usize), outcome, confirm: None, txn: None };
-            broker.settle(&mut outbound.consumer, &mut self.txns, settlement);
+            broker.log(Level::Warn, self.id, text);
         }
     }
 
     /// Returns when it needs another turn, or the reason to close the connection now.
     pub(super) fn end_plain_turn(&mut self, broker: &mut Broker<'_>) -> Result<Option<u64>, Stall> {
-        let now_ms = broker.mono_ms();
-        while let Some(plain) = self.plain()
-            && let Some(&(_, key)) = plain.due.first().filter(|(at_ms, _)| *at_ms <= now_ms)
+        let now_ms = broker.env().mono_ms;
+        while let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut())
+            && let Some(key) = plain.pop_due(now_ms)
         {
-            plain.due.pop_first();
-            self.update_bridge_link(broker, key);
+            let attached = plain.attach_if_needed(broker, &mut self.engine, &mut self.links, key);
+            let flow = attached.and_then(|(token, window)| self.apply_window(broker, token, window));
+            if let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()) {
+                plain.report(broker, &mut self.engine, &self.session.peer, key, flow);
+            }
         }
         let Some(plain) = self.plain() else { return Ok(None) };
         let Some((why, until_ms)) = plain.closing.clone() else {
@@ -270,7 +399,7 @@ impl Connection {
         };
         let is_busy = |link: &Link| {
             link.has_pending_work()
-                || matches!(&link.kind, Kind::Consumer(outbound) if outbound.consumer.has_unsettled())
+                || matches!(&link.kind, Kind::Consumer(outbound) if outbound.pump.pump_state().has_unsettled)
         };
         if now_ms < until_ms && self.links.iter().any(is_busy) {
             return Ok(Some(until_ms));
@@ -279,110 +408,21 @@ impl Connection {
         Err(why)
     }
 
-    fn update_bridge_link(&mut self, broker: &mut Broker<'_>, key: Key) -> Option<()> {
-        let (now_ms, plain) = (broker.mono_ms(), self.plain()?);
-        let link = plain.links.get(&key)?;
-        let (token, window) = (link.token, if plain.closing.is_some() { 0 } else { link.current_window(now_ms) });
-        let attached = if token.is_none() && window > 0 { self.attach_bridge_link(broker, key) } else { Ok(()) };
-        let flow = token.and_then(|token| self.apply_window(broker, token, window));
-        let (id, plain) = (self.id, self.plain()?);
-        let link = plain.links.get_mut(&key)?;
-        if let Err(misuse) = attached {
-            link.back_off(Stall::new("link-refused", format!("the link cannot be attached: {misuse}")), now_ms);
-        }
-        let state = match (flow, &link.stall) {
-            (Some(_), _) => LinkState::Up,
-            (None, Some(_)) => LinkState::Refused,
-            (None, None) => LinkState::Handshaking,
-        };
-        let (credit, moving) = flow.unwrap_or_default();
-        let traffic = Traffic { moving, ..std::mem::take(&mut link.traffic) };
-        broker.report_plain(id, key.0, key.1, PlainStatus { state, stall: link.stall.clone(), credit, traffic });
-        if now_ms < link.retry_at_ms {
-            plain.due.insert((link.retry_at_ms, key));
-        } else if link.window == 0 && link.token.is_none() {
-            let session = plain.links.remove(&key)?.own_session?;
-            let _ = self.engine.end(session, None);
-        }
-        Some(())
-    }
-
     /// Returns the credit and the unsettled messages of a link that is open.
-    fn apply_window(&mut self, broker: &mut Broker<'_>, token: u64, window: u32) -> Option<(u64, u64)> {
+    fn apply_window(&mut self, broker: &mut Broker<'_>, token: u64, limit: u32) -> Option<(u64, u64)> {
         let Link { wire, kind, .. } = self.links.get(token)?;
-        let credit = self.engine.credit(wire.id);
+        let window = window(&self.engine, wire.id);
         let moving = match kind {
             Kind::Consumer(outbound) => {
-                outbound.consumer.set_bridge_window(window);
-                broker.grant(&mut outbound.consumer, super::consumer::window(&self.engine, wire.id));
-                outbound.consumer.in_flight()
+                outbound.pump.control_consumer(broker, Control::BridgeWindow(limit, window));
+                outbound.pump.pump_state().in_flight
             }
-            Kind::Producer(inbound) => {
-                inbound.producer.set_bridge_window(window);
-                if credit > window {
-                    let _ = self.engine.grant(wire.id, window);
-                }
-                self.update_producer_flow(broker, token);
+            Kind::Producer(_) => {
+                self.on_signal(broker, token, ProducerSignal::BridgeWindow(limit));
                 0
             }
             _ => return None,
         };
-        Some((credit.into(), moving))
-    }
-
-    fn attach_bridge_link(&mut self, broker: &Broker<'_>, key: Key) -> Result<(), Misuse> {
-        let session = self.choose_session(key)?;
-        let plain = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()).ok_or(Misuse::NotOpen)?;
-        plain.attaches += 1;
-        let (name, address) = (format!("bridge-{}", plain.attaches), plain.address(&plain.links[&key].name));
-        // Without the capability, Artemis would create a topic and drop the messages.
-        let (address, capabilities) = (Some(address.as_str()), Symbols::one("queue"));
-        let source = Source { outcomes: OUTCOMES, ..Source::default() };
-        let (role, source, target) = match key.1 {
-            LinkRole::Consumer => (Role::Sender, source, Target { address, capabilities, ..Target::default() }),
-            LinkRole::Producer => (Role::Receiver, Source { address, capabilities, ..source }, Target::default()),
-        };
-        let attach = Attach {
-            name: &name,
-            role,
-            snd_settle_mode: SenderSettleMode::Unsettled,
-            source: Some(source),
-            target: Some(AttachTarget::Target(target)),
-            max_message_size: (role == Role::Receiver).then_some(broker.config().max_message_bytes),
-            ..Attach::default()
-        };
-        let id = self.engine.attach(session, &attach, 0).inspect_err(|_| plain.forget_session(session))?;
-        // A rejection could make the peer drop the message, so a refusal detaches the link instead.
-        let token = self.links.insert(Wire {
-            is_jms: false,
-            id,
-            session,
-            name: name.into(),
-            settles_second: false,
-            may_reject: false,
-            owed: 0,
-        });
-        self.links.get(token).expect("the link was just inserted").kind = Kind::Attaching;
-        plain.by_token.insert(token, key);
-        plain.links.entry(key).and_modify(|link| link.token = Some(token));
-        self.engine.set_link_token(id, token)
-    }
-
-    fn choose_session(&mut self, key: Key) -> Result<SessionId, Misuse> {
-        let plain = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()).ok_or(Misuse::NotOpen)?;
-        let link = plain.links.get_mut(&key).ok_or(Misuse::NoLink)?;
-        link.own_session = link.own_session.filter(|session| self.engine.session_token(*session).is_some());
-        // Once the peer's sessions are used up, the link has to share one again.
-        if link.own_session.is_none() && link.was_refused && !plain.sessions.is_empty() {
-            link.own_session = self.engine.begin(0).ok();
-        }
-        if let Some(session) = link.own_session {
-            return Ok(session);
-        }
-        if let Some((session, count)) = plain.sessions.iter_mut().find(|(_, count)| *count < LINKS_PER_SESSION) {
-            *count += 1;
-            return Ok(*session);
-        }
-        self.engine.begin(0).inspect(|session| plain.sessions.push((*session, 1)))
+        Some((window.credit.into(), moving))
     }
 }

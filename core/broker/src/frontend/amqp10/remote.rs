@@ -6,12 +6,11 @@ use super::errors::{Refused, describe};
 use super::plain::Plain;
 use super::tunnel::Tunnel;
 use crate::command::Stall;
-use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LoginStep, NodeLogin};
-use crate::mail::{CloseReason, Opened, PeerEvent, Principal};
+use crate::links::{Broker, PeerReport};
+use crate::mail::{CloseReason, Opened, PeerEvent, SessionRef};
+use crate::session::{Peer, PeerLogin};
 use packhorse_amqp10::codec;
 use packhorse_amqp10::engine::Event;
-use packhorse_model::BrokerId;
 
 /// The condition of a `close` whose description is the code of a [`Stall`], a colon and its text.
 const PEER_CLOSED: &str = "packhorse:peer-closed";
@@ -19,9 +18,7 @@ const PEER_CLOSED: &str = "packhorse:peer-closed";
 #[derive(Default)]
 pub(super) struct Remote {
     pub(super) dialing: Option<Dialing>,
-    pub(super) node_login: Option<NodeLogin>,
-    /// The node that has logged in.
-    pub(super) member: Option<BrokerId>,
+    pub(super) login: PeerLogin,
     pub(super) tunnel: Option<Tunnel>,
     pub(super) plain: Option<Plain>,
     /// The first reason for the end of the connection.
@@ -29,37 +26,54 @@ pub(super) struct Remote {
     reported: bool,
 }
 
-impl Connection {
-    pub(super) fn on_node_init(&mut self, mut login: NodeLogin, introduction: &[u8]) -> LoginStep {
-        // Even an unsuitable node gets the challenge, from which it can tell its operator what is wrong.
-        login.meet(introduction);
-        LoginStep::Challenge(self.remote.get_or_insert_default().node_login.insert(login).introduction())
-    }
+/// Returns the name under which the broker knows the connection to a peer.
+pub(super) fn session_of(peer: &Peer) -> SessionRef {
+    SessionRef { connection: peer.origin.connection, shard: peer.origin.shard }
+}
 
-    /// Returns `None` unless a node is logging in.
-    pub(super) fn on_node_proof(&mut self, proof: &[u8]) -> Option<Result<LoginStep, Error>> {
-        let remote = self.remote.as_mut()?;
-        let login = remote.node_login.take()?;
-        let accepted = login.verify(proof).and_then(|member| {
-            remote.member = Some(member);
-            Ok(LoginStep::Accepted(Principal::System, Some(login.proof()?.into())))
-        });
-        Some(accepted.map_err(|why| Error::new(ErrorKind::Unauthorized, why.text)))
-    }
-
+impl Remote {
     /// Tells the registry about a connection that has its tunnel or its plain bridge.
-    pub(super) fn announce(&self, broker: &mut Broker<'_>) {
-        let Some(remote) = &self.remote else { return };
-        broker.peer_opened(Opened {
-            session: broker.session_of(self.id),
-            dial: remote.dialing.as_ref().map(|dialing| dialing.token),
-            principal: self.peer.principal.clone(),
-            address: self.peer.address.clone(),
-            member: remote.member,
-            plain: remote.plain.as_ref().map(|_| self.peer.container.clone()),
-        });
+    pub(super) fn report_opened(&self, broker: &mut Broker<'_>, peer: &Peer) {
+        let opened = Opened {
+            session: session_of(peer),
+            dial: self.dialing.as_ref().map(|dialing| dialing.token),
+            principal: peer.user.clone(),
+            address: peer.address.clone(),
+            member: self.login.member,
+            plain: self.plain.as_ref().map(|_| peer.client_id.clone()),
+        };
+        broker.report_peer(opened.session, PeerReport::Opened(Box::new(opened)));
     }
 
+    /// Passes on what the tunnel has received in one input.
+    pub(super) fn report_received(&mut self, broker: &mut Broker<'_>, peer: &Peer) {
+        let tunnel = self.tunnel.as_mut().filter(|_| !self.reported);
+        if let Some(bytes) = tunnel.and_then(|tunnel| tunnel.take_received(broker.env().mono_ms)) {
+            broker.report_peer(session_of(peer), PeerReport::Received(bytes));
+        }
+    }
+
+    /// Reports the end of the connection, once.
+    fn report_closed(&mut self, broker: &mut Broker<'_>, peer: &Peer) {
+        if !std::mem::replace(&mut self.reported, true)
+            && let Some(why) = self.failure.clone()
+        {
+            let dial = self.dialing.as_ref().map(|dialing| dialing.token);
+            broker.report_peer(session_of(peer), PeerReport::Closed { dial, why: Box::new(why) });
+        }
+    }
+
+    /// Returns whether the registry knows the connection. It then closes it at a shutdown, after the lanes.
+    pub(super) fn is_registered(&self) -> bool {
+        self.tunnel.is_some() || self.plain.is_some()
+    }
+
+    pub(super) fn has_unsent_frames(&self) -> bool {
+        self.tunnel.as_ref().is_some_and(Tunnel::has_unsent)
+    }
+}
+
+impl Connection {
     /// Sees each event before the handling for clients does. Returns whether it has dealt with the event.
     #[inline(never)]
     pub(super) fn intercept(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
@@ -68,26 +82,19 @@ impl Connection {
             (Event::Closed { error, .. }, _) => {
                 self.note_failure(|| closed_by_peer(error.as_ref()));
                 self.close_links(broker, None, CloseReason::Lost);
-                let _ = self.engine.close(None, broker.mono_ms());
+                let _ = self.engine.close(None, broker.env().mono_ms);
                 Ok(())
             }
             _ if remote.failure.is_some() => Ok(()),
-            (_, Some(tunnel)) => tunnel.on_event(&mut self.engine, event),
+            (_, Some(tunnel)) => tunnel.on_engine_event(&mut self.engine, event),
             _ if remote.plain.is_some() => return self.on_plain_event(broker, event),
-            _ if remote.dialing.is_some() => self.on_dial_event(broker, event),
+            _ if remote.dialing.is_some() => {
+                remote.on_dial_event(broker, &mut self.engine, &mut self.session.peer, event)
+            }
             _ => return false,
         };
         result.unwrap_or_else(|why| self.hang_up(broker, why));
         true
-    }
-
-    /// Passes on what the tunnel has received in one input.
-    pub(super) fn after_remote_input(&mut self, broker: &mut Broker<'_>) {
-        if let Some(Remote { tunnel: Some(tunnel), reported: false, .. }) = self.remote.as_deref_mut()
-            && let Some(bytes) = tunnel.take_received(broker.mono_ms())
-        {
-            broker.peer_sent(self.id, bytes);
-        }
     }
 
     #[inline(never)]
@@ -95,30 +102,17 @@ impl Connection {
         let Some(Remote { tunnel, plain, failure: None, .. }) = self.remote.as_deref_mut() else { return };
         match (event, tunnel, plain) {
             (PeerEvent::Send(frames), Some(tunnel), _) => tunnel.push(frames),
-            (PeerEvent::Ready, Some(tunnel), _) => tunnel.push_ready(broker.mono_ms()),
+            (PeerEvent::Ready, Some(tunnel), _) => tunnel.push_ready(broker.env().mono_ms),
             (PeerEvent::Window { queue, name, role, window }, _, Some(plain)) => {
                 plain.set_window((queue, role), name, window)
             }
-            (PeerEvent::Close(why), _, Some(plain)) => plain.close_when_settled(*why, broker.mono_ms()),
+            (PeerEvent::Close(why), _, Some(plain)) => plain.close_when_settled(*why, broker.env().mono_ms),
             (PeerEvent::Close(why), tunnel, None) => {
                 tunnel.iter_mut().for_each(|tunnel| tunnel.write(&mut self.engine, broker));
                 self.hang_up(broker, *why);
             }
             _ => {}
         }
-    }
-
-    /// Returns whether the registry knows the connection. It then closes it at a shutdown, after the lanes.
-    pub(super) fn is_session(&self) -> bool {
-        self.remote.as_ref().is_some_and(|remote| remote.tunnel.is_some() || remote.plain.is_some())
-    }
-
-    pub(super) fn is_dialed(&self) -> bool {
-        self.remote.as_ref().is_some_and(|remote| remote.dialing.is_some())
-    }
-
-    pub(super) fn has_unsent_frames(&self) -> bool {
-        self.remote.as_ref().and_then(|remote| remote.tunnel.as_ref()).is_some_and(Tunnel::has_unsent)
     }
 
     pub(super) fn note_failure(&mut self, why: impl FnOnce() -> Stall) {
@@ -132,7 +126,7 @@ impl Connection {
         self.note_failure(|| why);
         if self.plain().is_some() {
             self.close_links(broker, None, CloseReason::Lost);
-            let _ = self.engine.close(None, broker.mono_ms());
+            let _ = self.engine.close(None, broker.env().mono_ms);
         } else {
             self.close_with(broker, CloseReason::Lost, &error);
         }
@@ -140,10 +134,10 @@ impl Connection {
 
     /// Sends what is due, or reports the end. Returns when it needs another turn, in monotonic milliseconds.
     pub(super) fn end_remote_turn(&mut self, broker: &mut Broker<'_>) -> Option<u64> {
-        if self.closed || self.engine.wants_close() {
-            self.note_failure(|| lost("the connection was closed"));
-        }
         let remote = self.remote.as_deref_mut()?;
+        if self.closed || self.engine.wants_close() {
+            remote.failure.get_or_insert_with(|| lost("the connection was closed"));
+        }
         if remote.failure.is_none() {
             let result = match &mut remote.tunnel {
                 Some(tunnel) => tunnel.end_turn(&mut self.engine, broker).map(Some),
@@ -154,9 +148,7 @@ impl Connection {
                 Err(why) => self.hang_up(broker, why),
             }
         }
-        let remote = self.remote.as_deref_mut().filter(|remote| !remote.reported)?;
-        remote.reported = true;
-        broker.peer_closed(self.id, remote.dialing.as_ref().map(|dialing| dialing.token), remote.failure.clone()?);
+        self.remote.as_mut()?.report_closed(broker, &self.session.peer);
         None
     }
 }

@@ -1,8 +1,9 @@
 //! Decodes coordinator requests and encodes the responses of the XA extension (`docs/formats/amqp-xa.md`).
 
 use super::errors::Refused;
-use super::{Connection, txn_id};
+use super::txn_id;
 use crate::links::TxnRequest;
+use crate::session::Session;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::Value;
 use packhorse_amqp10::message::MessageView;
@@ -28,76 +29,78 @@ impl From<Refused> for BadRequest {
     }
 }
 
-impl Connection {
-    pub(super) fn decode_request(&self, broker: BrokerId, message: &MessageView<'_>) -> Result<TxnRequest, BadRequest> {
-        let request =
-            Request::read(message, &self.limits).map_err(|error| Refused::new(error.condition(), error.to_string()))?;
-        let xid = |format, global, qualifier| {
-            Xid::new(format, global, qualifier).map_err(|error| BadRequest::InvalidXa(error.to_string()))
-        };
-        let decide = |verb, format, global, qualifier| {
-            xid(format, global, qualifier).map(|xid| TxnRequest::Decide { xid, verb })
-        };
-        let bad_flags =
-            |flags: u32| BadRequest::InvalidXa(format!("flags 0x{flags:08x} are not valid for this request"));
-        Ok(match request {
-            Request::Declare => TxnRequest::Declare { client: self.peer.container.clone() },
-            Request::Discharge(discharge) => TxnRequest::Discharge {
-                handle: txn_id::resolve(&self.txns, discharge.txn_id)?,
-                fail: discharge.fail,
-                token: None,
-            },
-            Request::TxCommit(commit) => {
-                if commit.broker != broker.0 {
-                    let why = "the commit token names another broker; use packhorse:broker from this broker's open";
-                    return Err(Refused::new("amqp:precondition-failed", why).into());
-                }
-                let handle = txn_id::resolve(&self.txns, commit.txn_id)?;
-                if self.txns.xid(handle).is_some() {
-                    let why = "tx-commit is for local transactions; commit a branch by its xid";
-                    return Err(Refused::new("amqp:not-allowed", why).into());
-                }
-                let token = Token { broker, session: ClientSession(commit.session), counter: commit.counter };
-                TxnRequest::Discharge { handle, fail: false, token: Some(token) }
+/// `max_frame` is the peer's `max-frame-size`, which the response must fit.
+pub(super) fn decode(
+    message: &MessageView<'_>,
+    limits: &Limits,
+    session: &Session,
+    broker: BrokerId,
+    max_frame: u32,
+) -> Result<TxnRequest, BadRequest> {
+    let request = Request::read(message, limits).map_err(|error| Refused::new(error.condition(), error.to_string()))?;
+    let xid = |format, global, qualifier| {
+        Xid::new(format, global, qualifier).map_err(|error| BadRequest::InvalidXa(error.to_string()))
+    };
+    let decide =
+        |verb, format, global, qualifier| xid(format, global, qualifier).map(|xid| TxnRequest::Decide { xid, verb });
+    let bad_flags = |flags: u32| BadRequest::InvalidXa(format!("flags 0x{flags:08x} are not valid for this request"));
+    Ok(match request {
+        Request::Declare => TxnRequest::Declare { client: session.peer.client_id.clone() },
+        Request::Discharge(discharge) => TxnRequest::Discharge {
+            handle: txn_id::resolve(&session.txns, discharge.txn_id)?,
+            fail: discharge.fail,
+            token: None,
+        },
+        Request::TxCommit(commit) => {
+            if commit.broker != broker.0 {
+                let why = "the commit token names another broker; use packhorse:broker from this broker's open";
+                return Err(Refused::new("amqp:precondition-failed", why).into());
             }
-            Request::TxStatus(status) => TxnRequest::Status(Token {
-                broker: BrokerId(status.broker),
-                session: ClientSession(status.session),
-                counter: status.counter,
-            }),
-            Request::Recover(recover) => {
-                let after = recover.after.map(|x| xid(x.format_id, x.global_id, x.branch_qualifier)).transpose()?;
-                let per_frame = self.engine.peer_max_frame_size().saturating_sub(PAGE_OVERHEAD_BYTES) / BRANCH_BYTES;
-                TxnRequest::Recover { after, max: recover.max.min(per_frame).max(1) }
+            let handle = txn_id::resolve(&session.txns, commit.txn_id)?;
+            if session.txns.txn_state(handle).is_some_and(|state| state.is_branch) {
+                let why = "tx-commit is for local transactions; commit a branch by its xid";
+                return Err(Refused::new("amqp:not-allowed", why).into());
             }
-            Request::Start(x) => {
-                let verb = match x.flags {
-                    flags::NONE => Verb::Start,
-                    flags::JOIN => Verb::Join,
-                    flags::RESUME => Verb::Resume,
-                    other => return Err(bad_flags(other)),
-                };
-                let xid = xid(x.format_id, x.global_id, x.branch_qualifier)?;
-                TxnRequest::Start { xid, verb, timeout_ms: x.timeout, client: self.peer.container.clone() }
-            }
-            Request::End(x) => {
-                let verb = match x.flags {
-                    flags::SUCCESS => Verb::End,
-                    flags::SUSPEND => Verb::Suspend,
-                    flags::FAIL => Verb::Fail,
-                    other => return Err(bad_flags(other)),
-                };
-                TxnRequest::End { xid: xid(x.format_id, x.global_id, x.branch_qualifier)?, verb }
-            }
-            Request::Prepare(x) => decide(Verb::Prepare, x.format_id, x.global_id, x.branch_qualifier)?,
-            Request::Commit(x) if x.one_phase => {
-                decide(Verb::CommitOnePhase, x.format_id, x.global_id, x.branch_qualifier)?
-            }
-            Request::Commit(x) => decide(Verb::Commit, x.format_id, x.global_id, x.branch_qualifier)?,
-            Request::Rollback(x) => decide(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?,
-            Request::Forget(x) => decide(Verb::Forget, x.format_id, x.global_id, x.branch_qualifier)?,
-        })
-    }
+            let token = Token { broker, session: ClientSession(commit.session), counter: commit.counter };
+            TxnRequest::Discharge { handle, fail: false, token: Some(token) }
+        }
+        Request::TxStatus(status) => TxnRequest::Status(Token {
+            broker: BrokerId(status.broker),
+            session: ClientSession(status.session),
+            counter: status.counter,
+        }),
+        Request::Recover(recover) => {
+            let after = recover.after.map(|x| xid(x.format_id, x.global_id, x.branch_qualifier)).transpose()?;
+            let per_frame = max_frame.saturating_sub(PAGE_OVERHEAD_BYTES) / BRANCH_BYTES;
+            TxnRequest::Recover { after, max: recover.max.min(per_frame).max(1) }
+        }
+        Request::Start(x) => {
+            let verb = match x.flags {
+                flags::NONE => Verb::Start,
+                flags::JOIN => Verb::Join,
+                flags::RESUME => Verb::Resume,
+                other => return Err(bad_flags(other)),
+            };
+            let xid = xid(x.format_id, x.global_id, x.branch_qualifier)?;
+            TxnRequest::Start { xid, verb, timeout_ms: x.timeout, client: session.peer.client_id.clone() }
+        }
+        Request::End(x) => {
+            let verb = match x.flags {
+                flags::SUCCESS => Verb::End,
+                flags::SUSPEND => Verb::Suspend,
+                flags::FAIL => Verb::Fail,
+                other => return Err(bad_flags(other)),
+            };
+            TxnRequest::End { xid: xid(x.format_id, x.global_id, x.branch_qualifier)?, verb }
+        }
+        Request::Prepare(x) => decide(Verb::Prepare, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Commit(x) if x.one_phase => {
+            decide(Verb::CommitOnePhase, x.format_id, x.global_id, x.branch_qualifier)?
+        }
+        Request::Commit(x) => decide(Verb::Commit, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Rollback(x) => decide(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Forget(x) => decide(Verb::Forget, x.format_id, x.global_id, x.branch_qualifier)?,
+    })
 }
 
 pub(super) fn encode_code(code: Code, description: Option<&str>) -> Vec<u8> {

@@ -5,9 +5,11 @@
 //! 3. The peer is answered, and the consumers resume in the next epoch.
 
 use super::errors::Refused;
+use super::link::LinkTable;
 use super::{Connection, txn_id};
-use crate::links::{Asker, Broker, DeliveryId, TxnRequest};
+use crate::links::{Asker, Broker, DeliveryId};
 use crate::mail::TxnHandle;
+use crate::session::{Control, TxnCommand};
 use packhorse_amqp10::rollback::{Enrollment, MAX_CONSUMERS, Position, Rollback, RollbackResult, Tag};
 use std::collections::BTreeMap;
 
@@ -46,7 +48,7 @@ impl Tags {
 
 /// A rollback in progress. A coordinator link has at most one.
 #[derive(Debug)]
-pub(super) struct PendingRollback {
+struct PendingRollback {
     tag: u64,
     txn: Option<TxnHandle>,
     /// The request's consumers, each with the token of its link unless that is gone.
@@ -54,10 +56,53 @@ pub(super) struct PendingRollback {
     unconfirmed_halts: usize,
 }
 
-impl PendingRollback {
-    pub(super) fn awaits_discharge(&self, tag: u64) -> bool {
-        self.tag == tag && self.unconfirmed_halts == 0
+/// A connection's rollbacks in progress, by the token of their coordinator link.
+#[derive(Default)]
+pub(super) struct Rollbacks(BTreeMap<u64, PendingRollback>);
+
+impl Rollbacks {
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
     }
+
+    /// Returns whether the response to this request is that of a rollback's transaction.
+    pub(super) fn awaits_discharge(&self, token: u64, tag: u64) -> bool {
+        self.0.get(&token).is_some_and(|rollback| rollback.tag == tag && rollback.unconfirmed_halts == 0)
+    }
+}
+
+/// Returns the consumers that a request on the coordinator link `token` names.
+fn find_consumers(
+    links: &mut LinkTable,
+    token: u64,
+    request: &Rollback<'_>,
+    max_frame: u32,
+) -> Result<Vec<(Option<u64>, Position)>, Refused> {
+    let max = MAX_CONSUMERS.min((max_frame as usize - RESULT_OVERHEAD_BYTES) / COUNT_BYTES);
+    if request.consumers.len() > max {
+        let why = format!("a rollback must name at most {max} consumers, got {}", request.consumers.len());
+        return Err(Refused::new("amqp:resource-limit-exceeded", why));
+    }
+    let session = links.get(token).map(|link| link.wire.session);
+    let mut enrolled = BTreeMap::new();
+    for link in links.tokens(session) {
+        if let Some((_, outbound)) = links.outbound(link)
+            && let Some(tags) = &outbound.tags
+        {
+            enrolled.insert(
+                tags.consumer,
+                (link, tags.next.epoch == request.epoch && !outbound.pump.pump_state().is_halted),
+            );
+        }
+    }
+    let find = |position: &Position| match enrolled.remove(&position.consumer) {
+        Some((_, false)) => {
+            let why = format!("consumer {} is not in epoch {}", position.consumer, request.epoch);
+            Err(Refused::new("amqp:precondition-failed", why))
+        }
+        found => Ok((found.map(|(link, _)| link), *position)),
+    };
+    request.consumers.iter().map(find).collect()
 }
 
 impl Connection {
@@ -69,102 +114,75 @@ impl Connection {
         tag: u64,
         request: &Rollback<'_>,
     ) -> Result<bool, Refused> {
-        if self.rollbacks.contains_key(&token) {
+        if self.rollbacks.0.contains_key(&token) {
             return Err(Refused::new("amqp:illegal-state", "the previous rollback of this link is not answered yet"));
         }
-        let txn = request.txn_id.map(|id| txn_id::resolve(&self.txns, id)).transpose()?;
-        let consumers = self.find_consumers(token, request)?;
-        if let Some(handle) = txn {
-            if self.txns.has_backlog(handle) {
-                return Ok(false);
-            }
-            self.stop_acquiring(broker, handle);
-            self.txns.deactivate(handle);
+        let txn = request.txn_id.map(|id| txn_id::resolve(&self.session.txns, id)).transpose()?;
+        let consumers = find_consumers(&mut self.links, token, request, self.engine.peer_max_frame_size())?;
+        if txn.is_some_and(|handle| self.command(broker, TxnCommand::Stop(handle)).is_err()) {
+            return Ok(false);
         }
         let coordinator = self.links.link_ref(token);
         let mut unconfirmed_halts = 0;
         for (link, _) in &consumers {
             if let Some((_, outbound)) = link.and_then(|link| self.links.outbound(link)) {
-                broker.halt(&mut outbound.consumer, coordinator);
+                outbound.pump.control_consumer(broker, Control::Halt(coordinator));
                 unconfirmed_halts += 1;
             }
         }
-        self.rollbacks.insert(token, PendingRollback { tag, txn, consumers, unconfirmed_halts });
+        self.rollbacks.0.insert(token, PendingRollback { tag, txn, consumers, unconfirmed_halts });
         self.undo_if_halted(broker, token);
         Ok(true)
     }
 
-    fn find_consumers(&mut self, token: u64, request: &Rollback<'_>) -> Result<Vec<(Option<u64>, Position)>, Refused> {
-        let max = MAX_CONSUMERS.min((self.engine.peer_max_frame_size() as usize - RESULT_OVERHEAD_BYTES) / COUNT_BYTES);
-        if request.consumers.len() > max {
-            let why = format!("a rollback must name at most {max} consumers, got {}", request.consumers.len());
-            return Err(Refused::new("amqp:resource-limit-exceeded", why));
-        }
-        let session = self.links.get(token).map(|link| link.wire.session);
-        let mut enrolled = BTreeMap::new();
-        for link in self.links.tokens(session) {
-            if let Some((_, outbound)) = self.links.outbound(link)
-                && let Some(tags) = &outbound.tags
-            {
-                enrolled
-                    .insert(tags.consumer, (link, tags.next.epoch == request.epoch && !outbound.consumer.is_halted()));
-            }
-        }
-        let find = |position: &Position| match enrolled.remove(&position.consumer) {
-            Some((_, false)) => {
-                let why = format!("consumer {} is not in epoch {}", position.consumer, request.epoch);
-                Err(Refused::new("amqp:precondition-failed", why))
-            }
-            found => Ok((found.map(|(link, _)| link), *position)),
-        };
-        request.consumers.iter().map(find).collect()
-    }
-
     #[cold]
     pub(super) fn on_halted(&mut self, broker: &mut Broker<'_>, token: u64) {
-        if let Some(rollback) = self.rollbacks.get_mut(&token) {
+        if let Some(rollback) = self.rollbacks.0.get_mut(&token) {
             rollback.unconfirmed_halts -= 1;
             self.undo_if_halted(broker, token);
         }
     }
 
     fn undo_if_halted(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some(rollback) = self.rollbacks.get(&token).filter(|rollback| rollback.unconfirmed_halts == 0) else {
+        let Some(&PendingRollback { tag, txn, unconfirmed_halts: 0, .. }) = self.rollbacks.0.get(&token) else {
             return;
         };
         // The transaction holds the older messages, so it goes first.
-        if let Some(handle) = rollback.txn {
-            let asker = Asker { link: self.links.link_ref(token), tag: rollback.tag };
-            broker.transact(&mut self.txns, asker, TxnRequest::Discharge { handle, fail: true, token: None });
+        if let Some(handle) = txn {
+            let asker = Asker { link: self.links.link_ref(token), tag };
+            let _ = self.command(broker, TxnCommand::RollBackStopped(asker, handle));
         }
-        for (link, position) in &rollback.consumers {
+        for (link, position) in &self.rollbacks.0[&token].consumers {
             let Some((wire, outbound)) = link.and_then(|link| self.links.outbound(link)) else { continue };
             outbound.abort(&mut self.engine, wire.id);
             self.engine.forget_deliveries(wire.session, wire.id);
             let Some(tags) = &mut outbound.tags else { continue };
-            broker.take_back(&mut outbound.consumer, |delivery| position.has_seen(tags.ids[delivery.0]));
+            let was_seen = |delivery: DeliveryId| position.has_seen(tags.ids[delivery.0]);
+            outbound.pump.control_consumer(broker, Control::TakeBack(&was_seen));
             tags.next.epoch = tags.next.epoch.wrapping_add(1);
         }
-        if rollback.txn.is_none() {
+        if txn.is_none() {
             self.finish_rollback(broker, token);
         }
     }
 
     pub(super) fn finish_rollback(&mut self, broker: &mut Broker<'_>, token: u64) {
-        let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.remove(&token) else { return };
+        let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.0.remove(&token) else { return };
         let restore = |(link, position): &(Option<u64>, Position)| {
             let (wire, outbound) = self.links.outbound((*link)?)?;
-            outbound.consumer.end_halt();
+            outbound.pump.control_consumer(broker, Control::EndHalt);
             let count = self.engine.delivery_count(wire.id)?;
             self.engine.reset_credit(wire.id, count, position.credit).ok().map(|()| count)
         };
         let mut result = Vec::new();
         RollbackResult { delivery_counts: consumers.iter().map(restore).collect() }.encode(&mut result);
-        self.respond_encoded(token, tag, &result);
+        if let Some(link) = self.links.get(token) {
+            link.respond_encoded(&mut self.engine, tag, &result);
+        }
         // The answer must precede the deliveries that use the restored credit.
         self.engine.settle_now();
         for link in consumers.iter().filter_map(|(link, _)| *link) {
-            self.on_credit(broker, link, None);
+            self.use_credit(broker, link, None, false);
         }
     }
 }

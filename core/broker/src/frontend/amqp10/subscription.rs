@@ -3,9 +3,9 @@
 
 use super::errors::Refused;
 use super::filter;
-use crate::frontend::clip;
-use crate::links::{Broker, TopicSpec};
+use crate::links::{Broker, NodeQuery, TopicSpec};
 use crate::mail::{Binding, ClientKey, SubscriptionKey};
+use crate::session::clip;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{Attach, Map, Source, Symbols, TerminusDurability, TerminusExpiryPolicy};
 use std::sync::Arc;
@@ -50,20 +50,19 @@ pub(super) struct Lookup {
 }
 
 impl Lookup {
-    pub(super) fn find(broker: &Broker<'_>, attach: &Attach<'_>, container: &str) -> Result<Lookup, Refused> {
+    pub(super) fn find(broker: &mut Broker<'_>, attach: &Attach<'_>, container: &str) -> Result<Lookup, Refused> {
         let (name, suffix) = attach.name.split_once('|').unwrap_or((attach.name, ""));
         let global = attach.desired_capabilities.contains("global") || suffix.starts_with("global");
-        let find = |name: &str| {
+        let mut find = |name: &str| {
             let client_id = (!global).then(|| container.into());
-            broker.durable_subscription(&SubscriptionKey { client_id, name: name.into(), durable: true })
+            let key = SubscriptionKey { client_id, name: name.into(), durable: true };
+            let found = broker.find_node(NodeQuery::Subscription(key));
+            found.binding.zip(found.address)
         };
-        let Some(binding) = find(attach.name).or_else(|| find(name)) else {
+        let Some((binding, address)) = find(attach.name).or_else(|| find(name)) else {
             let text = format!("the attach has no source, and there is no durable subscription {:?}", clip(name));
             return Err(Refused::new("amqp:not-found", text));
         };
-        let topic = binding.topic.as_str();
-        let is_plain = !topic.contains('/') && broker.is_topic(topic, true);
-        let address = if is_plain { topic.into() } else { format!("topic://{topic}") };
         Ok(Lookup { address, filters: filter::encode(binding.selector_text(), binding.no_local.is_some()), binding })
     }
 

@@ -4,7 +4,7 @@
 
 use super::errors::Refused;
 use super::{filter, subscription};
-use crate::links::{Broker, TopicSpec};
+use crate::links::TopicSpec;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{
     Attach, AttachTarget, Map, Outcome, Source, Symbols, Target, TerminusDurability, TerminusExpiryPolicy,
@@ -33,11 +33,10 @@ impl Node<'_> {
         self.capabilities.contains("topic") || self.capabilities.contains("temporary-topic")
     }
 
-    /// Returns whether an address without a prefix means a topic.
-    pub(super) fn bare_is_topic(&self, broker: &Broker<'_>) -> bool {
-        let is_implied =
-            || self.capabilities.contains("shared") || self.address.is_some_and(|name| broker.is_only_topic(name));
-        self.wants_topic() || !self.capabilities.contains("queue") && is_implied()
+    /// Returns whether an address without a prefix means a topic, if the capabilities say.
+    pub(super) fn bare_is_topic(&self) -> Option<bool> {
+        let has = |capability| self.capabilities.contains(capability);
+        if self.wants_topic() || has("queue") { Some(self.wants_topic()) } else { has("shared").then_some(true) }
     }
 
     fn granted_capabilities(&self) -> Symbols<'static> {
@@ -155,7 +154,6 @@ impl Termini {
         termini
     }
 
-    /// The echo is left out if it could make the reply too large for the peer.
     fn offering(attach: &Attach<'_>, capability: &'static str) -> Termini {
         Termini {
             capability: attach.desired_capabilities.contains(capability).then_some(capability),
@@ -167,6 +165,7 @@ impl Termini {
         self.capability
     }
 
+    /// The echo is left out if it could make the reply too large for the peer.
     fn fits(&self, attach: &Attach<'_>, max_frame: u32) -> bool {
         REPLY_OVERHEAD_BYTES + attach.name.len() + self.source.len() + self.target.len() <= max_frame as usize
     }

@@ -3,8 +3,9 @@
 use super::errors::Refused;
 use super::txn_id;
 use crate::content::amqp10 as content;
-use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, TxnWork};
+use crate::links::{Broker, LARGE_FROM_BYTES, Producer, TxnMark, TxnWork};
 use crate::mail::{Pacing, Payload, TxnHandle};
+use crate::session::{self, Message, Session, Upload};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::DeliveryState;
@@ -44,7 +45,7 @@ impl Envelope {
         let handle = txn_id::resolve(txns, state.txn_id)?;
         if *self.txn.get_or_insert(handle) != handle {
             //= amqp10 4.4.1 (one delivery in two transactions: neither can be committed)
-            broker.fail_txn(txns, handle, Cause::OperationFailed);
+            broker.mark_txn(txns, TxnMark::Failed(handle, Cause::OperationFailed));
             return Err(Refused::new("amqp:transaction:rollback", "the frames of one delivery name two transactions"));
         }
         Ok(())
@@ -55,17 +56,19 @@ impl Envelope {
     pub(super) fn read(
         &mut self,
         broker: &Broker<'_>,
+        session: &Session,
         producer: &mut Producer,
         bytes: &[u8],
         limits: &Limits,
     ) -> Result<(Head, usize), Refused> {
         match self.format {
-            0 => self.read_sections(broker, producer, &MessageView::parse(bytes, limits)?),
-            _ if producer.is_relay() => Err(no_destination()),
+            0 => self.read_sections(broker, session, producer, &MessageView::parse(bytes, limits)?),
+            _ if producer.producer_state().is_relay => Err(no_destination()),
             format => {
                 // Many clients ignore the format and decode the sections anyway.
-                broker.check_user_id(producer, || content::opaque_user_id(bytes, limits))?;
-                Ok((content::opaque_head(format, producer.default_durable(), broker.broker_ms()), 0))
+                let durable =
+                    session.check_message(broker, producer, None, || content::opaque_user_id(bytes, limits))?;
+                Ok((content::opaque_head(format, durable, broker.env().broker_ms), 0))
             }
         }
     }
@@ -74,29 +77,25 @@ impl Envelope {
     fn read_sections(
         &mut self,
         broker: &Broker<'_>,
+        session: &Session,
         producer: &mut Producer,
         view: &MessageView<'_>,
     ) -> Result<(Head, usize), Refused> {
-        if producer.is_relay() {
-            let to = view.properties().to.ok_or_else(no_destination)?;
-            broker.address_message(
-                producer,
-                to,
-                content::is_for_topic(view).unwrap_or_else(|| broker.is_only_topic(to)),
-            )?;
+        let to = || Ok::<_, Refused>((view.properties().to.ok_or_else(no_destination)?, content::is_for_topic(view)));
+        let to = producer.producer_state().is_relay.then(to).transpose()?;
+        let durable = session.check_message(broker, producer, to, || view.properties().user_id)?;
+        let env = broker.env();
+        if self.identity.is_none() && env.config.duplicate_ids.max > 0 {
+            self.identity = content::duplicate_id(view)?.map(Identity::Id);
         }
-        broker.check_user_id(producer, || view.properties().user_id)?;
-        if self.identity.is_none() && broker.config().duplicate_ids.max > 0 {
-            self.identity = content::duplicate_id(view)?.map(|id| Identity::Id(producer.scope(id)));
-        }
-        let (mut head, start) = content::read(view, producer.default_durable(), broker.broker_ms());
-        content::read_times(view, &mut head, broker.wall_ms())?;
+        let (mut head, start) = content::read(view, durable, env.broker_ms);
+        content::read_times(view, &mut head, env.wall_ms)?;
         Ok((head, start))
     }
 
     #[inline]
-    pub(super) fn publish<'a>(&self, head: Head, payload: Payload<'a>) -> Publish<'a> {
-        Publish { head, payload, confirm: self.confirm, identity: self.identity, txn: self.txn, pacing: Pacing::Credit }
+    pub(super) fn message<'a>(&self, head: Head, body: session::Body<'a>) -> Message<'a> {
+        Message { head, body, confirm: self.confirm, identity: self.identity, txn: self.txn, pacing: Pacing::Credit }
     }
 }
 
@@ -134,37 +133,39 @@ impl Partial {
     pub(super) fn push(
         &mut self,
         broker: &mut Broker<'_>,
+        session: &mut Session,
         producer: &mut Producer,
         frame: &TransferEvent<'_>,
         limits: &Limits,
-    ) -> Result<Option<Publish<'static>>, Refused> {
+    ) -> Result<Option<Message<'static>>, Refused> {
         match &mut self.body {
             Body::Memory(bytes) => {
                 bytes.extend_from_slice(frame.payload);
-                self.stream_if_large(broker, producer, limits)?;
+                self.stream_if_large(broker, session, producer, limits)?;
             }
             Body::Large { scan, .. } => {
                 scan.as_mut().map(|scan| scan.push(frame.payload)).transpose()?;
-                broker.write_large(producer, Bytes::copy_from_slice(frame.payload))?;
+                session.upload(broker, producer, Upload::Append(Bytes::copy_from_slice(frame.payload)))?;
             }
         }
-        let (head, payload) = match &mut self.body {
+        let (head, body) = match &mut self.body {
             _ if !frame.last => return Ok(None),
             Body::Memory(bytes) => {
-                let (head, start) = self.envelope.read(broker, producer, bytes, limits)?;
-                (head, Payload::Shared(Bytes::from(std::mem::take(bytes)).slice(start..)))
+                let (head, start) = self.envelope.read(broker, session, producer, bytes, limits)?;
+                (head, session::Body::Small(Payload::Shared(Bytes::from(std::mem::take(bytes)).slice(start..))))
             }
             Body::Large { head, scan } => {
                 scan.as_ref().map(BodyScan::finish).transpose()?;
-                (*head, broker.finish_large(producer))
+                (*head, session::Body::Uploaded)
             }
         };
-        Ok(Some(self.envelope.publish(head, payload)))
+        Ok(Some(self.envelope.message(head, body)))
     }
 
     fn stream_if_large(
         &mut self,
         broker: &mut Broker<'_>,
+        session: &mut Session,
         producer: &mut Producer,
         limits: &Limits,
     ) -> Result<(), Refused> {
@@ -177,11 +178,11 @@ impl Partial {
             let Some(view) = MessageView::parse_prefix(bytes, None, limits)? else { return Ok(()) };
             let mut scan = view.body_scan(limits);
             scan.push(&bytes[view.layout().body_start()..])?;
-            (self.envelope.read_sections(broker, producer, &view)?, Some(scan))
+            (self.envelope.read_sections(broker, session, producer, &view)?, Some(scan))
         } else {
-            (self.envelope.read(broker, producer, bytes, limits)?, None)
+            (self.envelope.read(broker, session, producer, bytes, limits)?, None)
         };
-        broker.write_large(producer, Bytes::from(std::mem::take(bytes)).slice(start..))?;
+        session.upload(broker, producer, Upload::Append(Bytes::from(std::mem::take(bytes)).slice(start..)))?;
         self.body = Body::Large { head, scan };
         Ok(())
     }

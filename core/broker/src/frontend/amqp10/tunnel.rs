@@ -71,7 +71,7 @@ impl Tunnel {
         Ok(Tunnel::accept(now_ms))
     }
 
-    pub(super) fn on_event(&mut self, engine: &mut Connection, event: &Event<'_>) -> Result<(), Stall> {
+    pub(super) fn on_engine_event(&mut self, engine: &mut Connection, event: &Event<'_>) -> Result<(), Stall> {
         match event {
             Event::Transfer(transfer) if transfer.settled && !transfer.aborted => {
                 self.received.extend_from_slice(transfer.payload);
@@ -123,7 +123,7 @@ impl Tunnel {
     /// Sends as much as the output takes. That stays below twice its limit, at which the socket would not be read.
     pub(super) fn write(&mut self, engine: &mut Connection, broker: &Broker<'_>) {
         let frame_bytes = engine.peer_max_frame_size() as usize - OVERHEAD_BYTES;
-        let max_bytes = DELIVERY_BYTES.min(frame_bytes).min(broker.config().max_output_bytes / 2);
+        let max_bytes = DELIVERY_BYTES.min(frame_bytes).min(broker.env().config.max_output_bytes / 2);
         let params = SendParams { settled: true, format: MESSAGE_FORMAT, ..SendParams::default() };
         while let (Some(link), Some(frames)) = (self.sender, self.unsent.front_mut()) {
             let piece = frames.slice(..frames.len().min(max_bytes));
@@ -138,12 +138,12 @@ impl Tunnel {
 
     /// Returns when it needs another turn, in monotonic milliseconds.
     pub(super) fn end_turn(&mut self, engine: &mut Connection, broker: &Broker<'_>) -> Result<u64, Stall> {
-        let now_ms = broker.mono_ms();
+        let now_ms = broker.env().mono_ms;
         if now_ms >= self.heard_ms + SILENCE_MS {
             return Err(lost(format!("the peer has been silent for {} s", SILENCE_MS / 1000)));
         }
         let held_bytes = self.unsent_bytes + self.unsent.len() * OVERHEAD_BYTES;
-        if held_bytes / usize::from(broker.config().shards) > MAX_UNSENT_BYTES_PER_SHARD {
+        if held_bytes / usize::from(broker.env().config.shards) > MAX_UNSENT_BYTES_PER_SHARD {
             return Err(lost("the peer does not read"));
         }
         if now_ms >= self.heartbeat_ms {

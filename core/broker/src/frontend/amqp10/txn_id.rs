@@ -20,7 +20,7 @@ pub(super) fn encode(txn: TxnId, handle: TxnHandle) -> [u8; TxnId::BYTES + 8] {
 pub(super) fn resolve(txns: &TxnWork, id: &[u8]) -> Result<TxnHandle, Refused> {
     let known = id.split_last_chunk().and_then(|(txn, handle)| {
         let handle = TxnHandle(u64::from_be_bytes(*handle));
-        (txns.active_id(handle)?.to_bytes() == txn).then_some(handle)
+        txns.txn_state(handle).filter(|state| state.is_active && state.txn.to_bytes() == txn).map(|_| handle)
     });
     known.ok_or_else(|| unknown(id))
 }
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_good_while_its_epoch_is() {
+    fn an_id_is_valid_only_while_its_association_is_active() {
         let mut txns = TxnWork::default();
         let handle = txns.insert(TXN, control(1), None);
         let first = encode(TXN, handle);
@@ -58,19 +58,8 @@ mod tests {
         }
         txns.deactivate(handle);
         assert_eq!(resolve(&txns, &first).ok(), None);
-        assert!(txns.active_id(handle).is_none() && txns.len() == 1);
+        assert!(txns.txn_state(handle).is_some_and(|state| !state.is_active));
         let second = encode(TXN, txns.insert(TXN, control(1), None));
         assert_eq!((resolve(&txns, &first).ok(), resolve(&txns, &second).ok()), (None, Some(TxnHandle(handle.0 + 1))));
-    }
-
-    #[test]
-    fn a_link_that_goes_takes_its_own_and_leaves_what_is_being_ended() {
-        let mut txns = TxnWork::default();
-        let mine = txns.insert(TXN, control(1), None);
-        let ending = txns.insert(TxnId { number: 6, ..TXN }, control(1), None);
-        let other = txns.insert(TxnId { number: 7, ..TXN }, control(2), None);
-        txns.deactivate(ending);
-        assert_eq!(txns.begun_by(control(1)).collect::<Vec<_>>(), [mine]);
-        assert_eq!(txns.begun_by(control(2)).collect::<Vec<_>>(), [other]);
     }
 }

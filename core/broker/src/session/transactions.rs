@@ -1,0 +1,132 @@
+//! Ends a transaction's work in the right order, for protocols whose deliveries wait for the outcome.
+//!
+//! 1. The transaction's messages have all reached their queues.
+//! 2. Consumers whose credit is for the transaction stop acquiring.
+//! 3. The request goes to the transaction's home.
+//! 4. The home's answer completes the deliveries. Only then may the front end respond.
+
+use super::{Pump, Session};
+use crate::error::Error;
+use crate::links::{Asker, Broker, Ended, Settling, TxnRequest, TxnResponse, Window};
+use crate::mail::{LinkRef, TxnAnswer, TxnHandle};
+
+/// The front end's links, as far as the end of a transaction affects them.
+pub(crate) trait TxnLinks {
+    /// Returns `None` if the link is closed.
+    fn consumer_end(&mut self, link: LinkRef) -> Option<ConsumerEnd<'_>>;
+
+    /// Returns whether a message in the transaction has begun to arrive, but is not complete.
+    fn has_partial_delivery(&self, txn: TxnHandle) -> bool;
+
+    /// A delivery of the link is complete, and the peer is owed `settling`.
+    fn on_completed(&mut self, link: LinkRef, settling: Settling);
+}
+
+pub(crate) struct ConsumerEnd<'a> {
+    pub(crate) pump: &'a mut Pump,
+    pub(crate) window: Window,
+    /// A delivery is partly sent.
+    pub(crate) is_sending: bool,
+}
+
+pub(crate) enum TxnCommand {
+    Request(Asker, TxnRequest),
+    /// Makes a transaction take no more work, ahead of [`TxnCommand::RollBackStopped`].
+    Stop(TxnHandle),
+    /// This command never fails.
+    RollBackStopped(Asker, TxnHandle),
+}
+
+/// Why a transaction's work cannot end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Unfinished {
+    /// A message waits in a producer's backlog. Repeat the command after [`Session::on_signal`].
+    Backlog,
+    PartialDelivery,
+}
+
+pub(crate) enum TxnEvent {
+    Answer(TxnAnswer),
+    /// A control link has closed, which rolls back its active transactions.
+    ControlClosed(LinkRef),
+}
+
+/// What the front end must do after a [`TxnEvent`], in the order of the fields.
+#[derive(Default)]
+pub(crate) struct Concluded {
+    /// Consumer links to close.
+    pub(crate) failed: Vec<(LinkRef, Error)>,
+    pub(crate) response: Option<(Asker, TxnResponse)>,
+    /// The number of requests of a closed control link that will get no response.
+    pub(crate) abandoned: usize,
+}
+
+impl Session {
+    /// Runs a command. The response to a request comes from [`Session::conclude_txn`].
+    pub(crate) fn command_txn(
+        &mut self,
+        broker: &mut Broker<'_>,
+        command: TxnCommand,
+        links: &mut impl TxnLinks,
+    ) -> Result<(), Unfinished> {
+        let ends = match &command {
+            TxnCommand::Request(asker, request) => request.ends(&self.txns, asker.link),
+            TxnCommand::Stop(handle) => Some((*handle, true)),
+            TxnCommand::RollBackStopped(..) => None,
+        };
+        match ends {
+            Some((handle, false)) if links.has_partial_delivery(handle) => return Err(Unfinished::PartialDelivery),
+            Some((handle, _)) if self.txns.has_backlog(handle) => return Err(Unfinished::Backlog),
+            Some((handle, _)) => self.stop_acquirers(broker, handle, links),
+            None => {}
+        }
+        match command {
+            TxnCommand::Request(asker, request) => broker.transact(&mut self.txns, asker, request),
+            TxnCommand::Stop(handle) => _ = self.txns.deactivate(handle),
+            TxnCommand::RollBackStopped(asker, handle) => {
+                broker.transact(&mut self.txns, asker, TxnRequest::Discharge { handle, fail: true, token: None })
+            }
+        }
+        Ok(())
+    }
+
+    fn stop_acquirers(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, links: &mut impl TxnLinks) {
+        for link in self.txns.take_acquirers(handle) {
+            if let Some(end) = links.consumer_end(link) {
+                end.pump.stop_acquiring(broker, &mut self.txns, end.window);
+            }
+        }
+    }
+
+    /// Handles an event, and completes the deliveries of the transactions that it ends.
+    pub(crate) fn conclude_txn(
+        &mut self,
+        broker: &mut Broker<'_>,
+        event: TxnEvent,
+        links: &mut impl TxnLinks,
+    ) -> Concluded {
+        let mut concluded = Concluded::default();
+        let (deliveries, committed);
+        match event {
+            TxnEvent::Answer(answer) => {
+                (Ended { deliveries, committed }, concluded.response) = broker.on_txn_answer(&mut self.txns, answer)
+            }
+            TxnEvent::ControlClosed(link) => {
+                for handle in self.txns.begun_by(link.control()).collect::<Vec<_>>() {
+                    self.stop_acquirers(broker, handle, links);
+                }
+                (Ended { deliveries, committed }, concluded.abandoned) = broker.close_control(&mut self.txns, link);
+            }
+        }
+        for delivery in deliveries {
+            let link = delivery.link;
+            let has_failed = concluded.failed.iter().any(|(failed, _)| *failed == link);
+            let Some(end) = links.consumer_end(link).filter(|_| !has_failed) else { continue };
+            match end.pump.complete(broker, delivery, committed, end.is_sending) {
+                Ok(settling) => links.on_completed(link, settling),
+                Err(error) => concluded.failed.push((link, error)),
+            }
+        }
+        concluded
+    }
+}
