@@ -19,7 +19,7 @@ cargo xtask bench KIND
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
   returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
-  fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time per message at depth
+  fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time at depth and with many wildcards
   console [ARGS…]        page and scrape times with many queues and a deep one; B2 with the console open
   postgres [ARGS…]       PostgreSQL as the store beside raw SQL and Artemis JDBC; take-over time and memory
   openwire [ARGS…]       B3 and B6 with the stock ActiveMQ client, beside Classic and Artemis

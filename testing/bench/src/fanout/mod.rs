@@ -1,6 +1,7 @@
 //! Benchmarks of topics, selectors, request/reply and timed messages. The Rust client generates the load for every broker.
 
 mod depth;
+mod wildcards;
 mod workloads;
 
 use crate::stats::{print_target, report};
@@ -16,6 +17,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 
 /// A message that takes longer than this counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The lowest rate, relative to another build of Packhorse, that is no regression.
+const MIN_OF_BASELINE: f64 = 0.97;
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Part {
@@ -27,12 +30,14 @@ enum Part {
     Requests,
     /// CPU time per scheduled, expiring and non-matching message, at two depths
     Depth,
+    /// CPU time to set up a wildcard subscription and a topic, among 2,000 and among 20,000 such pairs
+    Wildcards,
 }
 
 #[derive(Args)]
 pub(crate) struct Options {
     /// What to run
-    #[arg(value_enum, default_values = ["topic", "selectors", "requests", "depth"])]
+    #[arg(value_enum, default_values = ["topic", "selectors", "requests", "depth", "wildcards"])]
     parts: Vec<Part>,
     /// The binary of the broker
     #[arg(long, env = "PACKHORSE_BIN")]
@@ -43,6 +48,12 @@ pub(crate) struct Options {
     /// The broker to compare with
     #[arg(long, default_value = "artemis", value_parser = ["artemis", "none"])]
     with: String,
+    /// Another `packhorse` binary to compare with, in place of that broker
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
+    /// An argument for `packhorse serve`, such as `--serve=--set=broker.shards=4`; may be repeated
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
+    serve: Vec<String>,
     /// Rounds: each case once with each broker
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -77,6 +88,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 Part::Selectors => compare(options, "1,000 selectors, messages", 5.0, Workload::selectors).await?,
                 Part::Requests => compare(options, "request/reply, replies", 2.0, Workload::requests).await?,
                 Part::Depth => depth::run(options).await?,
+                Part::Wildcards => wildcards::run(options).await?,
             }
         }
         Ok(())
@@ -85,7 +97,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 impl Options {
     fn ours(&self) -> System {
-        System::Ours { binary: self.broker.clone(), arguments: Vec::new() }
+        System::Ours { binary: self.broker.clone(), arguments: self.serve.clone() }
     }
 
     fn start(&self, system: &System) -> Result<Broker> {
@@ -116,7 +128,10 @@ async fn compare(
     target: f64,
     open: impl AsyncFn(&Broker) -> Result<Workload>,
 ) -> Result<()> {
-    let peer = (options.with != "none").then(|| System::peer(&options.peers, &options.with)).transpose()?;
+    let (peer, target) = match options.baseline.clone() {
+        Some(binary) => (Some(System::Baseline { binary, arguments: options.serve.clone() }), MIN_OF_BASELINE),
+        None => ((options.with != "none").then(|| System::peer(&options.peers, &options.with)).transpose()?, target),
+    };
     let mut runs = Vec::new();
     for system in [options.ours()].into_iter().chain(peer) {
         let broker = options.start(&system)?;
