@@ -4,6 +4,7 @@
 
 mod bodies;
 mod confirms;
+mod held;
 mod large;
 mod pages;
 mod ring;
@@ -19,6 +20,7 @@ use crate::mail::{Answer, LinkRef, Payload, Receipt, STORE_OUTBOX};
 use crate::outbox::Outbox;
 use bodies::VolatileBuffer;
 use confirms::Confirms;
+use held::HeldBatches;
 use large::LargeBodies;
 use packhorse_model::{BrokerClock, BrokerId, Head, Now, Planted, ShardId, planted};
 use packhorse_queue::Turn;
@@ -66,6 +68,7 @@ pub(crate) struct Storage {
     batch: Batch,
     /// The ticket that `batch` will get.
     ticket: Ticket,
+    held: HeldBatches,
     waiters: Confirms<Due>,
     ring: Ring,
     /// The cache buffer of each piece of `batch`, or 0 if the piece has none.
@@ -98,6 +101,7 @@ impl Storage {
             },
             batch: Batch::default(),
             ticket: store.next_ticket(),
+            held: HeldBatches::default(),
             waiters: Confirms::new(),
             ring: Ring::new(config.memory_bytes / shards, config.transactions.max_memory_bytes / shards),
             piece_buffers: Vec::new(),
@@ -144,6 +148,18 @@ impl Storage {
 
     pub(crate) fn batch(&mut self) -> &mut Batch {
         &mut self.batch
+    }
+
+    /// Keeps this turn's batch, and all later ones, from the store until [`Storage::complete_held`] is called as often.
+    pub(crate) fn hold_batch(&mut self) -> Ticket {
+        assert!(!self.batch.is_empty(), "an empty batch has no ticket");
+        self.held.hold();
+        self.ticket
+    }
+
+    /// Undoes one [`Storage::hold_batch`] of an earlier turn, and lends the batch's operations.
+    pub(crate) fn complete_held(&mut self, ticket: Ticket) -> &mut [Op] {
+        self.held.complete(ticket)
     }
 
     pub(crate) fn is_batch_full(&self) -> bool {
@@ -240,7 +256,7 @@ impl Storage {
 
     /// Returns whether a write or a large-body operation waits for the next [`Storage::submit`].
     pub(crate) fn has_unsubmitted(&self) -> bool {
-        !self.batch.is_empty() || self.large.has_unsubmitted()
+        !self.batch.is_empty() || self.large.has_unsubmitted() || self.held.has_complete()
     }
 
     pub(crate) fn pressure(&self) -> Pressure {
@@ -261,7 +277,8 @@ impl Storage {
 
     /// Reads the store's backlog and capacity.
     pub(crate) fn update_pressure(&mut self, store: &impl Store) {
-        (self.unflushed_bytes, self.capacity) = (store.unflushed_bytes(), store.capacity());
+        (self.unflushed_bytes, self.capacity) = (store.unflushed_bytes() + self.held.bytes(), store.capacity());
+        self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(self.held.bytes());
         let limit = PAUSE_READING_BYTES.min(self.capacity.unflushed_bytes);
         self.pressure.pauses_reading =
             self.unflushed_bytes > if self.pressure.pauses_reading { limit / 2 } else { limit };
@@ -276,8 +293,13 @@ impl Storage {
     pub(crate) fn submit(&mut self, store: &mut impl Store) {
         if let Some(batch) = self.take_batch() {
             self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(batch.content_bytes() as u64);
-            assert_eq!(store.submit(batch), self.ticket, "tickets are consecutive");
-            self.ticket = store.next_ticket();
+            if let Some(batch) = self.held.pass(self.ticket, batch) {
+                assert_eq!(store.submit(batch), self.ticket, "tickets are consecutive");
+            }
+            self.ticket = self.ticket.next();
+        }
+        while let Some((ticket, batch)) = self.held.pop_complete() {
+            assert_eq!(store.submit(batch), ticket, "tickets are consecutive");
         }
         self.large.submit(store);
         self.page_loads.submit(self.waiters.durable(), store);

@@ -68,6 +68,11 @@ impl Batch {
         &self.ops
     }
 
+    /// Lends the operations, to fill in details that were unknown when they were added.
+    pub fn ops_mut(&mut self) -> &mut [Op] {
+        &mut self.ops
+    }
+
     /// Bytes of bodies so far.
     pub fn content_bytes(&self) -> usize {
         self.small.len() + self.pieces.iter().map(Bytes::len).sum::<usize>()
