@@ -539,12 +539,12 @@ impl Entries {
         content: Content,
         stored: bool,
         deliveries: u32,
-        overlay: Box<Overlay>,
+        overlay: Option<Box<Overlay>>,
         turn: &mut Turn<'_>,
     ) -> Sequence {
         let mut slot = Slot { sequence: self.draw(1, turn).0, packed: Packed::new(head, content, State::birth(true)) };
         slot.packed.set(Flag::Stored, stored);
-        self.init_history(&mut slot, deliveries, 0, Some(overlay).filter(|overlay| **overlay != Overlay::default()));
+        self.init_history(&mut slot, deliveries, 0, overlay.filter(|overlay| **overlay != Overlay::default()));
         self.counts_mut().born(State::Staged, slot.packed.length());
         self.ensure_list(head.level()).push(slot);
         slot.sequence

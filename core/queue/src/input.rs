@@ -140,6 +140,17 @@ pub enum Input<'a> {
         /// The overlay there; an empty one is none.
         overlay: Box<Overlay>,
     },
+    /// As [`Input::Reserve`], for a new message whose record another shard writes.
+    ReserveCopy {
+        /// Its head.
+        head: Head,
+        /// Its content.
+        content: Content,
+        /// Whether the store will have it.
+        stored: bool,
+        /// Its annotations, if it has any.
+        overlay: Option<Box<Overlay>>,
+    },
     /// To the queue it was reserved in: the record that brings the reserved entry is durable.
     Arrived {
         /// Its level.

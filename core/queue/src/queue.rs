@@ -286,7 +286,14 @@ impl Queue {
             }
             Input::Recovered(entry) => self.on_recovered(*entry, turn),
             Input::Reserve { head, content, stored, deliveries, overlay } => {
-                return Answer::Entered(self.entries.reserve(head, content, stored, deliveries, overlay, turn));
+                return Answer::Entered(self.entries.reserve(head, content, stored, deliveries, Some(overlay), turn));
+            }
+            Input::ReserveCopy { head, content, stored, overlay } => {
+                let sequence = self.entries.reserve(head, content, stored, 0, overlay, turn);
+                if head.persistent() && head.due_ms().is_none() {
+                    self.marks.on_stored(&self.entries, sequence, turn);
+                }
+                return Answer::Entered(sequence);
             }
             Input::Arrived { level, sequence } => self.entries.end_reservation(level, sequence, Event::Durable, turn),
             Input::Abandon { level, sequence } => self.entries.end_reservation(level, sequence, Event::Abandon, turn),
