@@ -187,6 +187,7 @@ impl Lanes {
             LanesMail::SyncStored { from, relay } => self.on_sync_stored(cx, from, relay),
             LanesMail::Missed(nodes) => self.on_missed(cx, topology, queues, &nodes),
             LanesMail::TopicsChanged(pattern) => self.route_topics(cx, topology, queues, &pattern),
+            LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
             LanesMail::Unsubscribed(key) => self.on_unsubscribed(key),
             LanesMail::BridgeRemoved { name, may_be_renamed } => {
                 self.on_bridge_removed(cx, queues, &name, may_be_renamed)

@@ -21,6 +21,7 @@ mod node;
 mod options;
 mod outbox;
 mod peers;
+mod publish;
 mod queues;
 mod session;
 mod shard;

@@ -6,6 +6,7 @@ mod client_id;
 mod link;
 mod network;
 mod queue;
+mod targets;
 mod topics;
 
 pub(crate) use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
@@ -21,6 +22,7 @@ pub(crate) use packhorse_access::Principal;
 pub(crate) use queue::{
     CloseReason, Completion, Message, Numbering, Pacing, Payload, Receipt, RelocatedEntry, Request, Subscription,
 };
+pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
 pub(crate) use topics::{Binding, ClientKey, Join, MAX_MEMBERS, SubscriptionKey, TopicsMail, stable_hash};
 
 use crate::command::{Command, Reply};
@@ -117,6 +119,7 @@ pub(crate) enum TopologyMail {
 #[derive(Debug)]
 pub(crate) enum QueuesMail {
     Topics(TopicsMail),
+    Target(TargetMail),
     Request {
         queue: QueueId,
         request: Request,

@@ -30,7 +30,6 @@ mod waiting;
 mod watch;
 
 pub(crate) use relocation::Move;
-pub(crate) use topics::subscribes_to;
 pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers};
 
 use crate::command::{Alarm, Blocked, Command, Rates};
@@ -66,7 +65,7 @@ use staged::Staging;
 use std::sync::Arc;
 use subscribers::Consumers;
 use temporary::ReservedIds;
-use topics::{Subscriptions, TopicView, Topics, TopicsMut};
+use topics::{Host, Subscriptions, TopicView, Topics, TopicsMut};
 use watch::Watches;
 
 /// Maximum entries per dispatch call, so that links can send and renew credit between calls.
@@ -81,7 +80,7 @@ const DISPATCH_RUN: u32 = 64;
 /// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`]) concerns all owners.
 /// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner that they address.
 /// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while [`QueueSet::has_ready`], and then
-///    [`QueueSet::evict_bodies`]. The next turn is due at [`QueueSet::next_deadline`].
+///    [`QueueSet::evict_bodies`] and [`QueueSet::send_to_shards`]. The next turn is due at [`QueueSet::next_deadline`].
 pub(crate) struct QueueSet {
     driver: Driver,
     backpressure: Backpressure,
@@ -136,7 +135,7 @@ impl QueueSet {
 
     #[inline]
     pub(crate) fn consumers(&mut self) -> Consumers<'_> {
-        Consumers { driver: &mut self.driver, watches: &mut self.watches, topics: &self.topics }
+        Consumers { driver: &mut self.driver, watches: &mut self.watches, topics: &mut self.topics }
     }
 
     pub(crate) fn topics(&self) -> TopicView<'_> {
@@ -150,6 +149,10 @@ impl QueueSet {
 
     pub(crate) fn subscriptions(&mut self) -> Subscriptions<'_> {
         Subscriptions { queues: self }
+    }
+
+    fn host(&mut self) -> Host<'_> {
+        Host { queues: self }
     }
 
     pub(crate) fn relocator(&mut self) -> Relocator<'_> {
@@ -214,8 +217,9 @@ impl QueueSet {
     pub(crate) fn count_blocked(&self, id: QueueId) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else { return 0 };
         let is_held_up = |source: &usize| self.driver.slots[*source].is_filled_by(&self.driver.slots[slot]);
-        let slots = self.topics.sources_feeding(slot).filter(is_held_up).chain([slot]);
-        slots.map(|slot| self.backpressure.blocked_links(slot).len() as u64).sum()
+        let slots = self.topics.sources_feeding(id).filter(is_held_up).chain([slot]);
+        slots.map(|slot| self.backpressure.blocked_links(slot).len() as u64).sum::<u64>()
+            + self.topics.count_blocked_elsewhere(id)
     }
 
     pub(crate) fn overflow_alarms(&self) -> impl Iterator<Item = Alarm> {
@@ -305,8 +309,6 @@ impl QueueSet {
         let slot = self.driver.slots.insert(queue);
         if id.kind() == QueueKind::Topic {
             self.topics_mut().add_topic(cx, slot);
-        } else if id.has_virtual_topic() {
-            self.topics_mut().bind_virtual(cx, slot);
         }
         if self.driver.slots[slot].policy().auto_delete {
             self.driver.slots.wake(slot);
@@ -436,6 +438,7 @@ impl QueueSet {
         match mail {
             QueuesMail::Request { queue, request } => self.request(cx, queue, request),
             QueuesMail::Topics(mail) => self.subscriptions().on_topics_mail(cx, topology, mail),
+            QueuesMail::Target(mail) => self.host().on_mail(cx, topology, mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary { name, alias, creator, user } => {
                 self.create_temporary(cx, topology, name, alias, creator, user.as_ref())
@@ -586,6 +589,20 @@ impl QueueSet {
 
     pub(crate) fn has_ready(&self) -> bool {
         self.driver.slots.has_ready()
+    }
+
+    /// Mails the turn's copies of topic messages, and the reports on those received. The batch must be submitted next.
+    pub(crate) fn send_to_shards(&mut self, cx: &mut Context) {
+        if cx.config.shards > 1 {
+            let QueueSet { topics, driver, prefixes, notices, backpressure, .. } = self;
+            let count_blocked = |slot| backpressure.blocked_links(slot).len() as u64;
+            TopicsMut { topics, driver, prefixes, notices }.send_to_shards(cx, count_blocked);
+        }
+    }
+
+    /// Returns whether [`QueueSet::send_to_shards`] has work.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.topics.has_unsent()
     }
 
     pub(crate) fn on_durable(&mut self, cx: &mut Context, up_to: Ticket) {

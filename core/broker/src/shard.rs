@@ -276,6 +276,7 @@ impl<S: Store> Shard<S> {
         owners.cx.storage.set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
         // Every delivery has reached its link by now, so no link still needs a body from the cache.
         owners.queues.evict_bodies(&mut owners.cx);
+        owners.queues.send_to_shards(&mut owners.cx);
         owners.cx.storage.submit(store);
         connections.store_outbox.submit(store);
         connections.end_turn(&mut owners.broker());

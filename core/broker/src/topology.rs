@@ -21,7 +21,7 @@ use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
     AdminMail, Answer, Body, Choosers, LanesMail, LinkRef, LinksMail, OpenStep, Principal, QueueDefinition, QueuesMail,
-    REGISTRY, Receipt, SessionRef, TopologyMail,
+    REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
 };
 use crate::options::Options;
 use crate::storage::Due;
@@ -204,7 +204,10 @@ impl Topology {
         if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {
             self.creators.record(cx, id, user);
         }
-        cx.when_durable(Due::mail(cx.outbox.owner(id), Body::Queues(QueuesMail::Create(queue))));
+        cx.when_durable(match id.has_virtual_topic() {
+            true => Due::mail(REGISTRY, TopicsMail::CreateVirtual(queue).into()),
+            false => Due::mail(cx.outbox.owner(id), Body::Queues(QueuesMail::Create(queue))),
+        });
         Ok(true)
     }
 

@@ -102,12 +102,12 @@ impl QueueId {
     }
 
     /// The shard that owns this queue, of `shards` in all. A function of the id alone, so that the count of shards may
-    /// change between two starts. Shard 0 owns all that belongs to topics, so that a fan-out is one batch.
+    /// change between two starts. Shard 0 owns all topics and forwarders, and so puts topic messages in one order.
     pub fn owner(self, shards: u16) -> ShardId {
-        if self.belongs_to_topics() {
-            return ShardId(0);
+        match self.kind() {
+            QueueKind::Topic | QueueKind::Forwarder => ShardId(0),
+            QueueKind::Queue | QueueKind::Subscription => ShardId((self.serial() % u64::from(shards.max(1))) as u16),
         }
-        ShardId((self.0 % u64::from(shards.max(1))) as u16)
     }
 }
 

@@ -7,17 +7,25 @@ use crate::command::{
     TopicTotals,
 };
 use crate::error::Error;
-use crate::mail::{AdminMail, Binding, ClientKey, Principal, REGISTRY, SubscriptionKey};
-use crate::queues::subscribes_to;
+use crate::mail::{AdminMail, Binding, Body, ClientKey, Principal, REGISTRY, SubscriptionKey, TargetMail};
+use crate::storage::Due;
 use crate::topology::{Waiter, check_new_name, check_publishable};
 use packhorse_access::Right;
 use packhorse_model::{Address, Pattern, QueueId, QueueName};
 use packhorse_queue::DiscardReason;
+use packhorse_routing::subscribes_to;
 use packhorse_selector::Selector;
 use std::sync::Arc;
 
 impl Executor<'_> {
     pub(super) fn run_topic_command(&mut self, id: u64, user: &Principal, command: TopicCommand) -> Step {
+        // Right after a start, a subscription must not pass for empty because its shard has not reported yet.
+        if let Some(shard) = self.queues.topics().silent_shard() {
+            let command = Command::As { user: user.clone(), command: Box::new(Command::Topics(command)) };
+            let again = Box::new(Body::Admin(AdminMail::Command { id, command }));
+            self.cx.outbox.send(shard, TargetMail::Forward(REGISTRY, again).into());
+            return Ok(None);
+        }
         match command {
             TopicCommand::List { after, limit } => {
                 let all = self.topology.directory().topics(after.as_deref());
@@ -114,7 +122,8 @@ impl Executor<'_> {
             return Ok(None);
         }
         self.queues.delete(self.cx, topic, DiscardReason::TopicDeleted);
-        self.reply_when_stored(id, TopicReply::Deleted(name.to_string(), messages))
+        let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
+        self.continue_when_durable(AdminMail::Reply { id, reply })
     }
 
     /// Returns the subscriptions that a user may see, in the order of their queues' names.
@@ -123,14 +132,13 @@ impl Executor<'_> {
         user: &'s Principal,
         after: Option<&'s str>,
     ) -> impl Iterator<Item = (QueueId, &'s Binding)> {
-        let queues =
-            self.topology.directory().owned(REGISTRY, after).filter(|queue| self.queues.get(queue.id).is_some());
-        let all = queues.filter_map(|queue| Some((queue.id, &**self.topology.subscriptions().by_id(queue.id)?)));
+        let queues = self.queues.topics().subscriptions_by_name(after);
+        let all = queues.filter_map(|(_, id)| Some((*id, &**self.topology.subscriptions().by_id(*id)?)));
         all.filter(move |(_, binding)| self.is_visible(user, binding.topic.as_str()))
     }
 
     fn named_subscription<'s>(&'s self, user: &'s Principal, text: &str) -> Result<(QueueId, &'s Binding), Refusal> {
-        let by_queue = self.topology.directory().by_name(text).map(|queue| queue.id);
+        let is_its_queue = |id| self.queues.topics().describe(id).is_some_and(|(name, _)| name.as_str() == text);
         let is_named = |SubscriptionKey { client_id, name, .. }: &SubscriptionKey| {
             let qualified =
                 client_id.as_ref().and_then(|client| text.strip_prefix(client.as_str())?.strip_prefix(['/', '.']));
@@ -138,7 +146,7 @@ impl Executor<'_> {
         };
         let mut found = self
             .subscriptions(user, None)
-            .filter(|(queue, of)| Some(*queue) == by_queue || of.key.as_ref().is_some_and(is_named));
+            .filter(|(queue, of)| is_its_queue(*queue) || of.key.as_ref().is_some_and(is_named));
         match (found.next(), found.count()) {
             (Some(only), 0) => Ok(only),
             (Some(_), others) => {
@@ -166,7 +174,10 @@ impl Executor<'_> {
                 if topic.has_wildcards() {
                     check_new_name(topic.as_name())?;
                 }
-                (self.queues.subscriptions().create_subscription(self.cx, self.topology, user, &wanted)?, true)
+                (
+                    self.queues.subscriptions().create_subscription(self.cx, self.topology, user, &wanted, REGISTRY)?,
+                    true,
+                )
             }
             None => {
                 let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
@@ -178,9 +189,11 @@ impl Executor<'_> {
             self.subscription_report(queue, self.topology.subscriptions().by_id(queue).map_or(&wanted, Arc::as_ref));
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
         if self.cx.must_propagate(queue) {
-            return self.continue_when_propagated(queue, AdminMail::Reply { id, reply });
+            self.cx.when_propagated(queue, None, self.reply_from_owner(queue, id, reply));
+        } else {
+            self.cx.when_durable(self.reply_from_owner(queue, id, reply));
         }
-        self.continue_when_durable(AdminMail::Reply { id, reply })
+        Ok(None)
     }
 
     fn delete_subscription(&mut self, id: u64, user: &Principal, name: &str, force: bool) -> Step {
@@ -198,11 +211,12 @@ impl Executor<'_> {
             return Err(conflict("subscription-in-use", detail));
         }
         self.queues.subscriptions().end_subscription(self.cx, self.topology, queue, DiscardReason::Unsubscribed);
-        self.reply_when_stored(id, TopicReply::Deleted(name, messages))
+        self.cx.when_durable(self.reply_from_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
+        Ok(None)
     }
 
     fn subscription_report(&self, id: QueueId, binding: &Binding) -> SubscriptionReport {
-        let queue = self.queues.get(id).expect("a listed subscription has a queue");
+        let (name, (messages, bytes)) = self.queues.topics().describe(id).expect("a listed subscription has a queue");
         let definition = SubscriptionDefinition {
             topic: binding.topic.to_string(),
             name: binding.key.as_ref().map(|key| key.name.clone()),
@@ -211,19 +225,18 @@ impl Executor<'_> {
             selector: binding.selector_text().map(String::from),
             no_local: binding.no_local.is_some(),
         };
-        let ((messages, bytes), consumers) = (queue.occupancy(), queue.stats().consumers);
         SubscriptionReport {
-            queue: queue.name().to_string(),
+            queue: name.to_string(),
             definition,
             durable: binding.is_durable(),
-            consumers,
+            consumers: self.queues.topics().consumers(id),
             messages,
             bytes,
         }
     }
 
     fn backlog(&self, subscription: QueueId) -> u64 {
-        self.queues.get(subscription).map_or(0, |queue| queue.occupancy().0)
+        self.queues.topics().describe(subscription).map_or(0, |(_, (messages, _))| messages)
     }
 
     fn topic_totals(&self, limit: usize) -> TopicTotals {
@@ -239,8 +252,9 @@ impl Executor<'_> {
         }
     }
 
-    fn reply_when_stored(&mut self, id: u64, reply: TopicReply) -> Step {
-        self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Topics(reply) })
+    /// The shard of a subscription replies, so that its queue has come or gone by then.
+    fn reply_from_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
+        Due::mail(self.cx.outbox.owner(queue), Body::Admin(AdminMail::Reply { id, reply }))
     }
 }
 

@@ -10,8 +10,9 @@ use crate::mail::{Binding, Session};
 use crate::queues::QueueSet;
 use crate::topology::Topology;
 use packhorse_lane::wire::{Audience, Terms, Wire};
-use packhorse_model::{BrokerId, QueueId, QueueName};
+use packhorse_model::{BrokerId, Pattern, QueueId, QueueName};
 use packhorse_queue::{DiscardReason, Queue};
+use packhorse_routing::Names;
 use packhorse_selector::Selector;
 use packhorse_store::{Meta, MetaKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,6 +89,7 @@ impl Forwarder {
 pub(super) struct Forwarders {
     by_id: BTreeMap<QueueId, Forwarder>,
     by_topic: BTreeMap<QueueName, BTreeMap<Audience, QueueId>>,
+    topics: Names<QueueId>,
     /// When to look again at forwarders that were unused, in monotonic milliseconds.
     deadlines: BTreeSet<(u64, QueueId)>,
 }
@@ -101,8 +103,13 @@ impl Forwarders {
         self.by_topic.get(topic)?.get(&audience).copied()
     }
 
-    pub(super) fn topics(&self) -> impl Iterator<Item = &QueueName> {
-        self.by_topic.keys()
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// Returns the topics that have a forwarder and match `pattern`.
+    pub(super) fn topics<'a>(&'a self, pattern: &'a Pattern) -> impl Iterator<Item = &'a QueueName> {
+        self.topics.names_matching(pattern)
     }
 
     pub(super) fn next_due_ms(&self) -> Option<u64> {
@@ -127,6 +134,7 @@ impl Forwarders {
 
     fn insert(&mut self, id: QueueId, topic: &QueueName, forwarder: Forwarder) {
         self.by_topic.entry(topic.clone()).or_default().insert(forwarder.audience, id);
+        self.topics.insert(topic, id);
         self.by_id.insert(id, forwarder);
     }
 
@@ -154,6 +162,7 @@ impl Forwarders {
         let Some((forwarder, queue)) = self.by_id.remove(&id).zip(queues.get(id)) else { return };
         let mut others = self.by_topic.remove(queue.name()).unwrap_or_default();
         others.remove(&forwarder.audience);
+        self.topics.remove(queue.name(), id);
         self.by_topic.extend((!others.is_empty()).then(|| (queue.name().clone(), others)));
         cx.storage.set_meta(MetaKind::Forwarder, id.encode(), None);
         queues.delete(cx, id, reason);

@@ -5,11 +5,12 @@
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
-use crate::queues::{QueueSet, subscribes_to};
+use crate::queues::QueueSet;
 use packhorse_access::Right;
 use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
 use packhorse_model::{BrokerId, Pattern, QueueName};
+use packhorse_routing::subscribes_to;
 use packhorse_store::{Meta, MetaKind};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,7 +7,7 @@ use super::{Env, Lanes};
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
-use crate::queues::{QueueSet, subscribes_to};
+use crate::queues::QueueSet;
 use crate::topology::{Topology, Waiter};
 use packhorse_access::Right;
 use packhorse_lane::wire::{
@@ -91,13 +91,11 @@ impl Lanes {
         pattern: &Pattern,
     ) {
         self.topics.is_outdated |= !self.shared.outlets.is_empty();
-        if self.topics.interests.is_empty() && self.shared.forwarders.topics().next().is_none() {
+        if self.topics.interests.is_empty() && self.shared.forwarders.is_empty() {
             return;
         }
         let names: BTreeSet<QueueName> = if pattern.has_wildcards() {
-            let known =
-                topology.directory().topics(None).map(|topic| &topic.name).chain(self.shared.forwarders.topics());
-            known.filter(|name| subscribes_to(pattern, name)).cloned().collect()
+            queues.topics().sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned().collect()
         } else {
             [pattern.as_name().clone()].into()
         };
@@ -106,6 +104,14 @@ impl Lanes {
                 self.stations.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
             }
+        }
+    }
+
+    /// Makes the queues of these subscriptions reconsider which nodes they pair with.
+    pub(super) fn renew_pairings(&mut self, cx: &Context, ids: Vec<QueueId>) {
+        for id in ids.into_iter().filter(|_| cx.has_peers) {
+            self.stations.entry(id).or_default().invalidate_pairings();
+            self.shared.agenda.push(id);
         }
     }
 
@@ -239,16 +245,14 @@ impl Lanes {
             }
             TopicFrame::Unsubscribed { key } if from.is_cluster() => {
                 let named = queues.topics().bindings().find(|(_, binding)| binding.digest() == Some(key));
-                if let Some(id) = named.map(|(id, _)| id).filter(|id| !queues.topics().has_subscribers(*id)) {
+                if let Some(id) = named.map(|(id, _)| id).filter(|id| queues.topics().consumers(*id) == 0) {
                     self.topics.removing.insert(key);
                     queues.subscriptions().end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
                 }
             }
             TopicFrame::Named(names) if from.is_cluster() => {
-                for id in queues.subscriptions().set_names_of(cx, topology, from.peer(), names) {
-                    self.stations.entry(id).or_default().invalidate_pairings();
-                    self.shared.agenda.push(id);
-                }
+                let changed = queues.subscriptions().set_names_of(cx, topology, from.peer(), names);
+                self.renew_pairings(cx, changed);
             }
             TopicFrame::Handover(definition) if from.is_cluster() => take_over(cx, topology, queues, from, &definition),
             _ => {}
@@ -289,7 +293,7 @@ fn take_over(cx: &mut Context, topology: &mut Topology, queues: &mut QueueSet, f
     if !key.durable || queues.topics().find_subscription(topology, key).is_some() {
         return;
     }
-    if let Err(error) = queues.subscriptions().create_subscription(cx, topology, &from.principal, binding) {
+    if let Err(error) = queues.subscriptions().create_subscription(cx, topology, &from.principal, binding, REGISTRY) {
         cx.outbox.log(Level::Warn, None, format!("cannot take over {key} from a draining node: {}", error.text));
     } else if !binding.topic.has_wildcards() && topology.directory().topic(binding.topic.as_str()).is_none() {
         topology.require_address(cx, &from.principal, Address::Topic(binding.topic.as_name().clone()), Waiter::Nobody);

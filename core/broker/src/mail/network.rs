@@ -153,6 +153,8 @@ pub(crate) enum LanesMail {
     Missed(Vec<OtherNode>),
     /// Registry only: topics that match the pattern, or their local subscriptions, have come or gone.
     TopicsChanged(Pattern),
+    /// These subscriptions may now pair with other nodes than before.
+    PairingsChanged(Vec<QueueId>),
     /// Registry only: the durable subscription whose key has this hash has ended.
     Unsubscribed(u64),
     /// Registry only: a reload has removed a bridge, and may have added it under another name.

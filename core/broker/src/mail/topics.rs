@@ -1,6 +1,6 @@
-//! The definition of a subscription, and requests to the registry, which owns all topics and subscriptions.
+//! The definition of a subscription, and requests to the registry, which owns all topics and decides on subscriptions.
 
-use super::{Body, LinkRef, Principal, QueuesMail, Receipt, Subscription};
+use super::{Body, LinkRef, Principal, QueueDefinition, QueuesMail, Receipt, Report, Subscription};
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::wire_struct;
 use packhorse_model::{DuplicateId, Pattern, QueueId, QueueName};
@@ -138,10 +138,21 @@ pub(crate) enum TopicsMail {
     Join(Box<Join>),
     /// Ends a subscription unless it has consumers. A link is answered by `Unsubscribed` when that is durable.
     EndUnused(QueueId, Option<LinkRef>),
-    /// Ends a subscription, or deletes the queue of one that has ended.
+    /// Ends a subscription, whether or not it has consumers.
     End(QueueId, DiscardReason),
     /// Ends a durable subscription for a client, and fails if it has a consumer.
     Remove(Box<SubscriptionKey>, Principal, Receipt),
+    /// One of the above, after it has passed through the shards of its link and of its subscription.
+    Synchronized(Box<TopicsMail>),
+    /// The record of a new queue of a virtual topic is durable.
+    CreateVirtual(QueueDefinition),
+    /// A consumer has left a subscription.
+    Left(QueueId),
+    /// The shard of a subscription or a virtual-topic queue has deleted it.
+    Deleted(QueueId),
+    /// Answered by `Polled`, behind the copies of all messages that have been accepted for this queue.
+    Poll(QueueId),
+    Report(Box<Report>),
 }
 
 impl From<TopicsMail> for Body {

@@ -54,6 +54,10 @@ impl Backpressure {
     ) {
         let Some(slot) = driver.slots.find(id) else { return };
         self.capacity.close_producer(slot, link);
+        // A topic tells the shards of its subscriptions how many producers wait.
+        if id.kind() == QueueKind::Topic {
+            driver.slots.wake(slot);
+        }
         self.waiting.close_producer(cx, driver, notices, slot, link);
     }
 

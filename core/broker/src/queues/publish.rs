@@ -76,7 +76,7 @@ impl Publisher<'_> {
 
     /// Stores the settled messages that wait, before a shutdown. Their producers will not send them again.
     pub(crate) fn store_waiting(&mut self, cx: &mut Context) {
-        self.refuse_deferred(cx);
+        self.stop_routing(cx);
         if self.backpressure.waiting.bytes() == 0 {
             return;
         }

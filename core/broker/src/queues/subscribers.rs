@@ -6,7 +6,7 @@ use super::watch::{POLL_WAIT_MS, Watches};
 use crate::content;
 use crate::context::Context;
 use crate::error::Error;
-use crate::mail::{Answer, CloseReason, Deliver, LinkRef, OpenStep, Receipt, Subscription, TopicsMail};
+use crate::mail::{Answer, CloseReason, Deliver, LinkRef, OpenStep, REGISTRY, Receipt, Subscription, TopicsMail};
 use crate::storage::Due;
 use packhorse_model::{Content, Map, Outcome, Overlay, QueueId, QueueKind, Seed};
 use packhorse_queue::{self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Past, Queue};
@@ -105,7 +105,7 @@ impl Subscribers {
 pub(crate) struct Consumers<'a> {
     pub(super) driver: &'a mut Driver,
     pub(super) watches: &'a mut Watches,
-    pub(super) topics: &'a Topics,
+    pub(super) topics: &'a mut Topics,
 }
 
 impl Consumers<'_> {
@@ -134,9 +134,6 @@ impl Consumers<'_> {
         );
         self.driver.slots[slot].set_consumer_options(consumer, options);
         let subscribed = OpenStep::Subscribed { queue: id, consumer }.of(from);
-        if id.kind() == QueueKind::Subscription && self.driver.subscribers.links_of(slot).nth(1).is_none() {
-            self.topics().announce_activity(cx, id);
-        }
         if cx.must_propagate(id) && !browses && !self.topics().is_propagated(id) {
             cx.when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
@@ -161,11 +158,8 @@ impl Consumers<'_> {
         };
         self.driver.apply(cx, subscriber.slot, input);
         let id = self.driver.slots[subscriber.slot].id();
-        if id.kind() == QueueKind::Subscription && !self.topics().has_subscribers(id) {
-            self.topics().announce_activity(cx, id);
-            if id.is_transient() {
-                cx.outbox.post(TopicsMail::EndUnused(id, None).into());
-            }
+        if id.kind() == QueueKind::Subscription {
+            cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
         }
     }
 
@@ -179,6 +173,7 @@ impl Consumers<'_> {
         }
         if drain {
             self.driver.subscribers.drains.insert(consumer, (limit, cx.now.mono_ms()));
+            self.topics.on_drain(cx, slot, self.driver.slots[slot].id());
         } else {
             self.driver.subscribers.drains.remove(&consumer);
         }

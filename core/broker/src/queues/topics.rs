@@ -1,16 +1,20 @@
-//! Which queues fan out, and to which targets (`docs/decisions/0021-topics.md`). Registry only.
+//! Which queues fan out, and to which targets (`docs/decisions/0021-topics.md`). Registry only, except for `hosted`.
 //!
-//! A *source* is the queue of a topic, or a forwarder whose messages have reached their broker. Its targets are
-//! worked out when sources and subscriptions come and go, so that a publish looks nothing up.
+//! A *source* is the queue of a topic, or a forwarder whose messages have reached their broker. A *target* is a
+//! subscription or the queue of a virtual topic, on any shard, or a forwarder. The targets of each source are worked
+//! out when sources and subscriptions come and go, so that a publish looks nothing up.
 
 mod backlog;
 mod cluster;
 mod deferred;
 mod fan_out;
+mod hosted;
+mod limits;
 mod overlaps;
 mod publishers;
 mod subscriptions;
 
+pub(super) use hosted::Host;
 pub(crate) use subscriptions::Subscriptions;
 
 use super::contents::Prefixes;
@@ -18,56 +22,77 @@ use super::driver::Driver;
 use super::notices::Notices;
 use crate::command::TopicReport;
 use crate::context::Context;
-use crate::mail::{Binding, Body, ClientKey, LanesMail, TopicsMail};
-use crate::topology::virtual_topic_of;
+use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, TopicsMail};
+use crate::publish::{RemoteQueue, Rounds};
 use cluster::Elsewhere;
 use deferred::Deferred;
+use hosted::Hosted;
+use limits::LimitedSources;
 use packhorse_lane::wire::Audience;
-use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence};
+use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId};
 use packhorse_queue::DiscardReason;
+use packhorse_routing::{Bindings, Names, subscribes_to};
 use packhorse_selector::Selector;
 use publishers::Publishers;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
-/// Queues are named by slot.
+/// Sources are named by slot, and targets by id.
 #[derive(Debug, Default)]
 pub(super) struct Topics {
-    sources: BTreeSet<(QueueName, usize)>,
-    bindings: BTreeMap<usize, Arc<Binding>>,
-    /// The bindings that are queues of virtual topics. They get only what is published on this broker, and other
+    sources: Names<usize>,
+    /// Subscriptions, and the queues of virtual topics. The latter get only what is published on this broker, and other
     /// brokers do not forward to them: lanes move their messages like those of any queue.
-    virtual_queues: BTreeSet<usize>,
-    /// The bindings whose acknowledgement has waited for the other nodes in this run, and need not do so again.
-    propagated: BTreeSet<usize>,
-    /// Subscriptions to one topic, and those with wildcards.
-    exact: BTreeSet<(QueueName, usize)>,
-    wildcards: BTreeSet<usize>,
-    /// For a member of a composite destination, the patterns of the members before it.
-    preceding: BTreeMap<usize, Vec<Pattern>>,
+    bound: BTreeMap<QueueId, BoundQueue>,
+    by_pattern: Bindings<QueueId>,
+    by_name: BTreeSet<(QueueName, QueueId)>,
     /// The sources of each target.
-    feeds: BTreeMap<usize, BTreeSet<usize>>,
-    /// Forwarders to a subscription of this cluster, with its key. A local queue of that subscription replaces them.
-    stand_ins: BTreeMap<usize, u64>,
-    /// All forwarders, by their topics.
-    forwarders: BTreeSet<(QueueName, usize)>,
+    feeds: BTreeMap<QueueId, BTreeSet<usize>>,
+    /// Forwarders to a subscription of this cluster, after its key. A local queue of that subscription replaces them.
+    stand_ins: BTreeMap<QueueId, u64>,
+    /// The slots of all forwarders, by their topics.
+    forwarders: Names<usize>,
     elsewhere: Elsewhere,
     deferred: Deferred,
     /// Sources that have messages to pass on.
     backlogged: BTreeSet<usize>,
-    /// Sources whose capacity depends on their targets.
-    limited: BTreeSet<usize>,
-    /// Queues of subscriptions that have ended, until their work in progress is over.
-    ended: BTreeMap<usize, DiscardReason>,
+    /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic milliseconds.
+    polls: Vec<(QueueId, u64)>,
+    limited: LimitedSources,
+    rounds: Rounds,
+    hosted: Hosted,
     /// Targets that messages have been offered to in this turn.
     work: usize,
+    /// The number of fan-outs so far.
+    serial: u64,
+}
+
+/// A subscription, or the queue of a virtual topic.
+#[derive(Debug)]
+struct BoundQueue {
+    name: QueueName,
+    binding: Arc<Binding>,
+    place: Place,
+    /// For a member of a composite destination, the patterns of the members before it.
+    preceding: Vec<Pattern>,
+    /// The links that have joined the subscription, and that its shard has not seen leave.
+    consumers: u64,
+    /// Its acknowledgement has waited for the other nodes in this run, and need not do so again.
+    is_propagated: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Slot(usize),
+    Remote(RemoteQueue),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Source {
     /// The subscriptions that a forwarder serves. `None` for a topic.
     audience: Option<Audience>,
-    targets: BTreeMap<usize, Target>,
+    targets: BTreeMap<QueueId, Target>,
     publishers: Publishers,
     published: u64,
     unrouted: u64,
@@ -77,7 +102,9 @@ pub(super) struct Source {
 
 #[derive(Debug)]
 struct Target {
-    id: QueueId,
+    place: Place,
+    /// Its copies name their topic, because its pattern has wildcards.
+    is_annotated: bool,
     /// A message must match one of them, if there are any.
     selectors: Vec<Arc<Selector>>,
     no_local: Option<ClientKey>,
@@ -85,13 +112,9 @@ struct Target {
     since: Sequence,
 }
 
-/// Returns whether a subscription to `pattern` gets the messages of `topic`. No wildcard matches a temporary topic.
-pub(crate) fn subscribes_to(pattern: &Pattern, topic: &QueueName) -> bool {
-    pattern.as_name() == topic || pattern.matches(topic.as_str()) && !topic.is_temporary()
-}
-
-fn slots_named<'a>(index: &'a BTreeSet<(QueueName, usize)>, name: &QueueName) -> impl Iterator<Item = usize> + use<'a> {
-    index.range((name.clone(), 0)..=(name.clone(), usize::MAX)).map(|(_, slot)| *slot)
+/// Returns whether the queue is a subscription or the queue of a virtual topic.
+fn is_bindable(id: QueueId) -> bool {
+    id.kind() == QueueKind::Subscription || id.has_virtual_topic()
 }
 
 fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
@@ -107,19 +130,7 @@ fn announce(cx: &mut Context, topics: Pattern) {
 }
 
 impl Topics {
-    fn sources_of(&self, pattern: &Pattern) -> Vec<usize> {
-        if !pattern.has_wildcards() {
-            return slots_named(&self.sources, pattern.as_name()).collect();
-        }
-        self.sources.iter().filter(|(name, _)| subscribes_to(pattern, name)).map(|(_, slot)| *slot).collect()
-    }
-
-    fn subscriptions_of(&self, topic: &QueueName) -> impl Iterator<Item = usize> {
-        let wildcards = self.wildcards.iter().copied().filter(|slot| subscribes_to(&self.bindings[slot].topic, topic));
-        slots_named(&self.exact, topic).chain(wildcards)
-    }
-
-    pub(super) fn sources_feeding(&self, target: usize) -> impl Iterator<Item = usize> {
+    pub(super) fn sources_feeding(&self, target: QueueId) -> impl Iterator<Item = usize> {
         self.feeds.get(&target).into_iter().flatten().copied()
     }
 
@@ -127,10 +138,27 @@ impl Topics {
         self.work = 0;
     }
 
-    /// Counts the subscriptions that must not outlast their clients.
+    /// Returns whether [`TopicsMut::send_to_shards`] has work.
+    pub(super) fn has_unsent(&self) -> bool {
+        self.rounds.has_open_round() || self.hosted.intake.has_report()
+    }
+
+    /// Holds a consumer's drain until the registry has sent what it has accepted for the queue.
+    pub(super) fn on_drain(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
+        if is_bindable(id) && cx.shard() != REGISTRY {
+            self.hosted.intake.poll(cx, slot, id);
+        }
+    }
+
+    /// Counts the producers on the registry that wait for a queue of this shard, if that is another.
+    pub(super) fn count_blocked_elsewhere(&self, id: QueueId) -> u64 {
+        self.hosted.count_blocked(id)
+    }
+
+    /// Counts what must not outlast the clients.
     pub(super) fn transient_len(&self) -> usize {
-        self.ended.len() + self.bindings.values().filter(|binding| !binding.is_durable()).count()
-            - self.virtual_queues.len()
+        let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
+        transient + self.polls.len() + self.rounds.len() + self.hosted.transient_len()
     }
 }
 
@@ -152,19 +180,6 @@ impl TopicsMut<'_> {
         announce(cx, Pattern::of_topic(self.driver.slots[slot].name()));
     }
 
-    /// Subscribes a new or recovered queue to its virtual topic.
-    pub(super) fn bind_virtual(&mut self, cx: &mut Context, slot: usize) {
-        if let Some(topic) = virtual_topic_of(self.driver.slots[slot].name()) {
-            self.topics.virtual_queues.insert(slot);
-            self.bind(
-                cx,
-                slot,
-                Arc::new(Binding { key: None, shared: true, topic, selector: None, no_local: None }),
-                true,
-            );
-        }
-    }
-
     /// Reports the messages that a topic or forwarder could give to no subscription.
     #[cold]
     fn report_unrouted(&mut self, cx: &mut Context, slot: usize) {
@@ -177,10 +192,10 @@ impl TopicsMut<'_> {
         let name = self.driver.slots[slot].name().clone();
         self.driver.slots[slot].set_fans_out(true);
         self.driver.sources.insert(slot, Box::new(Source { audience, ..Source::default() }));
-        for subscription in self.topics.subscriptions_of(&name).collect::<Vec<_>>() {
+        for subscription in self.topics.by_pattern.matching(&name) {
             self.connect_subscription(slot, subscription, 0);
         }
-        self.topics.sources.insert((name, slot));
+        self.topics.sources.insert(&name, slot);
         self.driver.slots.wake(slot);
     }
 
@@ -193,74 +208,77 @@ impl TopicsMut<'_> {
         for target in source.targets.keys() {
             self.topics.feeds.entry(*target).or_default().remove(&slot);
         }
-        self.topics.sources.remove(&(queue.name().clone(), slot));
+        self.topics.sources.remove(queue.name(), slot);
         self.topics.backlogged.remove(&slot);
-        self.topics.limited.remove(&slot);
+        self.topics.limited.remove(cx, slot, queue.id());
     }
 
-    /// Makes a subscription a target of all matching sources. With `gets_backlog`, also of what they hold now.
-    fn bind(&mut self, cx: &mut Context, slot: usize, binding: Arc<Binding>, gets_backlog: bool) {
+    /// Makes a queue a target of all matching sources. With `gets_backlog`, also of what they hold now.
+    fn bind(&mut self, cx: &mut Context, id: QueueId, name: QueueName, binding: Arc<Binding>, gets_backlog: bool) {
         let pattern = binding.topic.clone();
         let served = binding.digest().map(|key| self.disconnect_stand_ins(key, &pattern)).unwrap_or_default();
-        self.topics.bindings.insert(slot, binding);
-        if pattern.has_wildcards() {
-            self.topics.wildcards.insert(slot);
-        } else {
-            self.topics.exact.insert((pattern.as_name().clone(), slot));
-        }
-        for source in self.topics.sources_of(&pattern) {
+        let place = match self.driver.slots.find(id) {
+            Some(slot) => Place::Slot(slot),
+            None => Place::Remote(self.topics.rounds.add_queue(id, cx.outbox.owner(id))),
+        };
+        self.topics.by_pattern.insert(&pattern, id);
+        self.topics.by_name.insert((name.clone(), id));
+        let queue = BoundQueue { name, binding, place, preceding: Vec::new(), consumers: 0, is_propagated: false };
+        self.topics.bound.insert(id, queue);
+        for source in self.topics.sources.matching(&pattern) {
             let since =
                 if gets_backlog || served.contains(&source) { 0 } else { self.driver.slots[source].next_sequence() };
-            self.connect_subscription(source, slot, since);
+            self.connect_subscription(source, id, since);
         }
         announce(cx, pattern);
     }
 
     /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.
     fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> BTreeSet<usize> {
-        let of_key = self.topics.stand_ins.iter().filter(|(_, other)| **other == key).map(|(slot, _)| *slot);
-        let slots: Vec<_> = of_key.filter(|slot| subscribes_to(pattern, self.driver.slots[*slot].name())).collect();
-        let sources = slots.iter().filter_map(|slot| self.topics.feeds.get(slot)).flatten().copied().collect();
-        slots.into_iter().for_each(|slot| self.disconnect(slot));
+        let of_key = self.topics.stand_ins.iter().filter(|(_, other)| **other == key).map(|(id, _)| *id);
+        let matches = |id: &QueueId| self.driver.slots.get(*id).is_some_and(|it| subscribes_to(pattern, it.name()));
+        let ids: Vec<_> = of_key.filter(matches).collect();
+        let sources = ids.iter().flat_map(|id| self.topics.sources_feeding(*id)).collect();
+        ids.into_iter().for_each(|id| self.disconnect(id));
         sources
     }
 
-    fn unbind(&mut self, cx: &mut Context, slot: usize) {
-        self.disconnect(slot);
-        let Some(binding) = self.topics.bindings.remove(&slot) else { return };
-        self.topics.wildcards.remove(&slot);
-        self.topics.preceding.remove(&slot);
-        self.topics.virtual_queues.remove(&slot);
-        self.topics.propagated.remove(&slot);
-        self.topics.exact.remove(&(binding.topic.as_name().clone(), slot));
+    fn unbind(&mut self, cx: &mut Context, id: QueueId) {
+        self.disconnect(id);
+        let Some(BoundQueue { name, binding, place, .. }) = self.topics.bound.remove(&id) else { return };
+        self.topics.by_pattern.remove(&binding.topic, id);
+        self.topics.by_name.remove(&(name, id));
+        if let Place::Remote(queue) = place {
+            self.topics.rounds.remove_queue(queue);
+        }
         announce(cx, binding.topic.clone());
         if let Some(digest) = binding.digest().filter(|_| binding.is_durable()) {
             cx.outbox.post(Body::Lanes(LanesMail::Unsubscribed(digest)));
         }
     }
 
-    fn connect_subscription(&mut self, source: usize, slot: usize, since: Sequence) {
-        if self.topics.is_preceded(slot, self.driver.slots[source].name()) {
+    fn connect_subscription(&mut self, source: usize, id: QueueId, since: Sequence) {
+        let BoundQueue { ref binding, place, ref preceding, .. } = self.topics.bound[&id];
+        if preceding.iter().any(|pattern| subscribes_to(pattern, self.driver.slots[source].name())) {
             return;
         }
-        let (binding, id) = (&self.topics.bindings[&slot], self.driver.slots[slot].id());
         let audience = self.driver.sources.get(source).and_then(|source| source.audience);
         if audience.is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience)) {
-            let selectors = Vec::from_iter(binding.selector.clone());
-            self.connect(source, slot, Target { id, selectors, no_local: binding.no_local, since });
+            let (selectors, is_annotated) = (Vec::from_iter(binding.selector.clone()), binding.topic.has_wildcards());
+            self.connect(source, id, Target { place, is_annotated, selectors, no_local: binding.no_local, since });
         }
     }
 
-    fn connect(&mut self, source: usize, slot: usize, target: Target) {
-        self.source_mut(source).targets.insert(slot, target);
-        self.topics.feeds.entry(slot).or_default().insert(source);
+    fn connect(&mut self, source: usize, id: QueueId, target: Target) {
+        self.source_mut(source).targets.insert(id, target);
+        self.topics.feeds.entry(id).or_default().insert(source);
     }
 
-    fn disconnect(&mut self, slot: usize) {
-        self.wake_limited_sources(slot);
-        self.topics.stand_ins.remove(&slot);
-        for source in self.topics.feeds.remove(&slot).unwrap_or_default() {
-            self.source_mut(source).targets.remove(&slot);
+    fn disconnect(&mut self, id: QueueId) {
+        self.wake_limited_sources(id);
+        self.topics.stand_ins.remove(&id);
+        for source in self.topics.feeds.remove(&id).unwrap_or_default() {
+            self.source_mut(source).targets.remove(&id);
         }
     }
 
@@ -270,11 +288,15 @@ impl TopicsMut<'_> {
 
     /// Forgets a topic, subscription or forwarder that is being deleted. A topic takes its subscriptions with it.
     pub(super) fn remove_from_topics(&mut self, cx: &mut Context, slot: usize) {
+        let id = self.driver.slots[slot].id();
+        self.topics.hosted.remove_queue(slot, id);
+        if cx.shard() != REGISTRY {
+            return cx.outbox.send(REGISTRY, TopicsMail::Deleted(id).into());
+        }
         self.close_source(cx, slot);
-        self.unbind(cx, slot);
-        self.topics.ended.remove(&slot);
+        self.unbind(cx, id);
         let queue = &self.driver.slots[slot];
-        if self.topics.forwarders.remove(&(queue.name().clone(), slot)) && self.topics.deferred.lacks_forwarders() {
+        if self.topics.forwarders.remove(queue.name(), slot) && self.topics.deferred.lacks_forwarders() {
             announce(cx, Pattern::any());
         }
         if queue.id().kind() == QueueKind::Topic {
@@ -306,12 +328,16 @@ impl TopicsMut<'_> {
         cluster_key: Option<u64>,
     ) {
         let Some(slot) = self.driver.slots.find(id) else { return };
-        self.disconnect(slot);
-        self.topics.forwarders.insert((self.driver.slots[slot].name().clone(), slot));
+        self.disconnect(id);
+        self.topics.forwarders.insert(self.driver.slots[slot].name(), slot);
         if let Some(source) = topic.and_then(|topic| self.driver.slots.find(topic)) {
             let no_local = cluster_key.and_then(|key| self.topics.elsewhere.no_local(key));
-            self.connect(source, slot, Target { id, selectors, no_local, since: 0 });
-            self.topics.stand_ins.extend(cluster_key.map(|key| (slot, key)));
+            self.connect(
+                source,
+                id,
+                Target { place: Place::Slot(slot), is_annotated: false, selectors, no_local, since: 0 },
+            );
+            self.topics.stand_ins.extend(cluster_key.map(|key| (id, key)));
         }
     }
 }
@@ -324,43 +350,76 @@ pub(crate) struct TopicView<'a> {
 }
 
 impl<'a> TopicView<'a> {
+    /// Returns whether a queue of this shard has a consumer.
     pub(crate) fn has_subscribers(self, id: QueueId) -> bool {
         self.driver.slots.find(id).is_some_and(|slot| self.driver.subscribers.links_of(slot).next().is_some())
     }
 
-    pub(crate) fn binding(self, id: QueueId) -> Option<&'a Binding> {
-        self.topics.bindings.get(&self.driver.slots.find(id)?).map(Arc::as_ref)
+    /// Counts the consumers of a subscription of any shard.
+    pub(crate) fn consumers(self, id: QueueId) -> u64 {
+        self.topics.bound.get(&id).map_or(0, |queue| queue.consumers)
+    }
+
+    /// Returns the name of a subscription's queue, and its messages and bytes.
+    pub(crate) fn describe(self, id: QueueId) -> Option<(&'a QueueName, (u64, u64))> {
+        self.topics.bound.get(&id).map(|queue| (&queue.name, self.occupancy(queue.place)))
+    }
+
+    /// Returns a shard that has not yet said how many messages its recovered subscriptions have.
+    pub(crate) fn silent_shard(self) -> Option<ShardId> {
+        self.topics.rounds.silent_shard()
+    }
+
+    fn binding(self, id: QueueId) -> Option<&'a Binding> {
+        self.topics.bound.get(&id).map(|queue| &*queue.binding)
     }
 
     /// Returns all subscriptions.
     pub(crate) fn bindings(self) -> impl Iterator<Item = (QueueId, &'a Binding)> {
-        let all = self.topics.bindings.iter().map(move |(slot, binding)| (self.driver.slots[*slot].id(), &**binding));
-        all.filter(|(id, _)| !id.has_virtual_topic())
+        self.topics.bound.iter().filter(|(id, _)| !id.has_virtual_topic()).map(|(id, queue)| (*id, &*queue.binding))
+    }
+
+    /// Returns the subscriptions in the order of their queues' names, starting after the name `after`.
+    pub(crate) fn subscriptions_by_name(
+        self,
+        after: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a (QueueName, QueueId)> {
+        let start = after.and_then(|name| QueueName::new(name).ok()).map(|name| (name, QueueId(u64::MAX)));
+        let rest = self.topics.by_name.range((start.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rest.filter(move |(name, id)| !id.has_virtual_topic() && Some(name.as_str()) > after)
     }
 
     pub(crate) fn virtual_queues(self) -> impl Iterator<Item = &'a QueueName> {
-        self.topics.virtual_queues.iter().map(move |slot| self.driver.slots[*slot].name())
+        self.topics.bound.iter().filter(|(id, _)| id.has_virtual_topic()).map(|(_, queue)| &queue.name)
     }
 
     /// Returns the subscriptions that get the messages of `topic`.
-    pub(crate) fn bindings_of(self, topic: &QueueName) -> impl Iterator<Item = &'a Binding> {
-        let slots = self.topics.subscriptions_of(topic).filter(move |slot| !self.topics.virtual_queues.contains(slot));
-        slots.map(move |slot| &*self.topics.bindings[&slot])
+    pub(crate) fn bindings_of(self, topic: &QueueName) -> impl Iterator<Item = &'a Binding> + use<'a> {
+        let ids = self.topics.by_pattern.matching(topic).into_iter().filter(|id| !id.has_virtual_topic());
+        ids.filter_map(move |id| self.binding(id))
     }
 
     /// Returns the subscriptions that name `topic` without a wildcard.
-    pub(crate) fn exact_subscriptions(self, topic: &QueueName) -> impl Iterator<Item = QueueId> {
-        slots_named(&self.topics.exact, topic)
-            .map(move |slot| self.driver.slots[slot].id())
-            .filter(|id| !id.has_virtual_topic())
+    pub(crate) fn exact_subscriptions(self, topic: &QueueName) -> impl Iterator<Item = QueueId> + use<'a> {
+        self.topics.by_pattern.exact(topic).filter(|id| !id.has_virtual_topic())
+    }
+
+    /// Returns the names of the topics, and of the forwarders that fan out, that `pattern` matches.
+    pub(crate) fn sources_matching(self, pattern: &'a Pattern) -> impl Iterator<Item = &'a QueueName> {
+        self.topics.sources.names_matching(pattern)
     }
 
     pub(crate) fn topic_report(self, id: QueueId) -> Option<TopicReport> {
         let slot = self.driver.slots.find(id)?;
         let queue = &self.driver.slots[slot];
         let (Source { targets, published, unrouted, .. }, stats) = (self.driver.sources.get(slot)?, queue.stats());
-        let of_kind = |kind| targets.iter().filter(move |(_, target)| target.id.kind() == kind);
-        let forwarders = slots_named(&self.topics.forwarders, queue.name())
+        let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
+        let forwarders = self
+            .topics
+            .forwarders
+            .named(queue.name())
+            .iter()
+            .copied()
             .filter(move |slot| self.driver.sources.get(*slot).is_none());
         Some(TopicReport {
             name: queue.name().to_string(),

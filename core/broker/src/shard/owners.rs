@@ -129,6 +129,7 @@ impl Owners {
     pub(super) fn has_work(&self) -> bool {
         let Context { outbox, storage, .. } = &self.cx;
         self.queues.has_ready()
+            || self.queues.has_unsent()
             || outbox.has_events()
             || outbox.has_answers()
             || storage.has_unsubmitted()

@@ -31,7 +31,12 @@ impl Directory {
 
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
         if let Some(names) = self.namespace(id) {
-            names.insert(name.clone(), id);
+            // A subscription and the one that it replaces may be announced by different shards, in either order.
+            let is_newer =
+                |other: &QueueId| [id, *other].map(QueueId::kind) == [QueueKind::Subscription; 2] && *other > id;
+            if !names.get(&name).is_some_and(is_newer) {
+                names.insert(name.clone(), id);
+            }
         }
         if settings != self.recent_settings {
             self.recent_settings = settings;

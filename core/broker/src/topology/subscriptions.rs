@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::io::Level;
 use crate::mail::{Binding, Body, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName};
+use packhorse_model::{Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId};
 use packhorse_store::{Meta, MetaKind, Op};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +24,10 @@ impl Subscriptions {
 
     pub(crate) fn by_key(&self, key: &SubscriptionKey) -> Option<(QueueId, &Arc<Binding>)> {
         self.by_key.get(key).map(|id| (*id, &self.by_id[id]))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (QueueId, &Arc<Binding>)> {
+        self.by_id.iter().map(|(id, binding)| (*id, binding))
     }
 
     pub(crate) fn has_durable(&self, client_id: &str) -> bool {
@@ -67,16 +71,17 @@ impl Topology {
         }
     }
 
-    /// Registry only: writes the record of a subscription's queue, which the caller must create at once.
-    /// The queue of `replaced` gives up its name.
+    /// Registry only: defines the queue of a subscription, which the caller must create. The queue of `replaced` gives
+    /// up its name. A non-durable subscription lives on `consumer_shard`, and durable ones take the shards in turn.
     pub(crate) fn new_subscription(
         &mut self,
         cx: &mut Context,
         user: &Principal,
         binding: &Binding,
         replaced: Option<QueueId>,
+        consumer_shard: ShardId,
     ) -> Result<QueueDefinition, Error> {
-        let id = if binding.is_durable() { self.next_id } else { self.new_transient_id(cx)? };
+        let id = if binding.is_durable() { self.next_id } else { self.new_transient_id(cx, consumer_shard)? };
         let is_free = |name: &QueueName| {
             self.directory.by_name(name.as_str()).is_none_or(|QueueDefinition { id, .. }| {
                 Some(*id) == replaced || id.kind() == QueueKind::Subscription && self.subscriptions.by_id(*id).is_none()
@@ -84,22 +89,22 @@ impl Topology {
         };
         let name = binding.key.as_ref().map(|key| queue_name(binding, key)).filter(is_free);
         let name = name.unwrap_or_else(|| with_suffix(&format!("{}::", binding.topic), id.0));
-        if id.is_transient() {
-            let (id, settings) = (id.with_kind(QueueKind::Subscription), default_settings(&cx.config));
-            return Ok(QueueDefinition { id, name, settings: settings.into() });
-        }
-        if replaced.is_none() {
-            self.check_creation(cx, user.user(), QueueKind::Subscription, &name)?;
-        }
-        let queue = self.record_creation(cx, QueueKind::Subscription, name);
-        if let Some(user) = user.user() {
-            self.creators.record(cx, queue.id, user.clone());
-        }
-        Ok(queue)
+        let id = if id.is_transient() {
+            id.with_kind(QueueKind::Subscription)
+        } else {
+            if replaced.is_none() {
+                self.check_creation(cx, user.user(), QueueKind::Subscription, &name)?;
+            }
+            let id = self.draw_id(QueueKind::Subscription);
+            user.user().into_iter().for_each(|user| self.creators.record(cx, id, user.clone()));
+            id
+        };
+        self.creating.insert(Address::Queue(name.clone()));
+        Ok(QueueDefinition { id, name, settings: default_settings(&cx.config).into() })
     }
 
-    /// Registry only: as [`Topology::new_subscription`], for a forwarder. Forwarders have an allowance of their own,
-    /// of which `count` is used, so that other queues cannot crowd them out.
+    /// Registry only: writes the record of a forwarder, which the caller must create at once. Forwarders have an
+    /// allowance of their own, of which `count` is used, so that other queues cannot crowd them out.
     pub(crate) fn new_forwarder(
         &mut self,
         cx: &mut Context,
@@ -114,14 +119,10 @@ impl Topology {
             cx.outbox.log(Level::Error, None, text);
             return None;
         }
-        Some(self.record_creation(cx, QueueKind::Forwarder, topic.clone()))
-    }
-
-    fn record_creation(&mut self, cx: &mut Context, kind: QueueKind, name: QueueName) -> QueueDefinition {
-        let (id, settings) = (self.draw_id(kind), default_settings(&cx.config));
+        let (id, name, settings) = (self.draw_id(QueueKind::Forwarder), topic.clone(), default_settings(&cx.config));
         let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
         cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
-        queue
+        Some(queue)
     }
 }
 

@@ -4,7 +4,7 @@ use super::{Topology, default_settings};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, QueueDefinition, QueuesMail};
-use packhorse_model::{Address, QueueId, QueueKind, QueueName, Temporary};
+use packhorse_model::{Address, QueueId, QueueKind, QueueName, ShardId, Temporary};
 use std::sync::Arc;
 
 /// The ids of one run. Those of a later run are higher, so another broker never confuses them.
@@ -31,7 +31,11 @@ impl Topology {
     ) -> Result<QueueDefinition, Error> {
         let is_topic =
             Temporary::parse(name.as_str()).is_some_and(|parts| parts.is_topic && parts.home == cx.storage.broker_id());
-        let id = self.new_transient_id(cx)?.with_kind(if is_topic { QueueKind::Topic } else { QueueKind::Queue });
+        let id = self.new_transient_id(cx, cx.shard())?.with_kind(if is_topic {
+            QueueKind::Topic
+        } else {
+            QueueKind::Queue
+        });
         if let Some(user) = user {
             cx.access.check_queue_limit(user, self.creators.count(user))?;
             self.creators.record(cx, id, user.clone());
@@ -55,14 +59,16 @@ impl Topology {
         Ok(())
     }
 
-    /// Returns the id for a new transient queue of this shard. Fails at the limit on the number of queues.
-    pub(crate) fn new_transient_id(&mut self, cx: &Context) -> Result<QueueId, Error> {
+    /// Returns the id for a new transient queue of shard `owner`. Fails at the limit on the number of queues.
+    ///
+    /// Only the registry names another shard, and only for subscriptions, so their kind keeps these ids apart.
+    pub(super) fn new_transient_id(&mut self, cx: &Context, owner: ShardId) -> Result<QueueId, Error> {
         if let Some(limit) = self.describe_limit() {
             return Err(Error::new(ErrorKind::Limit, format!("cannot create a temporary queue: {limit}")));
         }
         self.transient_count += 1;
         let shards = u64::from(cx.config.shards);
         let first = QueueId::FIRST_TRANSIENT.0 + cx.storage.run() % RUNS * IDS_PER_RUN;
-        Ok(QueueId((first / shards + self.transient_count) * shards + u64::from(cx.shard().0)))
+        Ok(QueueId((first / shards + self.transient_count) * shards + u64::from(owner.0)))
     }
 }

@@ -69,9 +69,15 @@ fn the_producers_of_a_topic_count_for_its_fullest_subscription() {
         DURABLE.take(world, "fast");
         assert_eq!(blocked(world), ["topic://t 1"]);
         let query = SurveyQuery::new(QueueFilter::Containing("t::".into()), QueueOrder::BlockedFirst, 9);
-        let Reply::Survey(survey) = world.ask_at(0, Command::Survey(query)) else { panic!("no survey") };
-        let rows = survey.queues.iter().map(|queue| (queue.name.contains("slow"), queue.figures.symptom()));
-        assert_eq!(Vec::from_iter(rows), [(true, Some("producers blocked")), (false, None)]);
+        let mut rows = Vec::new();
+        for shard in 0..world.kind.shards.into() {
+            let Reply::Survey(survey) = world.ask_at(shard, Command::Survey(query.clone())) else {
+                panic!("no survey")
+            };
+            rows.extend(survey.queues.iter().map(|queue| (queue.name.contains("slow"), queue.figures.symptom())));
+        }
+        rows.sort();
+        assert_eq!(rows, [(false, None), (true, Some("producers blocked"))]);
     });
 }
 

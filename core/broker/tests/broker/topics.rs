@@ -3,6 +3,7 @@
 mod durability;
 mod limits;
 mod operators;
+mod shards;
 mod subscriptions;
 
 use crate::world::{C, Msg, World};

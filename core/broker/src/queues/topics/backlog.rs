@@ -3,10 +3,11 @@
 //! An entry leaves the source in the batch that adds its copies, so a crash keeps either it or all of them.
 
 use super::fan_out::Publication;
-use super::{TopicView, TopicsMut};
+use super::{TopicView, Topics, TopicsMut};
 use crate::context::Context;
-use crate::mail::{Payload, TopicsMail};
-use packhorse_model::{Content, EntryKey, QueueKind};
+use crate::mail::{Payload, REGISTRY, Report, TargetMail};
+use crate::queues::POLL_WAIT_MS;
+use packhorse_model::{Content, EntryKey, QueueId, QueueKind};
 
 /// When a source tries again that has used up its turn or waits for the store.
 const RETRY_US: u64 = 1_000;
@@ -15,12 +16,12 @@ impl TopicsMut<'_> {
     /// Follows the dispatch of a topic, subscription or forwarder. Returns when it needs the next one at the latest.
     pub(in crate::queues) fn serve_topics(&mut self, cx: &mut Context, slot: usize) -> Option<u64> {
         if self.driver.sources.get(slot).is_none() {
-            self.wake_limited_sources(slot);
             let queue = &self.driver.slots[slot];
-            if let Some(&reason) = self.topics.ended.get(&slot)
-                && !queue.has_work_in_progress()
-            {
-                cx.outbox.post(TopicsMail::End(queue.id(), reason).into());
+            self.topics.hosted.on_dispatched(cx, queue);
+            if cx.shard() == REGISTRY {
+                self.wake_limited_sources(queue.id());
+            } else {
+                self.topics.hosted.intake.observe(cx, slot, queue);
             }
             return None;
         }
@@ -28,7 +29,7 @@ impl TopicsMut<'_> {
         if self.source_mut(slot).unreported > 0 {
             self.report_unrouted(cx, slot);
         }
-        self.measure_targets(slot);
+        self.measure_targets(cx, slot);
         self.forget_passed_publishers(cx, slot);
         // Nothing that waits for the cluster may keep a timer or a consumer's drain waiting.
         let may_pass_on = !self.topics.awaits_routes(self.driver.slots[slot].id());
@@ -71,14 +72,40 @@ impl TopicsMut<'_> {
         self.driver.lend(cx, slot, |queue, turn, _| queue.remove_passed_on(head.level(), sequence, turn));
         Some(())
     }
+
+    /// Mails the copies and reports of this turn. The turn's batch must be submitted next.
+    pub(in crate::queues) fn send_to_shards(&mut self, cx: &mut Context, count_blocked: impl Fn(usize) -> u64) {
+        self.topics.rounds.send(cx);
+        self.topics.hosted.intake.send_report(cx);
+        self.report_blocked(cx, count_blocked);
+        for (id, since_ms) in std::mem::take(&mut self.topics.polls) {
+            if self.topics.has_backlog_for(id) && cx.now.mono_ms() < since_ms + POLL_WAIT_MS {
+                self.topics.polls.push((id, since_ms));
+            } else {
+                cx.outbox.send(cx.outbox.owner(id), TargetMail::Polled(id).into());
+            }
+        }
+    }
+
+    pub(super) fn on_report(&mut self, cx: &mut Context, report: Report) {
+        self.topics.rounds.on_report(cx, &report);
+        report.fills.iter().for_each(|(id, _)| self.wake_limited_sources(*id));
+    }
+}
+
+impl Topics {
+    fn has_backlog_for(&self, target: QueueId) -> bool {
+        self.feeds.get(&target).is_some_and(|sources| !sources.is_disjoint(&self.backlogged))
+    }
 }
 
 impl TopicView<'_> {
     /// Returns whether messages whose publisher may have its answer already are still on the way to a subscription.
     pub(in crate::queues) fn awaits_fan_out(self, slot: usize) -> bool {
-        let sources = self.topics.feeds.get(&slot);
-        sources.is_some_and(|sources| {
-            self.driver.slots[slot].has_unflushed() || !sources.is_disjoint(&self.topics.backlogged)
-        })
+        let queue = &self.driver.slots[slot];
+        super::is_bindable(queue.id())
+            && (queue.has_unflushed()
+                || self.topics.has_backlog_for(queue.id())
+                || self.topics.hosted.intake.awaits_copies(slot))
     }
 }

@@ -1,14 +1,15 @@
 //! The durable and shared subscriptions on the other nodes of a cluster, and what they mean for those on this node.
 
-use super::{Subscriptions, TopicView, TopicsMut, announce, subscribes_to};
+use super::{Subscriptions, TopicView, TopicsMut, announce};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Binding, ClientKey, Join};
+use crate::mail::{Binding, ClientKey, Join, REGISTRY, TargetMail};
 use crate::topology::{Topology, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{NamedSubscription, Wire};
-use packhorse_model::{BrokerId, QueueId, QueueName};
+use packhorse_model::{BrokerId, QueueId, QueueName, ShardId};
 use packhorse_queue::DiscardReason;
+use packhorse_routing::subscribes_to;
 use packhorse_store::OtherNode;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ pub(super) struct Elsewhere(BTreeMap<BrokerId, Names>);
 
 #[derive(Debug, Default)]
 struct Names {
+    is_connected: bool,
     by_key: BTreeMap<u64, NamedSubscription>,
     /// By definition. It outlasts the session, because messages are still kept for the node.
     no_local: BTreeMap<u64, ClientKey>,
@@ -32,6 +34,15 @@ impl Elsewhere {
     fn with_key_of(&self, binding: &Binding) -> impl Iterator<Item = &NamedSubscription> {
         let key = binding.key.as_ref().filter(|_| !self.0.is_empty()).map(|key| key.digest());
         self.0.values().filter_map(move |names| names.by_key.get(&key?))
+    }
+
+    /// Returns the nodes on which the name of this subscription has another definition.
+    pub(super) fn differing(&self, binding: &Binding) -> impl Iterator<Item = BrokerId> {
+        let key = binding.key.as_ref().filter(|_| !self.0.is_empty()).map(|key| key.digest());
+        let differs = move |names: &Names| {
+            key.and_then(|key| names.by_key.get(&key)).is_some_and(|other| Some(other.definition) != binding.digest())
+        };
+        self.0.iter().filter(move |(_, names)| differs(names)).map(|(node, _)| *node)
     }
 
     fn is_active(&self, binding: &Binding) -> bool {
@@ -48,7 +59,7 @@ impl TopicView<'_> {
                 definition: binding.digest()?,
                 topic: binding.topic.as_name().clone(),
                 no_local: binding.no_local.map(|client| client.0),
-                active: self.has_subscribers(id),
+                active: self.consumers(id) > 0,
             })
         };
         let (mut names, mut bytes): (Vec<_>, _) = (self.bindings().filter_map(describe).collect(), 0);
@@ -61,14 +72,14 @@ impl TopicView<'_> {
     }
 
     /// Tells the other nodes that a subscription has gained its first consumer or lost its last.
-    pub(in crate::queues) fn announce_activity(self, cx: &mut Context, id: QueueId) {
+    pub(super) fn announce_activity(self, cx: &mut Context, id: QueueId) {
         if let Some(binding) = self.binding(id).filter(|it| it.key.is_some() && cx.network.cluster.is_some()) {
             announce(cx, binding.topic.clone());
         }
     }
 
     pub(crate) fn is_propagated(self, id: QueueId) -> bool {
-        self.driver.slots.find(id).is_some_and(|slot| self.topics.propagated.contains(&slot))
+        self.topics.bound.get(&id).is_some_and(|queue| queue.is_propagated)
     }
 
     pub(crate) fn is_active_elsewhere(self, id: QueueId) -> bool {
@@ -79,8 +90,7 @@ impl TopicView<'_> {
     pub(crate) fn reaches_all(self, topology: &Topology, topic: QueueId, nodes: &[OtherNode]) -> bool {
         let Some(slot) = self.driver.slots.find(topic) else { return false };
         let targets = self.driver.sources.get(slot).into_iter().flat_map(|source| source.targets.keys());
-        let key_of =
-            |target| self.topics.stand_ins.get(target).copied().or_else(|| self.topics.bindings.get(target)?.digest());
+        let key_of = |target| self.topics.stand_ins.get(target).copied().or_else(|| self.binding(*target)?.digest());
         let keys: LazyCell<BTreeSet<_>, _> = LazyCell::new(|| targets.filter_map(key_of).collect());
         let matches = |pattern| subscribes_to(&pattern, self.driver.slots[slot].name());
         let is_missed =
@@ -96,9 +106,10 @@ impl TopicView<'_> {
 
     /// Returns whether a subscription may exchange messages with the one of its name on a node.
     pub(crate) fn may_pair(self, id: QueueId, node: BrokerId) -> bool {
-        let Some(binding @ Binding { key: Some(key), .. }) = self.binding(id) else { return false };
-        let other = self.topics.elsewhere.0.get(&node).and_then(|names| names.by_key.get(&key.digest()));
-        other.is_none_or(|other| Some(other.definition) == binding.digest())
+        match self.binding(id) {
+            Some(binding) => binding.key.is_some() && self.topics.elsewhere.differing(binding).all(|it| it != node),
+            None => self.topics.hosted.may_pair(id, node),
+        }
     }
 
     /// Applies the rules for joining, replacing and removing a subscription to its parts on other nodes.
@@ -120,13 +131,12 @@ impl TopicView<'_> {
 
 impl TopicsMut<'_> {
     pub(crate) fn set_propagated(&mut self, id: QueueId) {
-        let slot = self.driver.slots.find(id).filter(|slot| self.topics.bindings.contains_key(slot));
-        self.topics.propagated.extend(slot);
+        self.topics.bound.entry(id).and_modify(|queue| queue.is_propagated = true);
     }
 }
 
 impl Subscriptions<'_> {
-    /// Takes a node's new list. Returns the local subscriptions whose pairing with that node may have changed.
+    /// Takes a node's new list. Returns the subscriptions of this shard whose pairing with that node may have changed.
     pub(crate) fn set_names_of(
         &mut self,
         cx: &mut Context,
@@ -138,19 +148,24 @@ impl Subscriptions<'_> {
         let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
         let new: BTreeMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
         let (mut replaced, mut changed) = (Vec::new(), Vec::new());
+        let mut differing = vec![BTreeSet::new(); cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
             let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
                 continue;
             };
             let [before, now] = [&old, &new].map(|names| names.get(&key).filter(|name| name.definition != definition));
             // Only a consumer that has just attached is known to be newer than the definition on this node.
-            if now.is_some_and(|name| name.active) && now != before && !self.queues.topics().has_subscribers(id) {
+            if now.is_some_and(|name| name.active) && now != before && self.queues.topics().consumers(id) == 0 {
                 replaced.push(id);
-            } else if before.is_some() != now.is_some() {
+            } else if before.is_some() != now.is_some() && cx.owns(id) {
                 changed.push(id);
             }
+            differing[usize::from(cx.outbox.owner(id).0)].extend(now.map(|_| id));
         }
-        self.queues.topics_mut().topics.elsewhere.0.insert(node, Names { by_key: new, no_local });
+        for (differing, shard) in differing.into_iter().zip(0..).filter(|(_, shard)| ShardId(*shard) != REGISTRY) {
+            cx.outbox.send(ShardId(shard), TargetMail::NodeList(node, Some(differing)).into());
+        }
+        self.queues.topics_mut().topics.elsewhere.0.insert(node, Names { is_connected: true, by_key: new, no_local });
         replaced
             .into_iter()
             .for_each(|id| self.end_subscription(cx, topology, id, DiscardReason::SubscriptionReplaced));
@@ -162,8 +177,11 @@ impl Subscriptions<'_> {
     pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &BTreeSet<BrokerId>) {
         let mut has_changed = false;
         self.queues.topics_mut().topics.elsewhere.0.retain(|node, names| {
-            has_changed |= !connected.contains(node) && !std::mem::take(&mut names.by_key).is_empty();
-            !(names.by_key.is_empty() && names.no_local.is_empty())
+            if !connected.contains(node) && std::mem::take(&mut names.is_connected) {
+                has_changed |= !std::mem::take(&mut names.by_key).is_empty();
+                cx.outbox.send_to_others(|| TargetMail::NodeList(*node, None).into());
+            }
+            names.is_connected || !names.no_local.is_empty()
         });
         if has_changed {
             self.end_abandoned(cx, topology);
@@ -176,7 +194,7 @@ impl Subscriptions<'_> {
             self.queues.topics().bindings().filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
         let unused = shared
             .map(|(id, _)| id)
-            .filter(|id| !self.queues.topics().has_subscribers(*id) && !self.queues.topics().is_active_elsewhere(*id));
+            .filter(|id| self.queues.topics().consumers(*id) == 0 && !self.queues.topics().is_active_elsewhere(*id));
         for id in unused.collect::<Vec<_>>() {
             self.end_subscription(cx, topology, id, DiscardReason::SubscriberLeft);
         }

@@ -77,14 +77,19 @@ impl Publisher<'_> {
             &mut self.topics.deferred,
             Deferred { routing, without_forwarder, ..Deferred::default() },
         );
-        for &(_, slot) in &self.topics.sources {
+        for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);
         }
         old.messages.into_iter().for_each(|(id, message)| self.publish(cx, id, message));
     }
 
-    /// Stops deferring, before a shutdown or when memory is short.
-    pub(in crate::queues) fn refuse_deferred(&mut self, cx: &mut Context) {
+    /// Keeps further topic messages in their topic's queue if they need another shard, and defers none.
+    pub(in crate::queues) fn stop_routing(&mut self, cx: &mut Context) {
+        self.topics.rounds.stop();
+        self.refuse_deferred(cx);
+    }
+
+    fn refuse_deferred(&mut self, cx: &mut Context) {
         if !self.topics.deferred.messages.is_empty() {
             self.set_routing(cx, Routing::Refused);
         }

@@ -1,11 +1,12 @@
-//! Gives a message to all matching targets in one batch, in which they share its body.
+//! Gives a message to all matching targets, on any shard, in one batch in which they share its body.
 
-use super::{Source, Target, TopicsMut};
+use super::{Place, Source, Target, TopicsMut};
 use crate::content::{Location, MessageFields, topic_annotation};
 use crate::context::Context;
 use crate::mail::{ClientKey, Message, Payload};
+use crate::publish::Copy;
 use crate::queues::publish::enqueue;
-use packhorse_model::{EntryKey, Head, OnFull, Overlay, Sequence};
+use packhorse_model::{EntryKey, Head, Overlay, Sequence};
 use packhorse_queue::{Enqueue, Input};
 use packhorse_store::Op;
 use std::cell::LazyCell;
@@ -35,10 +36,12 @@ impl TopicsMut<'_> {
         if self.driver.slots[slot].has_backlog() {
             self.pass_on_backlog(cx, slot);
         }
-        let needs_prefix = message.payload.file().is_some() && self.source_mut(slot).has_selectors();
+        // An entry in the topic keeps a file while a selector reads it, and while another shard may delete a target.
+        let needs_entry =
+            message.payload.file().is_some() && (cx.config.shards > 1 || self.source_mut(slot).has_selectors());
         let queue = &self.driver.slots[slot];
         let (id, sequence) = (queue.id(), queue.next_sequence());
-        if needs_prefix || queue.has_backlog() || !self.may_fan_out(cx) || self.topics.awaits_routes(id) {
+        if needs_entry || queue.has_backlog() || !self.may_fan_out(cx) || self.topics.awaits_routes(id) {
             self.source_mut(slot).note_entries(cx, id, sequence..sequence + 1, message.publisher);
             return enqueue(cx, self.driver, slot, message);
         }
@@ -51,13 +54,13 @@ impl TopicsMut<'_> {
             self.driver.apply(cx, slot, Input::Identify { identity, persistent: head.persistent() });
         }
         if self.driver.slots[slot].limited() {
-            self.measure_targets(slot);
+            self.measure_targets(cx, slot);
         }
         head.persistent()
     }
 
     pub(super) fn may_fan_out(&self, cx: &Context) -> bool {
-        self.topics.work < WORK_PER_TURN && !cx.storage.is_batch_full()
+        self.topics.work < WORK_PER_TURN && !cx.storage.is_batch_full() && self.topics.rounds.has_capacity()
     }
 
     /// Returns whether any target took the message.
@@ -78,28 +81,41 @@ impl TopicsMut<'_> {
                 && *no_local != Some(publisher)
                 && (selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&*fields)))
         };
-        let (mut in_store, mut in_memory) = (None, None);
-        for (&to, target) in source.targets.iter().filter(|(_, target)| takes(target)) {
-            let mut head = head.for_queue(target.id);
-            // A forwarded message has served its delay at the publisher's broker.
-            if source.audience.is_none() {
+        // A forwarded message has served its delay at the publisher's broker.
+        let applies_defaults = source.audience.is_none();
+        let (mut in_store, mut in_memory, mut is_routed) = (None, None, false);
+        self.topics.serial += 1;
+        for (&id, target) in source.targets.iter().filter(|(_, target)| takes(target)) {
+            is_routed = true;
+            let annotations = if target.is_annotated { annotation.as_ref() } else { None };
+            let mut keep = |cx: &mut Context, persistent| {
+                let kept = if persistent { &mut in_store } else { &mut in_memory };
+                *kept.get_or_insert_with(|| cx.storage.keep(payload.clone(), persistent))
+            };
+            let to = match target.place {
+                Place::Slot(to) => to,
+                Place::Remote(to) => {
+                    let copy = Copy { serial: self.topics.serial, head, payload, applies_defaults, annotations };
+                    self.topics.rounds.add(cx, to, &copy, |cx| keep(cx, true).1.expect("the body is in the batch"));
+                    continue;
+                }
+            };
+            let mut head = head.for_queue(id);
+            if applies_defaults {
                 self.driver.slots[to].apply_default_times(&mut head);
             }
-            let kept = if head.persistent() { &mut in_store } else { &mut in_memory };
-            let (content, stored) = *kept.get_or_insert_with(|| cx.storage.keep(payload.clone(), head.persistent()));
-            let annotations = if self.topics.wildcards.contains(&to) { (*annotation).clone() } else { None };
-            let overlay = annotations.map(|annotations| Box::new(Overlay { annotations, dead_letter: None }));
+            let (content, stored) = keep(cx, head.persistent());
+            let overlay = annotations.cloned().map(|annotations| Box::new(Overlay { annotations, dead_letter: None }));
             let to_store = overlay.clone().filter(|_| head.persistent());
             let entered = self.driver.apply(cx, to, Input::Enqueue(Enqueue { head, content, stored, overlay }));
             if let (Some(_), Some(sequence)) = (&to_store, entered.sequence()) {
-                let entry = EntryKey { queue: target.id, sequence };
+                let entry = EntryKey { queue: id, sequence };
                 cx.storage.batch().push(Op::Redeliver { entry, deliveries: 0, attempts: 0, overlay: to_store });
             }
             if let (None, Some(sequence)) = (stored, entered.sequence()) {
-                cx.storage.register_volatile(content, head.level(), EntryKey { queue: target.id, sequence });
+                cx.storage.register_volatile(content, head.level(), EntryKey { queue: id, sequence });
             }
         }
-        let is_routed = in_store.or(in_memory).is_some();
         source.published += 1;
         if !is_routed {
             source.unrouted += 1;
@@ -109,28 +125,5 @@ impl TopicsMut<'_> {
         self.topics.work += 1 + source.targets.len();
         self.driver.sources.insert(slot, source);
         is_routed
-    }
-
-    /// Makes the limits of a source apply to its fullest target, so that a message is refused for all or for none.
-    pub(super) fn measure_targets(&mut self, slot: usize) {
-        let source = self.driver.sources.get(slot).filter(|_| self.driver.slots[slot].limited());
-        let targets = source.into_iter().flat_map(|source| source.targets.keys()).map(|to| &self.driver.slots[*to]);
-        let fullest = targets
-            .filter(|queue| queue.on_full() != OnFull::DropOldest)
-            .map(|queue| queue.occupancy())
-            .fold((0, 0), |most, next| (next.0.max(most.0), next.1.max(most.1)));
-        self.driver.slots[slot].set_downstream(fullest);
-        if self.driver.slots[slot].limited() {
-            self.topics.limited.insert(slot);
-        } else {
-            self.topics.limited.remove(&slot);
-        }
-    }
-
-    pub(super) fn wake_limited_sources(&mut self, target: usize) {
-        let Some(sources) = self.topics.feeds.get(&target) else { return };
-        for &source in sources.intersection(&self.topics.limited) {
-            self.driver.slots.wake(source);
-        }
     }
 }

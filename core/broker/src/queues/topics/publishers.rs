@@ -86,8 +86,8 @@ impl Source {
     }
 
     fn note(&mut self, cx: &mut Context, topic: QueueId, messages: Messages, publisher: ClientKey) {
-        let concerned = self.targets.values().filter(|target| target.no_local == Some(publisher));
-        let Some(is_stored) = concerned.map(|target| !target.id.is_transient()).max() else { return };
+        let concerned = self.targets.iter().filter(|(_, target)| target.no_local == Some(publisher));
+        let Some(is_stored) = concerned.map(|(id, _)| !id.is_transient()).max() else { return };
         if is_stored {
             cx.storage.set_meta(MetaKind::Publisher, messages.key(topic), Some(publisher.0.encode()));
         }

@@ -1,14 +1,19 @@
 //! The life of a subscription, by the rules of JMS: creation, sharing, replacement and removal.
+//!
+//! The registry decides, and the shard that owns the subscription's queue follows.
 
 use super::TopicView;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Binding, Body, Join, LinksMail, Principal, SubscriptionKey, TopicsMail};
+use crate::mail::{
+    Answer, Binding, Body, Join, LinksMail, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TargetMail,
+    TopicsMail,
+};
 use crate::queues::QueueSet;
 use crate::storage::Due;
-use crate::topology::Topology;
+use crate::topology::{Topology, virtual_topic_of};
 use packhorse_access::Right;
-use packhorse_model::{QueueId, QueueKind};
+use packhorse_model::{QueueId, QueueKind, QueueName, ShardId};
 use packhorse_queue::DiscardReason;
 use std::sync::Arc;
 
@@ -23,7 +28,7 @@ impl TopicView<'_> {
         key: &SubscriptionKey,
     ) -> Option<(QueueId, Arc<Binding>)> {
         let (id, binding) = topology.subscriptions().by_key(key)?;
-        self.driver.slots.find(id).map(|_| (id, binding.clone()))
+        self.binding(id).map(|_| (id, binding.clone()))
     }
 
     fn removable_subscription(
@@ -36,10 +41,25 @@ impl TopicView<'_> {
         let missing = || Error::new(ErrorKind::NotFound, format!("there is no durable {key}"));
         let (id, binding) = self.find_subscription(topology, key).ok_or_else(missing)?;
         cx.access.authorize(user, Right::Receive, binding.topic.as_str())?;
-        if self.has_subscribers(id) || self.is_active_elsewhere(id) {
+        if self.consumers(id) > 0 || self.is_active_elsewhere(id) {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, which must close first")));
         }
         Ok(id)
+    }
+
+    /// Returns the shards of a request's link and subscription, if a consumer may have left without the registry knowing.
+    ///
+    /// A client may close a consumer and use its subscription in the next command. A request that passes through both
+    /// shards arrives behind the news of that close.
+    fn detour(self, cx: &Context, topology: &Topology, request: &TopicsMail) -> Option<(ShardId, ShardId)> {
+        let by_key = |key| topology.subscriptions().by_key(key).map(|(id, _)| id);
+        let (id, link) = match request {
+            TopicsMail::Join(join) => (by_key(join.binding.key.as_ref()?)?, join.from),
+            TopicsMail::EndUnused(id, link) => (*id, (*link)?),
+            TopicsMail::Remove(key, _, receipt) => (by_key(key)?, receipt.link),
+            _ => return None,
+        };
+        (!cx.owns(id) && self.consumers(id) > 0).then(|| (link.shard, cx.outbox.owner(id)))
     }
 }
 
@@ -50,20 +70,35 @@ pub(crate) struct Subscriptions<'a> {
 
 impl Subscriptions<'_> {
     pub(in crate::queues) fn on_topics_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
+        let Some((link_shard, owner)) = self.queues.topics().detour(cx, topology, &mail) else {
+            return self.handle(cx, topology, mail);
+        };
+        let back = TargetMail::Forward(REGISTRY, Box::new(TopicsMail::Synchronized(Box::new(mail)).into()));
+        cx.outbox.send(link_shard, TargetMail::Forward(owner, Box::new(back.into())).into());
+    }
+
+    fn handle(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
         match mail {
-            TopicsMail::Join(join) => match self.subscription_for(cx, topology, &join) {
+            TopicsMail::Join(mut join) => match self.subscription_for(cx, topology, &join) {
                 Ok(id) => {
                     if !join.is_lookup {
-                        self.queues.topics_mut().set_preceding(id, join.preceding);
+                        self.queues.topics_mut().set_preceding(id, std::mem::take(&mut join.preceding));
                     }
-                    self.queues.consumers().subscribe(cx, id, join.from, join.subscription, join.options);
+                    self.count_consumer(cx, id, 1);
+                    self.tell_owner(cx, topology, id, TargetMail::Subscribe(id, join));
                 }
                 Err(error) => cx.outbox.answer(join.from, Answer::Ended(error)),
             },
+            TopicsMail::Left(id) => {
+                self.count_consumer(cx, id, -1);
+                if id.is_transient() {
+                    self.handle(cx, topology, TopicsMail::EndUnused(id, None));
+                }
+            }
             TopicsMail::EndUnused(id, link) => {
                 // A subscription that is not shared may still have its own client's lost connection on another node.
                 let is_shared = self.queues.topics().binding(id).is_some_and(|binding| binding.shared);
-                if !(self.queues.topics().has_subscribers(id)
+                if !(self.queues.topics().consumers(id) > 0
                     || is_shared && self.queues.topics().is_active_elsewhere(id))
                 {
                     let reason =
@@ -85,73 +120,136 @@ impl Subscriptions<'_> {
                 }
             }
             TopicsMail::End(id, reason) => self.end_subscription(cx, topology, id, reason),
+            TopicsMail::Synchronized(request) => self.handle(cx, topology, *request),
+            TopicsMail::CreateVirtual(queue) => {
+                let (id, name) = (queue.id, queue.name.clone());
+                self.tell_owner(cx, topology, id, TargetMail::Create(queue));
+                self.bind_virtual(cx, id, name);
+            }
+            TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(cx, id),
+            TopicsMail::Poll(id) => self.queues.topics_mut().topics.polls.push((id, cx.now.mono_ms())),
+            TopicsMail::Report(report) => self.queues.topics_mut().on_report(cx, *report),
         }
     }
 
-    /// Binds the recovered subscriptions, and deletes the queues of those that had ended.
-    pub(crate) fn restore_subscriptions(&mut self, cx: &mut Context, topology: &mut Topology) {
-        let queues = self.queues.topics().driver.slots.iter().map(|(slot, queue)| (slot, queue.id()));
-        for (slot, id) in queues.filter(|(_, id)| id.kind() == QueueKind::Subscription).collect::<Vec<_>>() {
+    /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when that is durable.
+    fn tell_owner(&mut self, cx: &mut Context, topology: &mut Topology, id: QueueId, mail: TargetMail) {
+        if cx.owns(id) {
+            self.queues.host().on_mail(cx, topology, mail);
+        } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
+            cx.when_durable(Due::mail(cx.outbox.owner(id), mail.into()));
+        } else {
+            cx.outbox.send(cx.outbox.owner(id), mail.into());
+        }
+    }
+
+    fn count_consumer(&mut self, cx: &mut Context, id: QueueId, change: i64) {
+        let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else { return };
+        let before = queue.consumers;
+        queue.consumers = before.saturating_add_signed(change);
+        if before == 0 || queue.consumers == 0 {
+            self.queues.topics().announce_activity(cx, id);
+        }
+    }
+
+    /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and those of virtual topics.
+    pub(crate) fn restore_subscriptions(&mut self, cx: &mut Context, topology: &Topology) {
+        self.queues.host().restore(cx, topology);
+        if cx.shard() != REGISTRY {
+            return;
+        }
+        let directory = topology.directory();
+        let defined = topology.subscriptions().iter().filter_map(|(id, _)| directory.by_id(id));
+        for &QueueDefinition { id, ref name, .. } in
+            defined.chain(directory.queues().filter(|it| it.id.has_virtual_topic()))
+        {
             match topology.subscriptions().by_id(id) {
-                Some(binding) => self.queues.topics_mut().bind(cx, slot, binding.clone(), true),
-                None => self.end_subscription(cx, topology, id, DiscardReason::Unsubscribed),
+                Some(binding) => self.queues.topics_mut().bind(cx, id, name.clone(), binding.clone(), true),
+                None => self.bind_virtual(cx, id, name.clone()),
+            }
+            if !cx.owns(id) {
+                self.queues.topics_mut().topics.rounds.expect_report(cx.outbox.owner(id));
             }
         }
         self.queues.topics_mut().restore_overlaps(topology);
     }
 
+    fn bind_virtual(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
+        if let Some(topic) = virtual_topic_of(&name) {
+            let binding = Binding { key: None, shared: true, topic, selector: None, no_local: None };
+            self.queues.topics_mut().bind(cx, id, name, Arc::new(binding), true);
+        }
+    }
+
     fn subscription_for(&mut self, cx: &mut Context, topology: &mut Topology, join: &Join) -> Result<QueueId, Error> {
-        let Join { user, binding: wanted, is_lookup, .. } = join;
+        let Join { from, user, binding: wanted, is_lookup, .. } = join;
         let topic = topology.directory().topic(wanted.topic.as_str());
         if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
             return Err(Error::new(ErrorKind::NotFound, format!("topic \"{}\" was deleted", wanted.topic)));
         }
-        let Some(key) = &wanted.key else { return self.create_subscription(cx, topology, user, wanted) };
+        let Some(key) = &wanted.key else { return self.create_subscription(cx, topology, user, wanted, from.shard) };
         let existing = self.queues.topics().find_subscription(topology, key);
         if *is_lookup && existing.as_ref().is_none_or(|(_, current)| **current != *wanted) {
             return Err(Error::new(ErrorKind::NotFound, format!("there is no durable {key}")));
         }
         self.queues.topics().check_other_nodes(cx, join)?;
-        let Some((id, current)) = existing else { return self.create_subscription(cx, topology, user, wanted) };
+        let Some((id, current)) = existing else {
+            return self.create_subscription(cx, topology, user, wanted, from.shard);
+        };
         // Knowing the name must not be enough to destroy a subscription to another topic.
         if current.topic != wanted.topic || !cx.may_use_temporary(user, current.topic.as_name()) {
             cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
         }
-        if let Some(problem) = conflict(&current, join).filter(|_| self.queues.topics().has_subscribers(id)) {
+        if let Some(problem) = conflict(&current, join).filter(|_| self.queues.topics().consumers(id) > 0) {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, {problem}")));
         }
         if !current.takes_same_messages(wanted) {
-            return self.create_subscription(cx, topology, user, wanted);
+            return self.create_subscription(cx, topology, user, wanted, from.shard);
         }
         topology.define_subscription(cx, id, Some(wanted.clone().into()));
         Ok(id)
     }
 
-    /// Creates a subscription, in place of any that has the same key.
+    /// Creates a subscription, in place of any that has the same key. Unless it is durable, it lives on `consumer_shard`.
     pub(crate) fn create_subscription(
         &mut self,
         cx: &mut Context,
         topology: &mut Topology,
         user: &Principal,
         binding: &Binding,
+        consumer_shard: ShardId,
     ) -> Result<QueueId, Error> {
         binding.key.iter().try_for_each(check_key)?;
         if binding.is_durable() && binding.topic.as_name().is_temporary() {
             return Err(Error::new(ErrorKind::Invalid, "a temporary topic cannot have a durable subscription"));
         }
         let replaced = binding.key.as_ref().and_then(|key| topology.subscriptions().by_key(key)).map(|(id, _)| id);
-        let queue = topology.new_subscription(cx, user, binding, replaced)?;
+        let queue = topology.new_subscription(cx, user, binding, replaced, consumer_shard)?;
         if let Some(replaced) = replaced {
             self.end_subscription(cx, topology, replaced, DiscardReason::SubscriptionReplaced);
         }
         let (id, binding) = (queue.id, Arc::new(binding.clone()));
-        self.queues.create(cx, topology, queue);
+        let owner = cx.outbox.owner(id);
+        if cx.owns(id) {
+            self.queues.host().on_mail(cx, topology, TargetMail::Create(queue.clone()));
+        } else {
+            cx.outbox.send(owner, TargetMail::Create(queue.clone()).into());
+        }
         topology.define_subscription(cx, id, Some(binding.clone()));
+        if binding.is_durable() {
+            // A queue without a definition is deleted at the next start, so only copies may reach it before that.
+            self.tell_owner(cx, topology, id, TargetMail::Announce(queue.clone()));
+            if !cx.owns(id) {
+                self.queues.topics_mut().topics.rounds.write_after(cx, owner);
+            }
+        }
+        if binding.key.is_some() && !cx.owns(id) {
+            let differing = self.queues.topics().topics.elsewhere.differing(&binding).collect();
+            cx.outbox.send(owner, TargetMail::Pair(id, differing).into());
+        }
         // In a cluster, the subscription may be older on another node, which stops getting this node's messages now.
         let gets_backlog = binding.key.is_some() && cx.network.cluster.is_some();
-        let mut topics = self.queues.topics_mut();
-        let slot = topics.driver.slots.find(id).expect("the queue was just created");
-        topics.bind(cx, slot, binding, gets_backlog);
+        self.queues.topics_mut().bind(cx, id, queue.name, binding, gets_backlog);
         Ok(id)
     }
 
@@ -164,18 +262,8 @@ impl Subscriptions<'_> {
         reason: DiscardReason,
     ) {
         topology.define_subscription(cx, id, None);
-        let mut topics = self.queues.topics_mut();
-        let Some(slot) = topics.driver.slots.find(id) else { return };
-        if !topics.driver.slots[slot].has_work_in_progress() {
-            return self.queues.delete(cx, id, reason);
-        }
-        topics.unbind(cx, slot);
-        topics.topics.ended.insert(slot, reason);
-        topics
-            .driver
-            .subscribers
-            .links_of(slot)
-            .for_each(|link| cx.outbox.answer(link, Answer::Ended(Error::deleted())));
+        self.queues.topics_mut().unbind(cx, id);
+        self.tell_owner(cx, topology, id, TargetMail::End(id, reason));
     }
 }
 

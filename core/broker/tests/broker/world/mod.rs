@@ -141,6 +141,11 @@ pub(crate) fn paged(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
     run_in(KINDS[5], &settings, &test);
 }
 
+/// Runs a test on four shards, whose mail waits for the receiver's next turn.
+pub(crate) fn four_shards(test: impl Fn(&mut World)) {
+    run_in(Kind { shards: 4, ..KINDS[4] }, &|_| {}, &test);
+}
+
 fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World)) {
     eprintln!("in {kind:?}");
     let mut config = Config { broker_name: "broker".into(), shards: kind.shards, ..Config::default() };

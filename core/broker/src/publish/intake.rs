@@ -1,0 +1,198 @@
+//! A target shard's side: enqueues the copies of a round, and reports on its queues.
+
+use super::is_recorded;
+use crate::context::Context;
+use crate::mail::{Fill, Payload, Position, REGISTRY, Report, Round, RoundCopy, RoundMessage, TopicsMail};
+use bytes::Bytes;
+use packhorse_model::{Content, EntryKey, Head, OnFull, Overlay, QueueId, Resident};
+use packhorse_queue::{Answer, Enqueue, Input, Queue};
+use std::collections::VecDeque;
+
+/// The queues of this shard. A slot is a small number that stands for a queue until it is deleted.
+pub(crate) trait Targets {
+    fn find(&mut self, id: QueueId) -> Option<(usize, &mut Queue)>;
+
+    fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer;
+}
+
+/// Whether a consumer's drain waits for the publishing shard to send what it has accepted so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Poll {
+    #[default]
+    Idle,
+    Sent,
+    /// A later drain needs another answer after the outstanding one.
+    Outdated,
+}
+
+#[derive(Debug, Default)]
+struct Target {
+    /// The messages and bytes of all copies so far.
+    received: (u64, u64),
+    reported: Fill,
+    /// The number of the last round that has reserved a position, counted from 1.
+    last_reserved: u64,
+    poll: Poll,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Intake {
+    /// By slot.
+    targets: Vec<Option<Box<Target>>>,
+    /// The reserved entries of each round that awaits its release, with their priority levels.
+    reserved: VecDeque<Vec<(EntryKey, u8)>>,
+    released: u64,
+    /// What this turn has to report.
+    report: Option<Report>,
+}
+
+impl Intake {
+    pub(crate) fn remove_queue(&mut self, slot: usize) {
+        if let Some(target) = self.targets.get_mut(slot) {
+            *target = None;
+        }
+    }
+
+    /// Enqueues or reserves the copies of a round.
+    pub(crate) fn on_round(&mut self, cx: &mut Context, queues: &mut impl Targets, round: Round) {
+        let Round { bodies, messages, copies, awaits_release } = round;
+        let mut bodies = Bodies { bytes: bodies.into_boxed_slice().into(), stored: None, volatile: None };
+        self.reserved.extend(awaits_release.then(Vec::new));
+        let number = self.released + self.reserved.len() as u64;
+        let report = self.report.get_or_insert_with(|| Report::new(cx.shard()));
+        report.rounds += 1;
+        for RoundCopy { to, message: index, is_annotated } in copies {
+            let RoundMessage { head, content, applies_defaults, ref annotations } = messages[index as usize];
+            let mut head = head.for_queue(to);
+            let stored = is_recorded(&head, matches!(content, Content::Large { .. }));
+            let Some((slot, queue)) = queues.find(to) else {
+                // The deletion reaches the store before the record, which then ignores this copy.
+                report.positions.extend(stored.then_some(Position { sequence: 0, head }));
+                continue;
+            };
+            if applies_defaults {
+                queue.apply_default_times(&mut head);
+            }
+            if stored {
+                queue.register(cx.storage.batch());
+            }
+            let target = target(&mut self.targets, slot);
+            target.received = (target.received.0 + 1, target.received.1 + content.length());
+            if stored {
+                target.last_reserved = number;
+            }
+            let content = bodies.cache(cx, index, content, &head);
+            let annotations = annotations.clone().filter(|_| is_annotated);
+            let overlay = annotations.map(|annotations| Box::new(Overlay { annotations, dead_letter: None }));
+            // A copy behind a reserved one is released with it.
+            let release = target.last_reserved.checked_sub(self.released + 1);
+            let input = match release {
+                Some(_) => Input::ReserveCopy { head, content, stored, overlay },
+                None => Input::Enqueue(Enqueue { head, content, stored: None, overlay }),
+            };
+            let sequence = queues.apply(cx, slot, input).sequence().expect("a new entry has a sequence number");
+            let key = EntryKey { queue: to, sequence };
+            if let Some(round) = release {
+                self.reserved[round as usize].push((key, head.level()));
+            }
+            if stored {
+                report.positions.push(Position { sequence, head });
+            } else {
+                cx.storage.register_volatile(content, head.level(), key);
+            }
+        }
+    }
+
+    /// Shows the entries of the oldest round to consumers, because its record is durable.
+    pub(crate) fn on_release(&mut self, cx: &mut Context, queues: &mut impl Targets) {
+        self.released += 1;
+        for (EntryKey { queue, sequence }, level) in self.reserved.pop_front().expect("a release follows its round") {
+            if let Some((slot, _)) = queues.find(queue) {
+                queues.apply(cx, slot, Input::Arrived { level, sequence });
+            }
+        }
+    }
+
+    /// Reports the occupancy of a queue after its dispatch, unless the publishing shard can work it out.
+    pub(crate) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
+        let (target, (messages, bytes)) = (target(&mut self.targets, slot), queue.occupancy());
+        let offset = (messages.wrapping_sub(target.received.0), bytes.wrapping_sub(target.received.1));
+        let fill = Fill { offset, drops_oldest: queue.on_full() == OnFull::DropOldest };
+        if std::mem::replace(&mut target.reported, fill) != fill {
+            self.report(cx).fills.push((queue.id(), fill));
+        }
+    }
+
+    /// Returns this turn's report, which is sent even if it stays empty.
+    pub(crate) fn report(&mut self, cx: &Context) -> &mut Report {
+        self.report.get_or_insert_with(|| Report::new(cx.shard()))
+    }
+
+    pub(crate) fn has_report(&self) -> bool {
+        self.report.is_some()
+    }
+
+    /// Mails the report. The turn's batch must be submitted before the mail leaves, because the record may depend on it.
+    pub(crate) fn send_report(&mut self, cx: &mut Context) {
+        if let Some(report) = self.report.take() {
+            cx.outbox.send(REGISTRY, TopicsMail::Report(Box::new(report)).into());
+        }
+    }
+
+    /// Asks the publishing shard for a sign that all messages confirmed so far have been sent to this queue.
+    pub(crate) fn poll(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
+        let poll = &mut target(&mut self.targets, slot).poll;
+        if std::mem::replace(poll, Poll::Outdated) == Poll::Idle {
+            *poll = Poll::Sent;
+            cx.outbox.send(REGISTRY, TopicsMail::Poll(id).into());
+        }
+    }
+
+    pub(crate) fn on_polled(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
+        if std::mem::take(&mut target(&mut self.targets, slot).poll) == Poll::Outdated {
+            self.poll(cx, slot, id);
+        }
+    }
+
+    /// Returns whether a message whose producer may have its confirm is still on the way to the queue's consumers.
+    pub(crate) fn awaits_copies(&self, slot: usize) -> bool {
+        let target = self.targets.get(slot).and_then(Option::as_deref);
+        target.is_some_and(|target| target.poll != Poll::Idle || target.last_reserved > self.released)
+    }
+
+    /// Counts the rounds that await their release.
+    pub(crate) fn len(&self) -> usize {
+        self.reserved.len()
+    }
+}
+
+#[inline]
+fn target(targets: &mut Vec<Option<Box<Target>>>, slot: usize) -> &mut Target {
+    if targets.len() <= slot {
+        targets.resize_with(slot + 1, || None);
+    }
+    targets[slot].get_or_insert_default()
+}
+
+/// The bodies of a round, which its copies share in this shard's cache.
+struct Bodies {
+    bytes: Bytes,
+    /// The cache buffer with all bodies, for the persistent copies.
+    stored: Option<u64>,
+    /// The last message with a non-persistent copy, and its place in the cache.
+    volatile: Option<(u32, Content)>,
+}
+
+impl Bodies {
+    #[inline]
+    fn cache(&mut self, cx: &mut Context, message: u32, content: Content, head: &Head) -> Content {
+        let Content::Body(place @ Resident { offset, length, .. }) = content else { return content };
+        if head.persistent() {
+            let buffer = *self.stored.get_or_insert_with(|| cx.storage.cache_stored(self.bytes.clone()));
+            return Content::Body(Resident { buffer, ..place });
+        }
+        self.volatile.take_if(|(cached, _)| *cached != message);
+        let body = Payload::Slice(&self.bytes[offset as usize..][..length as usize]);
+        self.volatile.get_or_insert_with(|| (message, cx.storage.keep(body, false).0)).1
+    }
+}

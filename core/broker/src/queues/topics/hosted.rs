@@ -1,0 +1,169 @@
+//! The subscriptions and virtual-topic queues whose messages are on this shard. The registry decides their fate.
+
+use super::{Topics, TopicsMut, is_bindable};
+use crate::context::Context;
+use crate::error::Error;
+use crate::mail::{Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail};
+use crate::publish::{Intake, Targets};
+use crate::queues::QueueSet;
+use crate::queues::driver::Driver;
+use crate::storage::Due;
+use crate::topology::{FIRST_RESERVE, Topology};
+use packhorse_model::{BrokerId, QueueId, QueueKind};
+use packhorse_queue::{DiscardReason, Input, Queue};
+use packhorse_store::Op;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default)]
+pub(in crate::queues) struct Hosted {
+    /// Unused on the registry, which enqueues its own copies directly.
+    pub(in crate::queues) intake: Intake,
+    /// Subscriptions that have ended, until their work in progress is over.
+    ended: BTreeMap<QueueId, DiscardReason>,
+    /// The subscriptions that have a name and, if durable, a stored definition. This and the fields below are what the registry has told another shard.
+    named: BTreeSet<QueueId>,
+    /// For each node whose list has arrived, the subscriptions that have another definition there.
+    differing: BTreeMap<BrokerId, BTreeSet<QueueId>>,
+    /// The producers that wait for a queue, by queue and topic.
+    blocked: BTreeMap<(QueueId, QueueId), u64>,
+}
+
+impl Hosted {
+    pub(super) fn may_pair(&self, id: QueueId, node: BrokerId) -> bool {
+        self.named.contains(&id) && self.differing.get(&node).is_some_and(|differing| !differing.contains(&id))
+    }
+
+    pub(in crate::queues) fn count_blocked(&self, id: QueueId) -> u64 {
+        self.blocked.range((id, QueueId(0))..=(id, QueueId(u64::MAX))).map(|(_, producers)| producers).sum()
+    }
+
+    /// Deletes an ended subscription's queue after the dispatch that has completed its work.
+    pub(super) fn on_dispatched(&self, cx: &mut Context, queue: &Queue) {
+        if let Some(&reason) = self.ended.get(&queue.id())
+            && !queue.has_work_in_progress()
+        {
+            cx.outbox.post(TargetMail::End(queue.id(), reason).into());
+        }
+    }
+
+    pub(super) fn remove_queue(&mut self, slot: usize, id: QueueId) {
+        self.intake.remove_queue(slot);
+        self.ended.remove(&id);
+        self.named.remove(&id);
+        self.blocked.extract_if((id, QueueId(0))..=(id, QueueId(u64::MAX)), |_, _| true).for_each(drop);
+    }
+
+    pub(super) fn transient_len(&self) -> usize {
+        self.ended.len() + self.intake.len()
+    }
+}
+
+impl Targets for Driver {
+    #[inline]
+    fn find(&mut self, id: QueueId) -> Option<(usize, &mut Queue)> {
+        self.slots.find(id).map(|slot| (slot, &mut self.slots[slot]))
+    }
+
+    #[inline]
+    fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> packhorse_queue::Answer {
+        Driver::apply(self, cx, slot, input)
+    }
+}
+
+/// Carries out the registry's decisions on the shard that owns the queue.
+pub(in crate::queues) struct Host<'a> {
+    pub(in crate::queues) queues: &'a mut QueueSet,
+}
+
+impl Host<'_> {
+    pub(in crate::queues) fn on_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TargetMail) {
+        let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
+        match mail {
+            TargetMail::Create(queue) => self.create(cx, topology, queue),
+            TargetMail::Announce(queue) => {
+                topology.announce(cx, &queue);
+                if driver.slots.find(queue.id).is_none() {
+                    // It was deleted as unused while the flush stalled, before any other shard knew of it.
+                    cx.when_durable(Due::mail(cx.shard(), Body::Topology(TopologyMail::Deleted(queue.id))));
+                } else if cx.shard() != REGISTRY {
+                    hosted.named.insert(queue.id);
+                    cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![queue.id])));
+                }
+            }
+            TargetMail::Pair(id, differing) => {
+                hosted.named.extend(driver.slots.find(id).filter(|_| id.is_transient()).map(|_| id));
+                for node in differing {
+                    hosted.differing.entry(node).or_default().insert(id);
+                }
+                cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
+            }
+            TargetMail::NodeList(node, differing) => {
+                let before = hosted.differing.remove(&node);
+                let changed = match (&before, &differing) {
+                    (Some(before), Some(now)) => before.symmetric_difference(now).copied().collect(),
+                    _ => hosted.named.iter().copied().collect(),
+                };
+                hosted.differing.extend(differing.map(|differing| (node, differing)));
+                cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(changed)));
+            }
+            TargetMail::Subscribe(id, join) => {
+                let Join { from, subscription, options, .. } = *join;
+                self.queues.consumers().subscribe(cx, id, from, subscription, options);
+            }
+            TargetMail::End(id, reason) => self.end(cx, id, reason),
+            TargetMail::Round(round) => hosted.intake.on_round(cx, driver, *round),
+            TargetMail::Release => hosted.intake.on_release(cx, driver),
+            TargetMail::Polled(id) => {
+                if let Some(slot) = driver.slots.find(id) {
+                    hosted.intake.on_polled(cx, slot, id);
+                }
+            }
+            TargetMail::Blocked { target, source, producers } => {
+                hosted.blocked.remove(&(target, source));
+                if producers > 0 && driver.slots.find(target).is_some() {
+                    hosted.blocked.insert((target, source), producers);
+                }
+            }
+            TargetMail::Forward(to, body) => cx.outbox.send(to, *body),
+        }
+    }
+
+    /// Deletes the recovered queues of subscriptions that had ended, and reports on the others.
+    pub(super) fn restore(&mut self, cx: &mut Context, topology: &Topology) {
+        let ids = self.queues.iter().map(Queue::id).filter(|id| is_bindable(*id));
+        for id in ids.collect::<Vec<_>>() {
+            let is_defined = topology.subscriptions().by_id(id).is_some();
+            if id.kind() == QueueKind::Subscription && !is_defined {
+                self.end(cx, id, DiscardReason::Unsubscribed);
+            } else if cx.shard() != REGISTRY {
+                let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
+                let slot = driver.slots.find(id).expect("the queue was just listed");
+                hosted.named.extend(is_defined.then_some(id));
+                hosted.intake.report(cx);
+                hosted.intake.observe(cx, slot, &driver.slots[slot]);
+            }
+        }
+    }
+
+    fn create(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
+        let QueueDefinition { id, ref name, ref settings } = queue;
+        if id.kind() != QueueKind::Subscription || id.is_transient() {
+            return self.queues.create(cx, topology, queue);
+        }
+        // This shard writes the record, so that it precedes all else that the shard writes about the queue.
+        let (name, settings) = (name.clone(), (**settings).clone());
+        cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
+        self.queues.insert(cx, topology, queue, 1, FIRST_RESERVE);
+    }
+
+    fn end(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
+        let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
+        let Some(slot) = driver.slots.find(id) else { return };
+        if !driver.slots[slot].has_work_in_progress() {
+            return self.queues.delete(cx, id, reason);
+        }
+        hosted.named.remove(&id);
+        hosted.ended.insert(id, reason);
+        driver.subscribers.links_of(slot).for_each(|link| cx.outbox.answer(link, Answer::Ended(Error::deleted())));
+    }
+}

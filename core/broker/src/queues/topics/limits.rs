@@ -1,0 +1,106 @@
+//! The limits of a source apply to its fullest target, so that a message is refused for all targets or for none.
+
+use super::{Place, TopicView, TopicsMut};
+use crate::context::Context;
+use crate::mail::TargetMail;
+use packhorse_model::{OnFull, QueueId};
+use packhorse_queue::Limit;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The sources whose capacity depends on their targets.
+#[derive(Debug, Default)]
+pub(super) struct LimitedSources {
+    /// By slot, with the occupancy of the fullest target.
+    fullest: BTreeMap<usize, (u64, u64)>,
+    /// Those that were measured in this turn, if there are other shards.
+    measured: BTreeSet<usize>,
+    /// What the other shards were told: for each source, how many of its producers wait for which of their queues.
+    reported: BTreeMap<usize, BTreeMap<QueueId, u64>>,
+}
+
+impl LimitedSources {
+    pub(super) fn remove(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
+        self.fullest.remove(&slot);
+        self.measured.remove(&slot);
+        self.report(cx, slot, id, BTreeMap::new());
+    }
+
+    fn report(&mut self, cx: &mut Context, slot: usize, source: QueueId, blocked: BTreeMap<QueueId, u64>) {
+        let before = self.reported.remove(&slot).unwrap_or_default();
+        let ended = before.keys().filter(|target| !blocked.contains_key(target)).map(|target| (target, &0));
+        let changed = blocked.iter().filter(|(target, producers)| before.get(target) != Some(producers));
+        for (&target, &producers) in ended.chain(changed) {
+            cx.outbox.send(cx.outbox.owner(target), TargetMail::Blocked { target, source, producers }.into());
+        }
+        self.reported.extend((!blocked.is_empty()).then_some((slot, blocked)));
+    }
+}
+
+impl TopicView<'_> {
+    pub(super) fn occupancy(self, place: Place) -> (u64, u64) {
+        match place {
+            Place::Slot(slot) => self.driver.slots[slot].occupancy(),
+            Place::Remote(queue) => self.topics.rounds.occupancy(queue),
+        }
+    }
+
+    fn drops_oldest(self, place: Place) -> bool {
+        match place {
+            Place::Slot(slot) => self.driver.slots[slot].on_full() == OnFull::DropOldest,
+            Place::Remote(queue) => self.topics.rounds.drops_oldest(queue),
+        }
+    }
+
+    fn targets(self, slot: usize) -> impl Iterator<Item = (QueueId, Place)> {
+        self.driver.sources.get(slot).into_iter().flat_map(|source| &source.targets).map(|(id, to)| (*id, to.place))
+    }
+}
+
+impl TopicsMut<'_> {
+    /// Counts the fullest target of a source against its limits, if it has any.
+    pub(super) fn measure_targets(&mut self, cx: &mut Context, slot: usize) {
+        let queue = &mut self.driver.slots[slot];
+        if !queue.limited() {
+            queue.set_downstream((0, 0));
+            return self.topics.limited.remove(cx, slot, queue.id());
+        }
+        let view = self.view();
+        let fullest = (view.targets(slot))
+            .filter(|(_, place)| !view.drops_oldest(*place))
+            .map(|(_, place)| view.occupancy(place))
+            .fold((0, 0), |most, next| (next.0.max(most.0), next.1.max(most.1)));
+        self.driver.slots[slot].set_downstream(fullest);
+        self.topics.limited.fullest.insert(slot, fullest);
+        self.topics.limited.measured.extend((cx.config.shards > 1).then_some(slot));
+    }
+
+    pub(super) fn wake_limited_sources(&mut self, target: QueueId) {
+        if self.topics.limited.fullest.is_empty() {
+            return;
+        }
+        let sources = self.topics.sources_feeding(target);
+        for source in sources.filter(|source| self.topics.limited.fullest.contains_key(source)) {
+            self.driver.slots.wake(source);
+        }
+    }
+
+    /// Tells the other shards how many producers wait for their queues. `count_blocked` counts those of a source.
+    pub(super) fn report_blocked(&mut self, cx: &mut Context, count_blocked: impl Fn(usize) -> u64) {
+        while let Some(slot) = self.topics.limited.measured.pop_first() {
+            let (view, source, fullest) = (self.view(), &self.driver.slots[slot], self.topics.limited.fullest[&slot]);
+            let mut blocked = BTreeMap::new();
+            if let Some(limit) = source.full()
+                && let producers @ 1.. = count_blocked(slot)
+            {
+                let fills = |place| match limit {
+                    Limit::Messages => view.occupancy(place).0 >= fullest.0,
+                    Limit::Bytes => view.occupancy(place).1 >= fullest.1,
+                };
+                let targets =
+                    view.targets(slot).filter(|(_, place)| matches!(place, Place::Remote(_)) && fills(*place));
+                blocked.extend(targets.map(|(id, _)| (id, producers)));
+            }
+            self.topics.limited.report(cx, slot, source.id(), blocked);
+        }
+    }
+}
