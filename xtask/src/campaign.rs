@@ -51,6 +51,7 @@ const PARTS: &[Part] = &[
     ("scenarios", "test scenarios", false),
     ("sim", "sim --seeds 20000", true),
     ("sim", "sim --network --seeds 2000", false),
+    ("sim-topics", "sim --topics --seeds 2000", false),
     ("mutants", "mutants", true),
 ];
 

@@ -13,6 +13,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --seeds N      run N seeds; resumes an interrupted run of the same binary
   --seed N       run one seed, with all its faults or those given by --faults
   --network      only worlds of 2 to 4 brokers with bridges or a cluster [default: every fifth seed]
+  --topics       only worlds in which a topic feeds eight subscriptions on four shards
   --planted      check that the simulator detects each planted fault, or the named ones
   --profile P    cargo profile [default: release]
   --record       replace the result in docs/durability-report.md (with --planted: docs/mutants.md)
@@ -28,8 +29,8 @@ pub(crate) const PROGRAM: &str = "packhorse-sim";
 pub(crate) const COUNTS: &str = "packhorse-sim/coverage";
 /// Where a campaign keeps its state, in the target folder.
 pub(crate) const FOLDER: &str = "sim";
-/// The same with `--network`, so that its totals count linked worlds only.
-const NETWORK_FOLDER: &str = "sim-network";
+/// The same for the flags that select one kind of world, so that the totals count only that kind.
+const SELECTIONS: [(&str, &str); 2] = [("--network", "sim-network"), ("--topics", "sim-topics")];
 
 /// Builds and starts what the arguments ask for.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
@@ -56,11 +57,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let program = target.join(folder).join(PROGRAM);
     let mut sim = if many { campaign(&program, &root) } else { Command::new(&program) };
     if many && !rest.iter().any(|word| word == "--dir") {
-        sim.arg("--dir").arg(target.join(if rest.iter().any(|word| word == "--network") {
-            NETWORK_FOLDER
-        } else {
-            FOLDER
-        }));
+        let selection = SELECTIONS.iter().find(|(flag, _)| rest.iter().any(|word| word == flag));
+        sim.arg("--dir").arg(target.join(selection.map_or(FOLDER, |(_, folder)| folder)));
     }
     sim.args(&rest).current_dir(&root);
     match many && record {

@@ -49,6 +49,7 @@ pub use seam::{Death, Kind as BatchKind, Point};
 pub use standalone::{Interest, Standalone};
 pub use story::story;
 pub use times::backoff_rule;
+pub use topics::TOPIC_SEEDS;
 pub use trial::trial;
 pub use verdict::{Breach, Occurred, Totals, Verdict};
 pub use world::run;

@@ -1,7 +1,7 @@
 //! `packhorse-sim --seed N` runs one world, `--seeds N` a campaign of many.
 
 use packhorse_history::MessageId;
-use packhorse_sim::{Campaign, Kind, NETWORK_SEEDS, Settings, Verdict, numbers, story, trial, work};
+use packhorse_sim::{Campaign, Kind, NETWORK_SEEDS, Settings, TOPIC_SEEDS, Verdict, numbers, story, trial, work};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -17,6 +17,7 @@ packhorse-sim --seeds N [--from S] [--jobs J] [--dir DIR] [--report FILE] [--com
   --seeds N      worlds of N seeds; goes on where a run with the same program and folder was stopped
   --from S       the first seed; 1 by default
   --network      only worlds of 2 to 4 linked brokers: adds 1000000000 to each seed. Otherwise every fifth seed is one
+  --topics       only worlds in which a topic feeds eight subscriptions on four shards: adds 2000000000 to each seed
   --jobs J       processes side by side; 2 by default
   --dir DIR      where the state is kept; target/sim by default
   --report FILE  what all of it came to, as JSON
@@ -72,7 +73,12 @@ fn main() -> ExitCode {
     if arguments.0.first().is_some_and(|verb| verb.starts_with("planted")) {
         return exit_code(planted(arguments));
     }
-    let offset = if arguments.flag("--network") { NETWORK_SEEDS } else { 0 };
+    let offset = match (arguments.flag("--network"), arguments.flag("--topics")) {
+        (true, true) => return exit_code(Err("--network and --topics exclude each other".into())),
+        (true, false) => NETWORK_SEEDS,
+        (false, true) => TOPIC_SEEDS,
+        (false, false) => 0,
+    };
     let result = match arguments.number("--seed") {
         Ok(Some(seed)) => run_seed(seed.saturating_add(offset), arguments),
         Ok(None) => run_campaign(offset, arguments),

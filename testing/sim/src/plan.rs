@@ -17,7 +17,7 @@ use crate::matching::Matching;
 use crate::message::Habits;
 use crate::operator::{self, Action, ActionKind};
 use crate::times::{Timing, backoff_rule};
-use crate::topics::{self, Topics};
+use crate::topics::{self, TOPIC_SEEDS, Topics};
 use packhorse_workload::Protocol;
 
 /// The parameters of a run.
@@ -115,15 +115,22 @@ impl Plan {
     pub(crate) fn draw(settings: &Settings) -> Plan {
         let mut draw = Draw::new(settings.seed, 2);
         let topology = Topology::of(settings.seed);
-        let count = if topology.is_some() { 2 + draw.below(3) } else { [1, 1, 1, 2, 2, 3, 4][draw.below(7)] };
-        let shards = settings.shards.unwrap_or(1 + (settings.seed % 2) as u16);
+        // The topic workload uses one broker unless they are linked, and the queues only add some load.
+        let is_for_topics = settings.seed > TOPIC_SEEDS;
+        let (count, messages) = match topology {
+            Some(_) if is_for_topics => (2 + draw.below(2), MESSAGES / 8),
+            None if is_for_topics => (1, MESSAGES / 8),
+            Some(_) => (2 + draw.below(3), MESSAGES),
+            None => ([1, 1, 1, 2, 2, 3, 4][draw.below(7)], MESSAGES),
+        };
+        let shards = settings.shards.unwrap_or(if is_for_topics { 4 } else { 1 + (settings.seed % 2) as u16 });
         let mut hosts: Vec<Setup> = (0..count).map(|_| Setup::draw(&mut draw, shards)).collect();
         // Some worlds have a low delivery limit, so that messages reach it and are dead-lettered.
         if settings.seed % 4 == 2 {
             hosts.iter_mut().for_each(|setup| setup.delivery_limit = 2);
         }
         // Half of the worlds exercise the poison guard; in the others it must never dead-letter a message.
-        let kills_are_crashes = Draw::new(settings.seed, 31).chance(50);
+        let kills_are_crashes = !is_for_topics && Draw::new(settings.seed, 31).chance(50);
         hosts.iter_mut().for_each(|setup| setup.kills_are_crashes = kills_are_crashes);
         let slow_mail = shards > 1 && Draw::new(settings.seed, 8).chance(50);
         hosts.iter_mut().for_each(|setup| setup.slow_mail = slow_mail);
@@ -156,7 +163,7 @@ impl Plan {
                 settings.seed,
                 host,
                 setup,
-                (MESSAGES / count as u64, keeps_duplicate_ids),
+                (messages / count as u64, keeps_duplicate_ids),
                 work_us,
                 &mut clients,
             );

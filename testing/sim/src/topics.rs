@@ -8,6 +8,9 @@ use packhorse_history::{FanOut, MessageId};
 use packhorse_model::{AddressRule, PolicyPatch};
 pub(crate) use packhorse_workload::topics::{Listener, PUBLISHER, TOPIC, Topics, subscription_name};
 
+/// In every world above this seed, a topic feeds eight subscriptions on four shards. `--topics` adds it to the seeds.
+pub const TOPIC_SEEDS: u64 = 2_000_000_000;
+
 const WILDCARD: &str = "topic://net.topics.*";
 
 /// Messages per publisher.
@@ -41,7 +44,7 @@ pub(crate) fn draw(
     clients: &mut Vec<PlannedClient>,
 ) -> Topics {
     let (mut draw, mut topics, last) = (Draw::new(seed, 64), Topics::default(), hosts.len() - 1);
-    if hosts[0].kills_are_crashes || !draw.chance(70) {
+    if hosts[0].kills_are_crashes || !draw.chance(70) && seed <= TOPIC_SEEDS {
         return topics;
     }
     let mut unlimited = PolicyPatch::default();
@@ -55,7 +58,8 @@ pub(crate) fn draw(
     // A node that joins late gets no grace period: its clients publish as soon as the other nodes have acknowledged the
     // subscriptions.
     let newcomer = (hosts[last].joins_at_us > 0).then_some(last);
-    for (address, is_selective) in [(TOPIC, false), (TOPIC, true), (WILDCARD, false)] {
+    let kinds = [(TOPIC, false), (TOPIC, true), (WILDCARD, false)];
+    for (address, is_selective) in kinds.into_iter().cycle().take(if seed > TOPIC_SEEDS { 8 } else { 3 }) {
         let host = if is_two_way { draw.below(newcomer.unwrap_or(hosts.len())) } else { last };
         let reached_from = newcomer.into_iter().collect();
         let index =

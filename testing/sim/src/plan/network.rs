@@ -5,9 +5,10 @@ use crate::books::{SHARED_PREFIX, host_name};
 use crate::client::Role;
 use crate::draw::Draw;
 use crate::host::Setup;
+use crate::topics::TOPIC_SEEDS;
 use packhorse_broker::{Bridge, BridgeDirection, BridgeMode, Cluster, HostPort, Secret};
 
-/// Every seed above this one has linked brokers. `--network` adds it to the seeds.
+/// Every seed between this one and [`TOPIC_SEEDS`] has linked brokers. `--network` adds it to the seeds.
 pub const NETWORK_SEEDS: u64 = 1_000_000_000;
 
 /// Seeds up to this one never have linked brokers, because tests of single brokers use them.
@@ -47,7 +48,8 @@ pub fn cluster_member(host: usize) -> Cluster {
 impl Topology {
     pub(crate) fn of(seed: u64) -> Option<Topology> {
         use Topology::{Cluster, Dynamic, Pipeline, Static};
-        let is_linked = seed > NETWORK_SEEDS || (seed > UNLINKED_SEEDS && seed.is_multiple_of(5));
+        let is_linked =
+            (NETWORK_SEEDS + 1..=TOPIC_SEEDS).contains(&seed) || (seed > UNLINKED_SEEDS && seed.is_multiple_of(5));
         is_linked.then(|| {
             [Pipeline, Pipeline, Static, Dynamic, Dynamic, Cluster, Cluster, Cluster][Draw::new(seed, 60).below(8)]
         })

@@ -2,7 +2,7 @@
 //! each run has enough messages and faults.
 
 use packhorse_history::{Event, Invariant, Options, Source, XaVerb, check_files};
-use packhorse_sim::{NETWORK_SEEDS, Settings, run};
+use packhorse_sim::{NETWORK_SEEDS, Settings, TOPIC_SEEDS, run};
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -29,6 +29,15 @@ fn the_same_seed_gives_the_same_digest_in_two_processes() {
             let here = format!("digest {:016x}", run(&settings(seed, shards)).digest);
             assert!(one.contains(&here), "this process says {here}, another one {one}");
         }
+    }
+}
+
+#[test]
+fn a_topic_feeds_subscriptions_on_four_shards_through_faults() {
+    for seed in 1..=10 {
+        let verdict = run(&Settings::new(TOPIC_SEEDS + seed));
+        assert!(verdict.breaches.is_empty(), "topic seed {seed}: {:?}", verdict.breaches);
+        assert!(verdict.hits.iter().sum::<u64>() > 0, "topic seed {seed}: no fault hit anything");
     }
 }
 
