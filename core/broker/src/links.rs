@@ -253,10 +253,6 @@ impl<'a> Broker<'a> {
         self.cx.outbox.log(level, Some(connection), text);
     }
 
-    pub(crate) fn prefers_javax_exceptions(&self) -> bool {
-        self.cx.javax_exceptions
-    }
-
     /// Asks the shell to write to, pause or close a socket.
     pub(crate) fn effect(&mut self, effect: Effect) {
         self.cx.outbox.effect(effect);

@@ -27,7 +27,7 @@ pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
 pub(crate) use output::{KEPT_BYTES, Output, Piece};
 pub(crate) use peer_login::{DialReply, DialStep, PeerLogin};
-pub(crate) use publish::{Body, Message, Upload};
+pub(crate) use publish::{Body, Message, Resumed, Upload};
 pub(crate) use pump::{Control, Delivery, Pump, Sink, Stored, Unsent};
 pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 

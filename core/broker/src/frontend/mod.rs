@@ -57,6 +57,19 @@ macro_rules! dispatch {
     };
 }
 
+/// Borrows a front end's session with `&` or `&mut`.
+macro_rules! session_of {
+    ($frontend:expr, $($borrow:tt)+) => {
+        match $frontend {
+            Frontend::Amqp10(connection) => $($borrow)+ connection.session,
+            Frontend::OpenWire(connection) => $($borrow)+ connection.session,
+            Frontend::Stomp(connection) => $($borrow)+ connection.channel.session,
+            #[cfg(test)]
+            Frontend::Test(connection) => $($borrow)+ connection.session,
+        }
+    };
+}
+
 impl Frontend {
     /// Serves a new socket. Its links share all of `origin` but link and generation. No peer may know `secret`.
     pub(crate) fn accept(
@@ -70,14 +83,14 @@ impl Frontend {
         let output = |separates_frames| Output::new(broker.env().config.max_output_bytes, separates_frames);
         match security.protocol {
             Protocol::OpenWire => {
-                Frontend::OpenWire(Box::new(openwire::Connection::new(broker, origin, endpoint, security, secret)))
+                let connection = openwire::Connection::new(session, output(false), &endpoint, security.encrypted);
+                Frontend::OpenWire(Box::new(connection))
             }
-            Protocol::Stomp => Frontend::Stomp(Box::new(stomp::Connection::new(
-                broker,
-                session,
-                output(security.websocket),
-                security.websocket,
-            ))),
+            Protocol::Stomp => {
+                let connection =
+                    stomp::Connection::new(broker, session, output(security.websocket), security.websocket);
+                Frontend::Stomp(Box::new(connection))
+            }
             Protocol::Amqp10 => {
                 Frontend::Amqp10(Box::new(amqp10::Connection::accepted(broker, session, endpoint, &security, secret)))
             }
@@ -97,34 +110,20 @@ impl Frontend {
         Frontend::Amqp10(Box::new(amqp10::Connection::dialed(broker, session, endpoint, token, plan, secret)))
     }
 
-    fn session(&mut self) -> Option<&mut Session> {
-        match self {
-            Frontend::Stomp(connection) => Some(&mut connection.channel.session),
+    fn session(&self) -> &Session {
+        session_of!(self, &)
+    }
 
-            Frontend::Amqp10(connection) => Some(&mut connection.session),
-
-            _ => None,
-        }
+    fn session_mut(&mut self) -> &mut Session {
+        session_of!(self, &mut)
     }
 
     fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
-        match self {
-            Frontend::Stomp(connection) => connection.on_notice(broker, notice),
-
-            Frontend::Amqp10(connection) => connection.on_notice(broker, notice),
-
-            _ => {}
-        }
+        dispatch!(self, connection => connection.on_notice(broker, notice));
     }
 
     pub(crate) fn is_authenticated(&self) -> bool {
-        match self {
-            Frontend::Amqp10(connection) => connection.session.peer.is_authenticated,
-            Frontend::OpenWire(connection) => connection.is_authenticated(),
-            Frontend::Stomp(connection) => connection.channel.session.peer.is_authenticated,
-            #[cfg(test)]
-            Frontend::Test(_) => true,
-        }
+        self.session().peer.is_authenticated
     }
 
     /// Looks at a client's first bytes before they are received, and refuses another protocol by name.
@@ -148,16 +147,14 @@ impl Frontend {
     }
 
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
-        if let Some(session) = self.session() {
-            session.on_received(broker);
-        }
+        self.session_mut().on_received(broker);
         dispatch!(self, connection => connection.receive(broker, bytes));
     }
 
     #[inline]
     pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, mut event: Event) {
         if !matches!(event, Event::Link(..))
-            && let Some(notice) = self.session().and_then(|session| session.on_event(broker, &mut event))
+            && let Some(notice) = self.session_mut().on_event(broker, &mut event)
         {
             return self.on_notice(broker, notice);
         }
@@ -165,7 +162,7 @@ impl Frontend {
     }
 
     pub(crate) fn tick(&mut self, broker: &mut Broker<'_>) {
-        while let Some(notice) = self.session().and_then(|session| session.poll_timeout(broker)) {
+        while let Some(notice) = self.session_mut().poll_timeout(broker) {
             self.on_notice(broker, notice);
         }
         match self {
@@ -186,7 +183,9 @@ impl Frontend {
         // The protocols have different iterator types, so each gets its own link of the chain.
         let (chunks, text) = match self {
             Frontend::Amqp10(connection) => (Some(connection.output()), None),
-            Frontend::OpenWire(connection) => (None, Some(connection.output()).filter(|bytes| !bytes.is_empty())),
+            Frontend::OpenWire(connection) => {
+                (None, Some(connection.output.buffer.unwritten()).filter(|bytes| !bytes.is_empty()))
+            }
             Frontend::Stomp(connection) => {
                 (None, Some(connection.channel.output.unwritten()).filter(|bytes| !bytes.is_empty()))
             }
@@ -200,7 +199,11 @@ impl Frontend {
     pub(crate) fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
         match self {
             Frontend::Amqp10(connection) => connection.written(broker, count),
-            Frontend::OpenWire(connection) => connection.written(broker, count),
+            Frontend::OpenWire(connection) => {
+                let has_made_space = connection.output.buffer.consume(count);
+                connection.on_written(broker, has_made_space);
+                has_made_space
+            }
             Frontend::Stomp(connection) => connection.channel.output.consume(count),
             #[cfg(test)]
             Frontend::Test(connection) => connection.written(broker, count),
@@ -208,9 +211,7 @@ impl Frontend {
     }
 
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
-        if let (Closing::Lost(_), Some(session)) = (why, self.session()) {
-            session.peer.is_lost = true;
-        }
+        self.session_mut().peer.is_lost |= matches!(why, Closing::Lost(_));
         dispatch!(self, connection => connection.close(broker, why));
     }
 
@@ -222,23 +223,14 @@ impl Frontend {
         filter: &ClientFilter,
         limit: usize,
     ) -> Vec<ClientReport> {
-        match self {
-            Frontend::Amqp10(connection) => {
-                let (sessions, parts) = (connection.report().sessions, connection.list_parts(kind));
-                connection.session.describe_parts(broker, "amqp-1.0", sessions, parts, filter).take(limit).collect()
-            }
-            Frontend::OpenWire(connection) => connection.inspect(broker, kind, filter, limit),
-            Frontend::Stomp(connection) => {
-                let channel = &connection.channel;
-                channel
-                    .session
-                    .describe_parts(broker, "stomp", 0, channel.list_parts(kind), filter)
-                    .take(limit)
-                    .collect()
-            }
+        let (protocol, parts) = match self {
+            Frontend::Amqp10(connection) => ("amqp-1.0", connection.list_parts(kind)),
+            Frontend::OpenWire(connection) => ("openwire", connection.parts(kind)),
+            Frontend::Stomp(connection) => ("stomp", connection.channel.list_parts(kind)),
             #[cfg(test)]
-            Frontend::Test(_) => Vec::new(),
-        }
+            Frontend::Test(_) => ("test", Vec::new()),
+        };
+        self.session().describe_parts(broker, protocol, self.report().sessions, parts, filter).take(limit).collect()
     }
 
     /// Closes something that [`Frontend::inspect`] has reported, for an operator.
@@ -254,26 +246,26 @@ impl Frontend {
     }
 
     pub(crate) fn report(&self) -> Report {
-        match self {
-            Frontend::Amqp10(connection) => {
-                let own = connection.report();
-                Report { transactions: own.transactions + connection.session.txns.len(), ..own }
-            }
+        let own = match self {
+            Frontend::Amqp10(connection) => connection.report(),
             Frontend::OpenWire(connection) => connection.report(),
             Frontend::Stomp(connection) => {
-                let channel = &connection.channel;
-                Report { sessions: 0, links: channel.count_links(), transactions: channel.session.txns.len() }
+                Report { sessions: 0, links: connection.channel.count_links(), transactions: 0 }
             }
             #[cfg(test)]
             Frontend::Test(connection) => connection.report(),
-        }
+        };
+        Report { transactions: own.transactions + self.session().txns.len(), ..own }
     }
 
     /// Frees the spare memory of an idle connection.
     pub(crate) fn shrink(&mut self) {
         match self {
             Frontend::Amqp10(connection) => connection.shrink(),
-            Frontend::OpenWire(connection) => connection.shrink(),
+            Frontend::OpenWire(connection) => {
+                connection.output.buffer.free_spare();
+                connection.shrink();
+            }
             Frontend::Stomp(connection) => connection.shrink(),
             #[cfg(test)]
             Frontend::Test(_) => {}

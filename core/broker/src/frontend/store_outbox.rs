@@ -4,7 +4,7 @@
 
 use crate::command::NewMessage;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Destination, Event, Producer, ProducerSpec, Publish, Published, TxnWork};
+use crate::links::{Broker, Destination, Event, LinkSpec, Producer, Publish, Published, TxnWork};
 use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Principal, REGISTRY, STORE_OUTBOX};
 use packhorse_store::{OutboxEvent, OutboxRequest, OutboxRow, Store};
 use std::collections::{BTreeMap, VecDeque};
@@ -56,7 +56,7 @@ impl StoreOutbox {
             },
             OutboxEvent::Found { queue, topic } => match broker.unknown_topic(&address) {
                 // The store offers the address again, by when the topic exists here too.
-                Some(name) if topic && (!queue || broker.is_topic(&address, false)) => {
+                Some(name) if topic && (!queue || broker.look_up(&address, false).is_topic) => {
                     broker.copy_topic(name);
                     self.requests.push_back((address, OutboxRequest::Close(None)));
                 }
@@ -119,13 +119,12 @@ impl StoreOutbox {
         };
         let destination = Destination {
             address: Some(&address),
-            bare_is_topic: broker.is_only_topic(&address),
+            bare_is_topic: broker.look_up(&address, false).is_only_topic,
             client_id: "packhorse.outbox".into(),
             link_name: address.clone(),
             peer: "database".into(),
         };
-        let spec = ProducerSpec { numbering: None, bridges: false };
-        if let Err(error) = broker.open_producer(link, &Principal::System, destination, spec) {
+        if let Err(error) = broker.open_link(link, &Principal::System, destination, LinkSpec::PRODUCER) {
             return self.requests.push_back((address, OutboxRequest::Close(refusal(error))));
         }
         self.links.insert(address.clone(), link);
@@ -202,11 +201,11 @@ impl Feed {
 fn publish_row(broker: &mut Broker<'_>, producer: &mut Producer, (row, encoded): OutboxRow) -> Result<(), Error> {
     let message = encoded.and_then(|encoded| NewMessage::new(encoded, 0));
     let message = message.map_err(|text| Error::new(ErrorKind::Invalid, text))?;
-    let (length, limit) = (message.length(), broker.config().max_message_bytes);
+    let (length, limit) = (message.length(), broker.env().config.max_message_bytes);
     if length > limit {
         return Err(Error::new(ErrorKind::Limit, format!("the message has {length} bytes; the limit is {limit}")));
     }
-    let (head, content) = message.split(broker.broker_ms(), broker.wall_ms());
+    let (head, content) = message.split(broker.env().broker_ms, broker.env().wall_ms);
     let message = Publish {
         head,
         payload: Payload::Shared(content),

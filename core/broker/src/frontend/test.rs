@@ -1,24 +1,21 @@
-//! A line-based front end for tests, with one producer and one consumer. It uses nothing but [`Broker`].
+//! A line-based front end for tests, with one producer and one consumer. It uses nothing but the session layer and [`Broker`].
 //!
 //! Commands: `login USER`, `produce ADDRESS`, `consume ADDRESS`, `send TEXT`, `chunk TEXT`, `finish`, `ack N`,
 //! `begin`, `commit` and `rollback`.
 
 use super::{Closing, Report, Status};
-use crate::content::stream::Progress;
+use crate::content::stream::{Outline, Target};
+use crate::io::{Endpoint, Security};
 use crate::links::{
-    Asker, Broker, Consumer, ConsumerSpec, DeliveryId, Destination, Event, Login, LoginStep, Producer, ProducerSpec,
-    Publish, Published, Settlement, TxnRequest, TxnResponse, TxnWork, Window,
+    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, LoginStep, Producer, Published, Settlement, TxnRequest,
+    TxnResponse, Window, XaMode,
 };
-use crate::mail::{
-    Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, Principal, Subscription, TxnAnswer, TxnHandle,
-};
+use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Subscription, TxnAnswer, TxnHandle};
+use crate::session::{Body, Credentials, Delivery, Link, Message, Notice, Pump, Session, Sink, Unsent, Upload};
 use bytes::Bytes;
-use packhorse_access::Channel;
-use packhorse_model::{Content, ContentFormat, Head, HeadFlags, Outcome};
+use packhorse_model::{ContentFormat, Head, HeadFlags, Outcome};
 use packhorse_queue::DeliveryKey;
 use packhorse_sasl::Mechanism;
-
-const WINDOW: Window = Window { credit: 1_000_000, drain: false };
 
 /// A delivery that the consumer has received.
 #[derive(Clone, Debug)]
@@ -29,12 +26,51 @@ pub(crate) struct Got {
     id: DeliveryId,
 }
 
+impl Sink for Vec<Got> {
+    fn target(&self) -> Target {
+        Target::Amqp10
+    }
+
+    fn window(&self) -> Window {
+        Window { credit: 1_000_000, drain: false }
+    }
+
+    fn can_begin(&self) -> bool {
+        true
+    }
+
+    fn can_continue(&self) -> bool {
+        true
+    }
+
+    fn send(&mut self, _: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+        let (text, message) = (String::from_utf8_lossy(content).into(), &delivery.message);
+        self.push(Got { text, key: message.key, deliveries: message.deliveries, id: delivery.id.unwrap() });
+        Ok(())
+    }
+
+    fn announce(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        self.send(broker, delivery, &[])
+    }
+
+    fn begin(&mut self, _: &Broker<'_>, _: &Delivery, _: &Outline) -> Result<bool, Unsent> {
+        unreachable!("these tests convert nothing")
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, _: bool) -> Result<(), Unsent> {
+        self.last_mut().unwrap().text.push_str(&String::from_utf8_lossy(&chunk));
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        panic!("no chunk");
+    }
+}
+
 pub(crate) struct Connection {
-    origin: LinkRef,
-    user: Principal,
+    pub(super) session: Session,
     producer: Option<Box<Producer>>,
-    consumer: Option<Box<Consumer>>,
-    txns: TxnWork,
+    consumer: Option<Pump>,
     txn: Option<TxnHandle>,
     sent: u64,
     output: String,
@@ -50,13 +86,15 @@ pub(crate) fn head(persistent: bool) -> Head {
 }
 
 impl Connection {
-    pub(crate) fn new(origin: LinkRef) -> Connection {
+    pub(crate) fn new(broker: &Broker<'_>, origin: LinkRef) -> Connection {
+        let endpoint = Endpoint { peer: "test".into(), local: String::new(), loopback: true };
+        let mut session = Session::new(broker, origin, &endpoint, &Security::default(), 0);
+        session.peer.is_authenticated = true;
+        (session.peer.client_id, session.peer.user) = (format!("{:?}", origin.connection).into(), Default::default());
         Connection {
-            origin,
-            user: Principal::default(),
+            session,
             producer: None,
             consumer: None,
-            txns: TxnWork::default(),
             txn: None,
             sent: 0,
             output: String::new(),
@@ -74,28 +112,20 @@ impl Connection {
     }
 
     fn execute(&mut self, broker: &mut Broker<'_>, verb: &str, argument: &str) {
-        let client_id = format!("{:?}", self.origin.connection).into();
-        let node = Destination {
-            address: Some(argument),
-            bare_is_topic: false,
-            client_id,
-            link_name: "link".into(),
-            peer: "test".into(),
-        };
-        let asker = Asker { link: self.origin, tag: 0 };
+        let session = &mut self.session;
+        let (origin, node) = (session.peer.origin, session.peer.destination(Some(argument), "link".into()));
+        let asker = Asker { link: origin, tag: 0 };
         match verb {
             "login" => {
-                let mut login = Login::new(self.origin.connection, Channel { loopback: true, ..Channel::default() }, 0);
-                let step =
-                    broker.authenticate(&mut login, Mechanism::Plain, Some(format!("\0{argument}\0").as_bytes()));
+                let response = format!("\0{argument}\0");
+                let step = session.log_in(broker, Credentials::Sasl(Mechanism::Plain, Some(response.as_bytes())));
                 let Ok(LoginStep::Accepted(user, _)) = step else { panic!("a guest is accepted at once: {step:?}") };
-                broker.admit(&mut self.txns, &user).unwrap();
+                session.admit(broker, XaMode::Explicit).unwrap();
                 self.say(&format!("hello {}", user.name()));
-                self.user = user;
             }
             "produce" => {
-                let link = LinkRef { generation: 1, ..self.origin };
-                broker.open_producer(link, &self.user, node, ProducerSpec { numbering: None, bridges: false }).unwrap();
+                let link = LinkRef { generation: 1, ..origin };
+                broker.open_link(link, &session.peer.user, node, LinkSpec::PRODUCER).unwrap();
             }
             "consume" => {
                 let subscription = Subscription { pre_settled: false, browses: false, bridges: false };
@@ -105,14 +135,15 @@ impl Connection {
                     topic: Box::default(),
                     default_outcome: Outcome::ReturnUnseen,
                 };
-                broker.open_consumer(LinkRef { generation: 2, ..self.origin }, &self.user, node, spec).unwrap();
+                let link = LinkRef { generation: 2, ..origin };
+                broker.open_link(link, &session.peer.user, node, LinkSpec::Consumer(spec)).unwrap();
             }
-            "send" => self.publish(broker, Payload::Slice(argument.as_bytes())),
-            "chunk" => broker.write_large(self.producer.as_mut().unwrap(), Bytes::from(argument.to_owned())).unwrap(),
-            "finish" => {
-                let payload = broker.finish_large(self.producer.as_mut().unwrap());
-                self.publish(broker, payload);
+            "send" => self.publish(broker, Body::Small(Payload::Slice(argument.as_bytes()))),
+            "chunk" => {
+                let chunk = Upload::Append(argument.to_owned().into());
+                session.upload(broker, self.producer.as_mut().unwrap(), chunk).unwrap();
             }
+            "finish" => self.publish(broker, Body::Uploaded),
             "ack" => {
                 let index: usize = argument.parse().unwrap();
                 let confirm = self.txn.is_none().then_some(index as u64);
@@ -122,29 +153,29 @@ impl Connection {
                     confirm,
                     txn: self.txn,
                 };
-                broker.settle(self.consumer.as_mut().unwrap(), &mut self.txns, settlement);
+                self.consumer.as_mut().unwrap().settle(broker, &mut self.session.txns, settlement);
             }
-            "begin" => broker.transact(&mut self.txns, asker, TxnRequest::Declare { client: node.client_id }),
+            "begin" => broker.transact(&mut self.session.txns, asker, TxnRequest::Declare { client: node.client_id }),
             "commit" | "rollback" => {
                 let request =
                     TxnRequest::Discharge { handle: self.txn.take().unwrap(), fail: verb == "rollback", token: None };
-                broker.transact(&mut self.txns, asker, request);
+                broker.transact(&mut self.session.txns, asker, request);
             }
             _ => panic!("unknown command {verb}"),
         }
     }
 
-    fn publish(&mut self, broker: &mut Broker<'_>, payload: Payload<'_>) {
+    fn publish(&mut self, broker: &mut Broker<'_>, body: Body<'_>) {
         self.sent += 1;
-        let message = Publish {
+        let message = Message {
             head: head(true),
-            payload,
+            body,
             confirm: Some(self.sent),
             identity: None,
             txn: self.txn,
             pacing: Pacing::Credit,
         };
-        let result = broker.publish(self.producer.as_mut().unwrap(), &mut self.txns, message);
+        let result = self.session.publish(broker, self.producer.as_mut().unwrap(), message).unwrap();
         self.after_publish(self.sent, result);
     }
 
@@ -156,16 +187,22 @@ impl Connection {
         }
     }
 
+    pub(super) fn on_notice(&mut self, _: &mut Broker<'_>, notice: Notice) {
+        unreachable!("these tests configure no users and no timeouts: {notice:?}");
+    }
+
     pub(super) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
         match event {
             Event::Login(_) | Event::AccessChanged => unreachable!("these tests configure no users"),
             Event::ProducerOpened { producer, .. } => self.producer = Some(producer),
-            Event::ConsumerOpened(consumer) => broker.grant(self.consumer.insert(consumer), WINDOW),
+            Event::ConsumerOpened(consumer) => {
+                self.consumer.insert(consumer.into()).pump(broker, &mut self.session.txns, None, &mut self.got);
+            }
             Event::Link(_, answer) => self.on_answer(broker, answer),
-            Event::Transaction(answer) if answer.control() != self.origin.control() => {
+            Event::Transaction(answer) if answer.control() != self.session.peer.origin.control() => {
                 self.foreign_answers.push(answer)
             }
-            Event::Transaction(answer) => match broker.on_txn_answer(&mut self.txns, answer).1.unwrap().1 {
+            Event::Transaction(answer) => match broker.on_txn_answer(&mut self.session.txns, answer).1.unwrap().1 {
                 TxnResponse::Begun(_, handle) => self.txn = Some(handle),
                 response => self.say(&format!("{response:?}")),
             },
@@ -183,45 +220,15 @@ impl Connection {
             (Answer::Settled { tag }, _) => self.say(&format!("settled {tag}")),
             (Answer::Ended(error), _) => self.say(&format!("ended {:?}", error.kind)),
             (Answer::Producer(signal), _) if self.producer.is_some() => {
-                broker.on_signal(self.producer.as_mut().unwrap(), &self.txns, signal, 0);
-                while let Some((tag, result)) = broker.publish_backlog(self.producer.as_mut().unwrap(), &mut self.txns)
-                {
-                    self.after_publish(tag.unwrap(), result);
+                for resumed in self.session.on_signal(broker, self.producer.as_mut().unwrap(), signal, 0).0 {
+                    self.after_publish(resumed.confirm.unwrap(), resumed.result);
                 }
             }
-            (Answer::Deliver(deliver), Some(consumer)) => {
-                let can_send = !consumer.has_unread();
-                let next = broker.on_deliver(consumer, deliver, can_send);
-                self.take_deliveries(broker, next);
-            }
-            (Answer::LargeLoaded(chunk), Some(consumer)) => {
-                let Some(Progress::Chunk(chunk)) = broker.on_large_loaded(consumer, chunk) else { panic!("no chunk") };
-                self.got.last_mut().unwrap().text.push_str(&String::from_utf8_lossy(&chunk));
-                self.take_deliveries(broker, None);
+            (answer @ (Answer::Deliver(_) | Answer::LargeLoaded(_)), Some(pump)) => {
+                pump.pump(broker, &mut self.session.txns, Some(answer), &mut self.got);
             }
             _ => {}
         }
-    }
-
-    fn take_deliveries(&mut self, broker: &mut Broker<'_>, mut next: Option<Deliver>) {
-        let consumer = self.consumer.as_mut().unwrap();
-        while !consumer.has_unread() {
-            broker.end_delivery(consumer);
-            let Some(deliver) = next.take().or_else(|| consumer.pop_pending()) else { break };
-            let id = consumer.begin_delivery(&mut self.txns, &deliver).0.unwrap();
-            let body = match deliver.content {
-                Content::Body(place) => deliver.body.unwrap_or_else(|| broker.share_body(place)),
-                Content::Large { .. } => Bytes::new(),
-            };
-            self.got.push(Got {
-                text: String::from_utf8_lossy(&body).into(),
-                key: deliver.key,
-                deliveries: deliver.deliveries,
-                id,
-            });
-        }
-        broker.read_large(consumer);
-        broker.regrant(consumer, || WINDOW);
     }
 
     fn say(&mut self, line: &str) {
@@ -243,17 +250,17 @@ impl Connection {
 
     pub(super) fn close(&mut self, broker: &mut Broker<'_>, _: Closing<'_>) {
         if let Some(consumer) = self.consumer.take() {
-            broker.close_consumer(*consumer, &mut self.txns, CloseReason::Clean);
+            self.session.close_link(broker, Link::Consumer(consumer), CloseReason::Clean);
         }
         if let Some(producer) = self.producer.take() {
-            assert!(broker.close_producer(producer, &mut self.txns, CloseReason::Lost).is_none());
+            assert!(self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost).is_none());
         }
-        broker.close_connection(&mut self.txns, self.origin.connection);
+        self.session.log_out(broker);
         self.closed = true;
     }
 
     pub(super) fn report(&self) -> Report {
         let links = usize::from(self.producer.is_some()) + usize::from(self.consumer.is_some());
-        Report { sessions: 0, links, transactions: self.txns.len() }
+        Report { sessions: 0, links, transactions: 0 }
     }
 }

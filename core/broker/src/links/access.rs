@@ -44,11 +44,6 @@ impl Broker<'_> {
         self.links.grants.get(&link)?.user.user()
     }
 
-    /// Returns whether the broker has no users.
-    pub(crate) fn has_no_users(&self) -> bool {
-        self.cx.access.is_open()
-    }
-
     /// Checks the sender that a message names. `user_id` is not called on a broker without users.
     #[inline]
     pub(crate) fn check_user_id<'m>(

@@ -4,6 +4,7 @@
 //! acknowledges individually also reports those that its application still holds, and may yet abandon.
 
 use super::{Broker, Links};
+use crate::context::Context;
 use packhorse_model::DuplicateId;
 use packhorse_store::{Meta, MetaKind};
 use std::collections::BTreeMap;
@@ -26,18 +27,15 @@ impl Links {
     }
 }
 
-impl Broker<'_> {
-    /// Records that the session with this digest acknowledges in order.
-    pub(crate) fn note_ordered_session(&mut self, session: DuplicateId) {
-        if self.links.ordered_sessions.0.insert(slot(session), session) != Some(session) {
-            self.cx.storage.set_meta(
-                MetaKind::OrderedSession,
-                slot(session).to_be_bytes().into(),
-                Some(session.0.into()),
-            );
+impl OrderedSessions {
+    pub(super) fn note(&mut self, cx: &mut Context, session: DuplicateId) {
+        if self.0.insert(slot(session), session) != Some(session) {
+            cx.storage.set_meta(MetaKind::OrderedSession, slot(session).to_be_bytes().into(), Some(session.0.into()));
         }
     }
+}
 
+impl Broker<'_> {
     pub(crate) fn is_ordered_session(&self, session: DuplicateId) -> bool {
         self.links.ordered_sessions.0.get(&slot(session)) == Some(&session)
     }

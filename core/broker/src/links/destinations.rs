@@ -8,7 +8,8 @@ use crate::mail::{AdminMail, Answer, Body, LinksMail, Principal, REGISTRY, Recei
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_access::Right;
-use packhorse_model::{QueueId, QueueKind};
+use packhorse_model::{DuplicateId, QueueId, QueueKind, QueueName};
+use std::sync::Arc;
 
 /// A request that needs no link.
 #[derive(Debug)]
@@ -22,6 +23,14 @@ pub(crate) enum Operation<'a> {
     /// Removes the queue of a consumer that has just closed, if it is a durable subscription without other consumers.
     /// The answer is `Answer::Unsubscribed`.
     EndSubscription(QueueId),
+    /// As `RemoveSubscription`, but without an answer if this shard knows no such subscription.
+    RemoveKnownSubscription(SubscriptionKey),
+    /// Only checks that the user could send to an address.
+    CheckTarget(&'a str),
+    /// Names the temporary destination that the receipt's link is about to create. The client's `alias` must be unique.
+    AdoptTemporary { name: QueueName, alias: Arc<str> },
+    /// Records that the client session with this digest acknowledges in order.
+    NoteOrderedSession(DuplicateId),
     /// Waits until all that this shard has asked of any queue is durable.
     Barrier,
 }
@@ -37,23 +46,29 @@ impl Broker<'_> {
         match operation {
             Operation::Create(address) => self.create_destination(receipt, user, address)?,
             Operation::Delete(address) => self.delete_destination(receipt, user, address)?,
-            Operation::RemoveSubscription(key) => self.remove_subscription(receipt, user, key),
             Operation::EndSubscription(queue) if queue.kind() == QueueKind::Subscription && !queue.is_transient() => {
                 self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, Some(receipt.link)).into())
             }
             Operation::EndSubscription(_) => return Ok(0),
+            Operation::CheckTarget(address) => return self.find_recipient(user, address, false).map(|_| 0),
+            Operation::AdoptTemporary { name, alias } => {
+                self.links.temporaries.adopt(receipt.link, name, alias);
+                return Ok(0);
+            }
+            Operation::NoteOrderedSession(session) => {
+                self.links.ordered_sessions.note(self.cx, session);
+                return Ok(0);
+            }
+            Operation::RemoveKnownSubscription(key) if self.durable_subscription(&key).is_none() => return Ok(0),
+            Operation::RemoveSubscription(key) | Operation::RemoveKnownSubscription(key) => {
+                self.remove_subscription(receipt, user, key)
+            }
             Operation::Barrier => return Ok(self.barrier(receipt)),
         }
         Ok(1)
     }
 
-    /// Creates a destination, if `user` could do so by using it.
-    pub(crate) fn create_destination(
-        &mut self,
-        receipt: Receipt,
-        user: &Principal,
-        address: &str,
-    ) -> Result<(), Error> {
+    fn create_destination(&mut self, receipt: Receipt, user: &Principal, address: &str) -> Result<(), Error> {
         let address = self.parse_address(self.split_address(address, false).0, false)?;
         let route = self.topology.resolve(&address)?;
         if let Some(route) = route.filter(|route| self.cx.must_propagate(route.queue)) {
@@ -67,13 +82,7 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Deletes a destination with its messages, unless it has consumers or work in doubt.
-    pub(crate) fn delete_destination(
-        &mut self,
-        receipt: Receipt,
-        user: &Principal,
-        address: &str,
-    ) -> Result<(), Error> {
+    fn delete_destination(&mut self, receipt: Receipt, user: &Principal, address: &str) -> Result<(), Error> {
         let address = self.parse_address(address, false)?;
         self.cx.access.authorize(user, Right::Delete, address.name().as_str())?;
         self.check_temporary_creator(user, address.name())?;
@@ -87,8 +96,7 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Removes a durable subscription, unless it has a consumer.
-    pub(crate) fn remove_subscription(&mut self, receipt: Receipt, user: &Principal, key: SubscriptionKey) {
+    fn remove_subscription(&mut self, receipt: Receipt, user: &Principal, key: SubscriptionKey) {
         self.cx.outbox.send(REGISTRY, TopicsMail::Remove(Box::new(key), user.clone(), receipt).into());
     }
 

@@ -1,10 +1,11 @@
 //! Tells connections about new queues and about temporary destinations, for wildcard consumers and advisories.
 
-use super::{Broker, Consumer, Event};
-use crate::mail::{Principal, QueueDefinition};
-use packhorse_access::Role;
+use super::{Broker, Event};
+use crate::error::Error;
+use crate::mail::{LinkRef, Principal, QueueDefinition};
+use packhorse_access::{Right, Role};
 use packhorse_model::{ConnectionId, Pattern, QueueId, QueueKind, QueueName};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A temporary destination of this broker.
@@ -25,16 +26,24 @@ pub(crate) enum DirectoryEvent {
     TemporaryDeleted(TemporaryInfo),
 }
 
-/// Which changes a connection wants to hear of.
+/// Which destinations a connection wants to hear of.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Watch<'a> {
+    /// The queues that match a pattern now, and unless the connection only browses, every later one.
+    Queues { patterns: &'a [Pattern], browses: bool },
+    /// The temporary destinations that its user may see.
+    Temporaries,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Watch {
+enum Subject {
     Queues,
     Temporaries,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct DirectoryWatch {
-    watchers: BTreeSet<(Watch, ConnectionId)>,
+    watchers: BTreeMap<(Subject, ConnectionId), Principal>,
     /// The temporary destinations of all shards.
     temporaries: BTreeMap<QueueId, TemporaryInfo>,
 }
@@ -43,6 +52,12 @@ impl DirectoryWatch {
     pub(super) fn len(&self) -> usize {
         self.watchers.len() + self.temporaries.len()
     }
+
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        for subject in [Subject::Queues, Subject::Temporaries] {
+            self.watchers.remove(&(subject, connection));
+        }
+    }
 }
 
 fn is_ordinary(queue: &&QueueDefinition) -> bool {
@@ -50,36 +65,38 @@ fn is_ordinary(queue: &&QueueDefinition) -> bool {
 }
 
 impl Broker<'_> {
-    /// Sends [`Event::Directory`] to a connection until [`Broker::unwatch_directory`].
-    pub(crate) fn watch_directory(&mut self, connection: ConnectionId, what: Watch) {
-        self.links.directory.watchers.insert((what, connection));
-    }
-
-    pub(crate) fn unwatch_directory(&mut self, connection: ConnectionId) {
-        for what in [Watch::Queues, Watch::Temporaries] {
-            self.links.directory.watchers.remove(&(what, connection));
+    /// Returns the events for the destinations that exist. [`Event::Directory`] follows until the connection logs out.
+    pub(crate) fn watch_directory(
+        &mut self,
+        connection: ConnectionId,
+        user: &Principal,
+        what: Watch<'_>,
+    ) -> Result<Vec<DirectoryEvent>, Error> {
+        let Watch::Queues { patterns, browses } = what else {
+            self.links.directory.watchers.insert((Subject::Temporaries, connection), user.clone());
+            let visible = self.links.directory.temporaries.values().filter(|about| self.may_see(user, about));
+            return Ok(visible.cloned().map(DirectoryEvent::TemporaryCreated).collect());
+        };
+        let right = if browses { Right::Browse } else { Right::Receive };
+        patterns.iter().try_for_each(|pattern| self.authorize(user, right, pattern.as_name()))?;
+        if !browses {
+            self.links.directory.watchers.insert((Subject::Queues, connection), user.clone());
         }
-    }
-
-    pub(crate) fn matching_queues(&self, pattern: &Pattern) -> impl Iterator<Item = &QueueName> {
         let names = self.topology.directory().queues().filter(is_ordinary).map(|queue| &queue.name);
-        names.filter(|name| pattern.matches(name.as_str()))
-    }
-
-    pub(crate) fn temporaries(&self) -> impl Iterator<Item = &TemporaryInfo> {
-        self.links.directory.temporaries.values()
+        let matching = names.filter(|name| patterns.iter().any(|pattern| pattern.matches(name.as_str())));
+        Ok(matching.cloned().map(DirectoryEvent::QueueCreated).collect())
     }
 
     /// Returns whether advisories tell `user` of a temporary destination.
-    pub(crate) fn may_see(&self, user: &Principal, temporary: &TemporaryInfo) -> bool {
+    fn may_see(&self, user: &Principal, temporary: &TemporaryInfo) -> bool {
         let is_own = temporary.creator.as_ref() == user.user() && self.cx.may_use_temporary(user, &temporary.name);
         is_own || self.cx.access.role(user) == Some(Role::Admin)
     }
 
     /// Returns the temporary destination with this name, if it exists and belongs to the user of `consumer`.
-    pub(crate) fn own_temporary(&self, consumer: &Consumer, name: &QueueName) -> Option<&TemporaryInfo> {
+    pub(crate) fn own_temporary(&self, consumer: LinkRef, name: &QueueName) -> Option<&TemporaryInfo> {
         let temporary = self.links.directory.temporaries.get(&self.topology.temporary(name)?)?;
-        (self.cx.access.is_open() || temporary.creator.as_ref() == self.user_of(consumer.link)).then_some(temporary)
+        (self.cx.access.is_open() || temporary.creator.as_ref() == self.user_of(consumer)).then_some(temporary)
     }
 
     pub(super) fn on_queue_created(&self, id: QueueId) -> Option<DirectoryEvent> {
@@ -107,9 +124,16 @@ impl Broker<'_> {
         mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
     ) {
         let Some(event) = event else { return };
-        let what = if let DirectoryEvent::QueueCreated(_) = event { Watch::Queues } else { Watch::Temporaries };
-        let watchers = self.links.directory.watchers.range((what, ConnectionId(0))..=(what, ConnectionId(u64::MAX)));
-        for (_, connection) in watchers.copied().collect::<Vec<_>>() {
+        let (subject, about) = match &event {
+            DirectoryEvent::QueueCreated(_) => (Subject::Queues, None),
+            DirectoryEvent::TemporaryCreated(about) | DirectoryEvent::TemporaryDeleted(about) => {
+                (Subject::Temporaries, Some(about))
+            }
+        };
+        let watchers =
+            self.links.directory.watchers.range((subject, ConnectionId(0))..=(subject, ConnectionId(u64::MAX)));
+        let told = watchers.filter(|(_, user)| about.is_none_or(|about| self.may_see(user, about)));
+        for connection in told.map(|((_, connection), _)| *connection).collect::<Vec<_>>() {
             deliver(self, connection, Event::Directory(event.clone()));
         }
     }

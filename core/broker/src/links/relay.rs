@@ -38,11 +38,6 @@ pub(super) struct Relay {
 }
 
 impl Broker<'_> {
-    /// Checks that `user` could send to an address, without creating it.
-    pub(crate) fn check_recipient(&self, user: &Principal, to: &str) -> Result<(), Error> {
-        self.find_recipient(user, to, false).map(drop)
-    }
-
     pub(super) fn find_recipient(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Recipient, Error> {
         let (to, options) = self.split_address(to, bare_is_topic);
         if !options.is_empty() {

@@ -17,6 +17,12 @@ pub(super) struct Temporaries {
 }
 
 impl Temporaries {
+    /// The registry holds the destination, so that its deletion precedes its creation by a reconnected client.
+    pub(super) fn adopt(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
+        self.by_creator.insert(link, (name.clone(), REGISTRY, Some(alias)));
+        self.owners.insert(name, link.connection);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_creator.len().max(self.owners.len())
     }
@@ -34,14 +40,6 @@ impl Broker<'_> {
             .insert(link, (name.clone(), if is_topic { REGISTRY } else { link.shard }, None));
         self.links.temporaries.owners.insert(name.clone(), link.connection);
         name
-    }
-
-    /// As [`Broker::name_temporary`], with a `name` derived from the client's `alias`, which must be unique.
-    ///
-    /// The registry holds the destination, so that its deletion precedes its creation by a reconnected client.
-    pub(crate) fn adopt_temporary(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
-        self.links.temporaries.by_creator.insert(link, (name.clone(), REGISTRY, Some(alias)));
-        self.links.temporaries.owners.insert(name, link.connection);
     }
 
     /// Begins to create the destination that was named for `link`. Returns whether there is one.

@@ -278,7 +278,7 @@ impl Broker<'_> {
     /// Rolls back all unprepared work of a connection, after its links were closed.
     pub(crate) fn close_connection(&mut self, txns: &mut TxnWork, connection: ConnectionId) {
         txns.permit = None;
-        self.unwatch_directory(connection);
+        self.links.directory.forget(connection);
         self.end_pacing(txns, connection);
         if let Some(session) = txns.client_session.take() {
             self.links.client_sessions.remove(&(session, connection));

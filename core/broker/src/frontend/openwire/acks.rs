@@ -2,13 +2,16 @@
 
 use super::deferred;
 use super::deliveries::{self, Deliveries, State};
+use super::output::Output;
 use super::redelivery::{Duplicate, RENUMBER};
+use super::replies::Replies;
 use super::subscriber::Subscriber;
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Settlement};
+use crate::links::{Broker, Operation, Settlement, TxnMark, TxnWork};
 use crate::mail::{DecidedBy, TxnHandle};
-use packhorse_model::{DuplicateId, Outcome};
+use crate::session::Control;
+use packhorse_model::Outcome;
 use packhorse_openwire::{AckKind, MessageAck, TransactionId};
 use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
@@ -49,123 +52,48 @@ fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
     }
 }
 
-impl Connection {
-    pub(super) fn on_ack(&mut self, broker: &mut Broker<'_>, ack: &MessageAck<'_>) -> Result<(), Error> {
-        let key = ack.consumer_id.into();
-        let consumes = matches!(ack.kind, AckKind::Standard | AckKind::Individual | AckKind::Unmatched);
-        let mut subscriber = self.consumers.touch(key);
-        if let (Some(subscriber), Some(TransactionId::Local(_))) = (&mut subscriber, ack.transaction_id) {
-            subscriber.is_transacted = true;
-        }
-        let browses = subscriber.as_ref().is_some_and(|subscriber| subscriber.browses);
-        let holds_suppressed = subscriber.as_ref().is_some_and(|subscriber| subscriber.has_suppressed);
-        let is_first_standard = ack.kind == AckKind::Standard
-            && subscriber.as_mut().is_some_and(|subscriber| !std::mem::replace(&mut subscriber.acks_in_order, true));
-        let txn = ack.transaction_id.filter(|_| consumes && !browses);
-        let needs_first = txn.is_some() && self.peer.has_reconnected;
-        let range = subscriber.and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
-        if ack.kind != AckKind::Delivered {
-            self.note_backlog(key, range.as_ref().filter(|_| txn.is_some()));
-        }
-        if is_first_standard && self.peer.resends && txn.is_none() && !browses {
-            broker.note_ordered_session(self.session_digest(key));
-        }
-        match ack.kind {
-            AckKind::Individual if txn.is_none() => self.consumers.acks_individually = true,
-            _ if holds_suppressed && txn.is_some() => self.redeliver_suppressed(broker, key, range.as_ref()),
-            AckKind::Standard if holds_suppressed => self.acknowledge_suppressed(broker, key),
-            _ => {}
-        }
-        match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
-            (None, Some(range)) if browses => self.settle(broker, key, range, &MessageAck::default()),
-            (None, Some(range)) => self.settle(broker, key, range, ack),
-            (None, None) => {}
-            (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
-            (Some(Ok(Some(_))), None) if self.temporaries.advises(key) => {}
-            (Some(Ok(Some(handle))), None) => broker.fail_txn(&self.txns, handle, Cause::Stale),
-            (Some(discarded), range) => {
-                if let Some(range) = range {
-                    self.settle(broker, key, range, &MessageAck { kind: AckKind::Delivered, ..*ack });
-                }
-                discarded?;
-            }
-        }
-        if suppresses_duplicate(ack)
-            && let Some(subscriber) = self.consumers.touch(key)
-        {
-            subscriber.resume_pull();
-        }
-        if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
-            self.respond_when_durable(broker);
-        }
-        Ok(())
-    }
-
-    /// Decides whether the consumer's next messages are deferred, from what it has `acknowledged` in a transaction.
-    fn note_backlog(&mut self, key: Key, acknowledged: Option<&RangeInclusive<i64>>) {
-        let Some(Subscriber { deliveries, has_backlog, .. }) = self.consumers.touch(key) else { return };
-        let unsent = self.output.deferred.first_sequence().unwrap_or(i64::MAX);
-        *has_backlog = acknowledged.is_some_and(|range| {
-            let count = deliveries.count(*range.start(), *range.end() + 1);
-            deferred::can_wait(count, deliveries.count(*range.end() + 1, unsent))
+impl Subscriber {
+    /// Decides whether the next messages are deferred, from what the consumer has `acknowledged` in a transaction.
+    fn note_backlog(&mut self, output: &mut Output, acknowledged: Option<&RangeInclusive<i64>>) {
+        let unsent = output.deferred.first_sequence().unwrap_or(i64::MAX);
+        self.has_backlog = acknowledged.is_some_and(|range| {
+            let count = self.deliveries.count(*range.start(), *range.end() + 1);
+            deferred::can_wait(count, self.deliveries.count(*range.end() + 1, unsent))
         });
-        if !*has_backlog {
-            self.output.send_deferred();
+        if !self.has_backlog {
+            output.send_deferred();
         }
     }
 
-    /// Identifies the session of a consumer, also after a failover.
     #[cold]
-    fn session_digest(&self, key: Key) -> DuplicateId {
-        DuplicateId::of(&[self.output.connection_id.as_bytes(), &key.session.to_be_bytes()].concat())
-    }
-
-    /// A session that sends standard acks hides only messages that its application has finished with.
-    #[cold]
-    fn acknowledge_suppressed(&mut self, broker: &mut Broker<'_>, key: Key) {
-        if !self.consumers.acks_individually {
-            self.settle_suppressed(broker, key, Outcome::Acknowledge, |_| false);
-        }
-    }
-
-    /// A commit is durable, so a message that a transacted session hides was never committed. It is delivered again, unless
-    /// the ack names it as an end of its `range`, which shows that the application has it.
-    #[cold]
-    fn redeliver_suppressed(&mut self, broker: &mut Broker<'_>, key: Key, range: Option<&RangeInclusive<i64>>) {
-        let is_named = |sequence: i64| range.is_some_and(|range| [*range.start(), *range.end()].contains(&sequence));
-        self.settle_suppressed(broker, key, RENUMBER, is_named);
-    }
-
-    fn settle_suppressed(
-        &mut self,
-        broker: &mut Broker<'_>,
-        key: Key,
-        outcome: Outcome,
-        is_kept: impl Fn(i64) -> bool,
-    ) {
-        let Some(Subscriber { deliveries, sources, has_suppressed, .. }) = self.consumers.touch(key) else { return };
+    fn settle_suppressed(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, outcome: &Outcome, kept: &[i64]) {
+        let Subscriber { deliveries, sources, has_suppressed, .. } = self;
         *has_suppressed = false;
         deliveries.update(deliveries::ALL, |delivery| {
-            if delivery.state != State::Suppressed || is_kept(delivery.sequence) {
+            if delivery.state != State::Suppressed || kept.contains(&delivery.sequence) {
                 *has_suppressed |= delivery.state == State::Suppressed;
                 return Some(delivery.state);
             }
             let settlement =
                 Settlement { delivery: delivery.id, outcome: Some(outcome.clone()), confirm: None, txn: None };
-            broker.settle(&mut sources.get_mut(&delivery.link)?.link, &mut self.txns, settlement);
+            sources.get_mut(&delivery.link)?.pump.settle(broker, txns, settlement);
             None
         });
     }
 
-    fn settle(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, ack: &MessageAck<'_>) {
-        let trusts_report = ack.kind == AckKind::Poison
-            && !self.consumers.acks_individually
-            && broker.is_ordered_session(self.session_digest(key));
-        let Some(Subscriber { deliveries, sources, browses, has_suppressed, .. }) = self.consumers.touch(key) else {
-            return;
-        };
+    /// With `trusts_report`, a duplicate that the client reports after a restart is known to be acknowledged.
+    fn apply_ack(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        replies: &mut Replies,
+        range: RangeInclusive<i64>,
+        ack: &MessageAck<'_>,
+        trusts_report: bool,
+    ) {
+        let Subscriber { deliveries, sources, browses, has_suppressed, .. } = self;
         deliveries.update(range, |delivery| {
-            let link = &mut sources.get_mut(&delivery.link)?.link;
+            let pump = &mut sources.get_mut(&delivery.link)?.pump;
             let outcome = match (ack.kind, delivery.state) {
                 (_, State::Enlisted(_)) => return Some(delivery.state),
                 (AckKind::Delivered | AckKind::Redelivered | AckKind::Poison, State::Suppressed) => {
@@ -183,12 +111,12 @@ impl Connection {
                 },
                 (AckKind::Redelivered, state) => {
                     if state != State::RolledBack {
-                        broker.count_redelivery(link, delivery.id);
+                        pump.control_consumer(broker, Control::Redelivered(delivery.id));
                     }
                     return Some(State::Redelivered);
                 }
                 (AckKind::Expired, _) => {
-                    broker.expire(link, delivery.id);
+                    pump.control_consumer(broker, Control::Expired(delivery.id));
                     return None;
                 }
                 (AckKind::Poison, state) => {
@@ -196,18 +124,92 @@ impl Connection {
                 }
                 (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => Outcome::Acknowledge,
             };
-            let confirm = if *browses { None } else { self.replies.confirm() };
+            let confirm = if *browses { None } else { replies.confirm() };
             let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm, txn: None };
-            broker.settle(link, &mut self.txns, settlement);
+            pump.settle(broker, txns, settlement);
             None
         });
+    }
+}
+
+impl Connection {
+    pub(super) fn on_ack(&mut self, broker: &mut Broker<'_>, ack: &MessageAck<'_>) -> Result<(), Error> {
+        let key = ack.consumer_id.into();
+        let consumes = matches!(ack.kind, AckKind::Standard | AckKind::Individual | AckKind::Unmatched);
+        let acks_individually = self.consumers.acks_individually;
+        let mut subscriber = self.consumers.touch(key);
+        if let (Some(subscriber), Some(TransactionId::Local(_))) = (&mut subscriber, ack.transaction_id) {
+            subscriber.is_transacted = true;
+        }
+        let browses = subscriber.as_ref().is_some_and(|subscriber| subscriber.browses);
+        let is_first_standard = ack.kind == AckKind::Standard
+            && subscriber.as_mut().is_some_and(|subscriber| !std::mem::replace(&mut subscriber.acks_in_order, true));
+        let txn = ack.transaction_id.filter(|_| consumes && !browses);
+        let needs_first = txn.is_some() && self.client.has_reconnected;
+        let range = subscriber.as_ref().and_then(|subscriber| covered(&subscriber.deliveries, ack, needs_first));
+        if let Some(subscriber) = subscriber {
+            if ack.kind != AckKind::Delivered {
+                subscriber.note_backlog(&mut self.output, range.as_ref().filter(|_| txn.is_some()));
+            }
+            if subscriber.has_suppressed && txn.is_some() {
+                // A commit is durable, so a message that a transacted session hides was never committed. It is delivered
+                // again, unless the ack names it as an end of its range, which shows that the application has it.
+                let ends: Vec<_> = range.iter().flat_map(|range| [*range.start(), *range.end()]).collect();
+                subscriber.settle_suppressed(broker, &mut self.session.txns, &RENUMBER, &ends);
+            } else if subscriber.has_suppressed && ack.kind == AckKind::Standard && !acks_individually {
+                // A session that sends standard acks hides only messages that its application has finished with.
+                subscriber.settle_suppressed(broker, &mut self.session.txns, &Outcome::Acknowledge, &[]);
+            }
+        }
+        self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
+        if is_first_standard && self.client.resends && txn.is_none() && !browses {
+            self.replies.operate(
+                broker,
+                &self.session.peer,
+                Operation::NoteOrderedSession(self.output.session_digest(key)),
+            )?;
+        }
+        match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
+            (None, Some(range)) if browses => self.apply_ack(broker, key, range, &MessageAck::default()),
+            (None, Some(range)) => self.apply_ack(broker, key, range, ack),
+            (None, None) => {}
+            (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
+            (Some(Ok(Some(_))), None) if self.temporaries.advises(key) => {}
+            (Some(Ok(Some(handle))), None) => {
+                broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::Stale))
+            }
+            (Some(discarded), range) => {
+                if let Some(range) = range {
+                    self.apply_ack(broker, key, range, &MessageAck { kind: AckKind::Delivered, ..*ack });
+                }
+                discarded?;
+            }
+        }
+        if suppresses_duplicate(ack)
+            && let Some(subscriber) = self.consumers.touch(key)
+        {
+            subscriber.resume_pull();
+        }
+        if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
+            self.replies.respond_when_durable(broker, &self.session.peer)?;
+        }
+        Ok(())
+    }
+
+    fn apply_ack(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, ack: &MessageAck<'_>) {
+        let trusts_report = ack.kind == AckKind::Poison
+            && !self.consumers.acks_individually
+            && broker.is_ordered_session(self.output.session_digest(key));
+        if let Some(subscriber) = self.consumers.touch(key) {
+            subscriber.apply_ack(broker, &mut self.session.txns, &mut self.replies, range, ack, trusts_report);
+        }
     }
 
     /// Deliveries that are enlisted already stay as they are: the client names them again until they have an outcome.
     fn enlist(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, handle: TxnHandle) {
         let ranges = self.consumers.enlisted.entry(handle).or_default();
         if ranges.is_empty() {
-            broker.watch_outcome(&self.txns, handle);
+            broker.mark_txn(&self.session.txns, TxnMark::Watched(handle));
         }
         let all = ranges.entry(key).or_insert(range.clone());
         *all = *all.start().min(range.start())..=*all.end().max(range.end());
@@ -221,11 +223,11 @@ impl Connection {
             Some(State::Enlisted(handle))
         });
         for run in accepted.chunk_by(|a, b| a.0 == b.0) {
-            match sources.get(&run[0].0) {
+            match sources.get_mut(&run[0].0) {
                 Some(source) => {
-                    broker.accept_retained(&source.link, &mut self.txns, handle, run.iter().map(|(_, id)| *id))
+                    source.pump.accept_retained(broker, &mut self.session.txns, handle, run.iter().map(|(_, id)| *id))
                 }
-                None => broker.fail_txn(&self.txns, handle, Cause::QueueGone),
+                None => broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::QueueGone)),
             }
         }
     }
@@ -238,7 +240,7 @@ impl Connection {
             deliveries.update(range, |delivery| match by {
                 _ if delivery.state != State::Enlisted(handle) => Some(delivery.state),
                 _ if committed => {
-                    sources.get_mut(&delivery.link)?.link.on_committed(delivery.id);
+                    sources.get_mut(&delivery.link)?.pump.control_consumer(broker, Control::Committed(delivery.id));
                     None
                 }
                 DecidedBy::Earlier => Some(State::Seen),

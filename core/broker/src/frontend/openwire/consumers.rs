@@ -3,14 +3,17 @@
 use super::deliveries::{self, State};
 use super::links::{Owner, check_count};
 use super::members::{self, Member};
-use super::subscriber::{NO_CREDIT, Sink, Subscriber};
+use super::output::Output;
+use super::subscriber::{Outlet, Subscriber};
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, ConsumerSpec, RETURN_SEEN, Settlement, TopicSpec, Watch};
+use crate::links::{
+    Broker, ConsumerSpec, DirectoryEvent, LinkSpec, Operation, RETURN_SEEN, Settlement, TopicSpec, Watch,
+};
 use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
-use packhorse_access::Right;
+use crate::session::{Control, Link};
 use packhorse_model::{Outcome, Pattern, QueueName};
-use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, RemoveSubscriptionInfo, Text};
+use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, Text};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -95,6 +98,19 @@ impl Consumers {
         }
     }
 
+    pub(super) fn pull(&mut self, output: &mut Output, pull: &MessagePull<'_>, now_ms: u64) {
+        match self.touch(pull.consumer_id.into()) {
+            Some(subscriber) => subscriber.pull(pull.timeout, now_ms),
+            None => output.dispatch(pull.consumer_id.into(), None),
+        }
+    }
+
+    pub(super) fn set_prefetch(&mut self, control: &ConsumerControl<'_>) {
+        if let Some(subscriber) = self.touch(control.consumer_id.into()) {
+            subscriber.set_prefetch(control.prefetch);
+        }
+    }
+
     /// The first consumer may fill the output again, so that position rotates.
     pub(super) fn unblock(&mut self) {
         self.blocked.rotate_left(self.blocked.len().min(1));
@@ -117,8 +133,8 @@ impl Consumers {
     }
 }
 
-fn spec(browses: bool, options: &ConsumerOptions, topic: TopicSpec) -> Option<ConsumerSpec> {
-    Some(ConsumerSpec {
+fn spec(browses: bool, options: &ConsumerOptions, topic: TopicSpec) -> LinkSpec {
+    LinkSpec::Consumer(ConsumerSpec {
         subscription: Subscription { pre_settled: false, browses, bridges: false },
         options: options.clone(),
         topic: Box::new(topic),
@@ -148,7 +164,7 @@ impl Connection {
         if self.consumers.get(key).is_some() {
             return Ok(());
         }
-        check_count(self.consumers.slots.len(), broker.config().max_links, "consumers (limits.max_links)")?;
+        check_count(self.consumers.slots.len(), broker.env().config.max_links, "consumers (limits.max_links)")?;
         let mut options = ConsumerOptions::default();
         (options.priority, options.exclusive) = (info.priority.into(), info.exclusive);
         match info.selector.map(Text::to_str).filter(|text| !text.trim().is_empty()).map(|text| Selector::parse(&text))
@@ -178,10 +194,14 @@ impl Connection {
         let advisories: Vec<_> = members.extract_if(.., |member| member.is_advisory()).collect();
         let is_pattern = |member: &mut Member<'_>| !member.is_topic() && member.pattern().is_some();
         let patterns: Vec<_> = members.extract_if(.., is_pattern).filter_map(|member| member.pattern()).collect();
-        let right = if info.browser { Right::Browse } else { Right::Receive };
-        patterns.iter().try_for_each(|pattern| broker.authorize(&self.peer.user, right, pattern.as_name()))?;
-        let matching: BTreeSet<_> = patterns.iter().flat_map(|pattern| broker.matching_queues(pattern)).collect();
-        members.extend(matching.into_iter().map(queue));
+        if !patterns.is_empty() {
+            let watch = Watch::Queues { patterns: &patterns, browses: info.browser };
+            for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
+                if let DirectoryEvent::QueueCreated(name) = event {
+                    members.push(queue(&name));
+                }
+            }
+        }
         self.consumers.touch(key).expect("the consumer was just added").unopened = members.len();
         // The order decides the names of a durable composite's subscriptions.
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -189,7 +209,7 @@ impl Connection {
         for member in members {
             let topic = TopicSpec {
                 key: info.subscription_name.map(|name| self.subscription_key(name, topics)),
-                no_local: info.no_local.then(|| ClientKey::of(&self.peer.client_id)),
+                no_local: info.no_local.then(|| ClientKey::of(&self.session.peer.client_id)),
                 preceding: preceding.clone(),
                 ..TopicSpec::default()
             };
@@ -199,14 +219,12 @@ impl Connection {
             self.open_link(broker, Owner::Consumer(key), Some(member), spec(info.browser, &options, topic), true)?;
         }
         if let Some(name) = info.subscription_name.filter(|_| topics > 0) {
-            self.remove_subscriptions(broker, name, topics);
+            self.remove_subscriptions(broker, name, topics)?;
         }
         if !patterns.is_empty() && !info.browser {
-            broker.watch_directory(self.id, Watch::Queues);
             self.consumers.wildcards.insert(key, Wildcards { patterns, options });
         }
-        self.subscribe_to_advisories(broker, key, &advisories);
-        Ok(())
+        self.subscribe_to_advisories(broker, key, &advisories)
     }
 
     pub(super) fn extend_wildcards(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
@@ -214,48 +232,41 @@ impl Connection {
         let specs = matching.map(|(key, wildcards)| (*key, spec(false, &wildcards.options, TopicSpec::default())));
         for (key, spec) in specs.collect::<Vec<_>>() {
             if let Err(error) = self.open_link(broker, Owner::Consumer(key), Some(queue(name)), spec, false) {
-                self.refuse(broker, None, &error);
+                self.replies.refuse(broker, &mut self.output, None, &error);
             }
         }
     }
 
     /// A durable composite has a subscription per topic.
     fn subscription_key(&self, name: Text<'_>, index: usize) -> SubscriptionKey {
-        SubscriptionKey::of_member(Some(&self.peer.client_id), &name.to_str(), index)
+        SubscriptionKey::of_member(Some(&self.session.peer.client_id), &name.to_str(), index)
     }
 
-    pub(super) fn unsubscribe(&mut self, broker: &mut Broker<'_>, info: &RemoveSubscriptionInfo<'_>) {
-        self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0);
-    }
-
-    fn remove_subscriptions(&mut self, broker: &mut Broker<'_>, name: Text<'_>, from_index: usize) {
+    pub(super) fn remove_subscriptions(
+        &mut self,
+        broker: &mut Broker<'_>,
+        name: Text<'_>,
+        from_index: usize,
+    ) -> Result<(), Error> {
         for index in from_index.. {
-            let key = self.subscription_key(name, index);
-            if index > 0 && broker.durable_subscription(&key).is_none() {
-                return;
+            let remove = if index == 0 { Operation::RemoveSubscription } else { Operation::RemoveKnownSubscription };
+            let operation = remove(self.subscription_key(name, index));
+            if !self.replies.operate(broker, &self.session.peer, operation)? {
+                break;
             }
-            broker.remove_subscription(self.receipt(), &self.peer.user, key);
         }
-    }
-
-    pub(super) fn on_pull(&mut self, broker: &Broker<'_>, pull: &MessagePull<'_>) {
-        match self.consumers.touch(pull.consumer_id.into()) {
-            Some(subscriber) => subscriber.pull(pull.timeout, broker.mono_ms()),
-            None => self.output.dispatch(pull.consumer_id.into(), None),
-        }
-    }
-
-    pub(super) fn set_prefetch(&mut self, control: &ConsumerControl<'_>) {
-        if let Some(subscriber) = self.consumers.touch(control.consumer_id.into()) {
-            subscriber.set_prefetch(control.prefetch);
-        }
+        Ok(())
     }
 
     pub(super) fn on_consumer_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
         let was_mid_frame = self.output.mid_frame().is_some();
         if let Some(&Owner::Consumer(key)) = self.links.open.get(&link)
             && let Some(Slot { subscriber, .. }) = self.consumers.slots.get_mut(&key)
-            && subscriber.on_answer(&mut Sink { broker, output: &mut self.output, txns: &mut self.txns }, link, answer)
+            && subscriber.on_answer(
+                &mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns },
+                link,
+                answer,
+            )
         {
             if was_mid_frame && !self.output.is_full() {
                 self.consumers.unblock();
@@ -269,7 +280,7 @@ impl Connection {
         while let Some(key) = due.pop_front() {
             let Some(slot) = slots.get_mut(&key) else { continue };
             slot.is_due = false;
-            slot.subscriber.serve(&mut Sink { broker, output: &mut self.output, txns: &mut self.txns });
+            slot.subscriber.serve(&mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns });
             if slot.subscriber.has_pending() && self.output.is_full() && !std::mem::replace(&mut slot.is_blocked, true)
             {
                 blocked.push_back(key);
@@ -291,7 +302,7 @@ impl Connection {
             self.revoke_consumer(broker, key, error);
         } else if let Some(source) = self.consumers.touch(key).and_then(|subscriber| subscriber.detach(link)) {
             self.links.open.remove(&link);
-            broker.close_consumer(*source.link, &mut self.txns, CloseReason::Clean);
+            self.session.close_link(broker, Link::Consumer(source.pump), CloseReason::Clean);
         }
     }
 
@@ -319,11 +330,11 @@ impl Connection {
         };
         // A transacted session begins its transaction before the application gets a message.
         let was_idle = is_transacted && !self.transactions.any_open();
-        if reason == CloseReason::Lost && (was_idle || self.has_survived_redeliveries()) {
+        if reason == CloseReason::Lost && (was_idle || self.client.has_reconnected && self.output.probe.is_settled()) {
             reason = CloseReason::Stolen;
         }
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
-        sources.values_mut().for_each(|source| broker.grant(&mut source.link, NO_CREDIT));
+        sources.values_mut().for_each(|source| source.pump.control_consumer(broker, Control::RevokeCredit));
         let (is_lost, mut served) = (matches!(reason, CloseReason::Lost | CloseReason::Stolen), BTreeSet::new());
         deliveries.update(deliveries::ALL, |delivery| {
             served.insert(delivery.link);
@@ -338,17 +349,17 @@ impl Connection {
                 State::Prefetched | State::Seen | State::Enlisted(_) => return None,
             };
             let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm: None, txn: None };
-            broker.settle(&mut sources.get_mut(&delivery.link)?.link, &mut self.txns, settlement);
+            sources.get_mut(&delivery.link)?.pump.settle(broker, &mut self.session.txns, settlement);
             None
         });
         for (number, mut source) in sources {
             self.links.open.remove(&number);
             // Later messages may have gone to others meanwhile, so those of a lost consumer return flagged even if unsent.
             if !is_lost {
-                broker.return_pending(&mut source.link);
+                source.pump.control_consumer(broker, Control::ReturnPending);
             }
             let reason = if is_lost && !served.contains(&number) { CloseReason::Stolen } else { reason };
-            broker.close_consumer(*source.link, &mut self.txns, reason);
+            self.session.close_link(broker, Link::Consumer(source.pump), reason);
         }
     }
 }

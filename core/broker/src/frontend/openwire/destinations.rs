@@ -8,7 +8,8 @@ use super::{Connection, Key};
 use crate::content::openwire::temporary_name;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
-use crate::links::{Broker, Consumer, Producer, TemporaryInfo, Watch};
+use crate::links::{Broker, DirectoryEvent, LinkSpec, Operation, Producer, TemporaryInfo, Watch};
+use crate::mail::LinkRef;
 use packhorse_model::{QueueName, Temporary};
 use packhorse_openwire::{
     Destination, DestinationInfo, DestinationKind, DestinationOperation, Message, MessageId, ProducerId,
@@ -73,7 +74,7 @@ pub(super) fn temporary_reply_to(broker: &Broker<'_>, reply_to: Destination<'_>)
     if reply_to.name.as_bytes().starts_with(b"$temp.") {
         return QueueName::new(&reply_to.name.to_str()).ok().filter(QueueName::is_temporary);
     }
-    temporary_name(reply_to, broker.id())
+    temporary_name(reply_to, broker.env().id)
 }
 
 /// Returns the form in which a consumer can reply to the temporary destination `name`.
@@ -82,7 +83,7 @@ pub(super) fn temporary_reply_to(broker: &Broker<'_>, reply_to: Destination<'_>)
 /// therefore an ordinary queue or topic, which works on every connection of the service.
 pub(super) fn present_reply_to<'a>(
     broker: &'a Broker<'_>,
-    consumer: &Consumer,
+    consumer: LinkRef,
     reply_to: Destination<'a>,
     name: &'a QueueName,
 ) -> Destination<'a> {
@@ -90,7 +91,7 @@ pub(super) fn present_reply_to<'a>(
     let (kind, name) = match (broker.own_temporary(consumer, name), is_topic) {
         (Some(own), true) => (DestinationKind::TempTopic, &*own.alias),
         (Some(own), false) => (DestinationKind::TempQueue, &*own.alias),
-        (None, _) if broker.has_no_users() => return reply_to,
+        (None, _) if !broker.env().has_users => return reply_to,
         (None, true) => (DestinationKind::Topic, name.as_str()),
         (None, false) => (DestinationKind::Queue, name.as_str()),
     };
@@ -109,13 +110,14 @@ impl Connection {
                 self.change_temporary(broker, member, info)?;
                 continue;
             }
-            let (address, receipt) = (member.target(broker)?, self.receipt());
-            let begun = match info.operation {
-                DestinationOperation::Add => broker.create_destination(receipt, &self.peer.user, &address),
-                DestinationOperation::Remove => broker.delete_destination(receipt, &self.peer.user, &address),
+            let address = member.target(broker)?;
+            let operation = match info.operation {
+                DestinationOperation::Add => Operation::Create(&address),
+                DestinationOperation::Remove => Operation::Delete(&address),
             };
-            if begun.is_err() {
-                self.complete(broker, receipt.tag, begun);
+            if let Err(error) = self.replies.operate(broker, &self.session.peer, operation) {
+                let tag = self.replies.tag();
+                self.replies.complete(broker, &mut self.output, tag, Err(error));
             }
         }
         Ok(())
@@ -139,12 +141,16 @@ impl Connection {
         }
         match info.operation {
             DestinationOperation::Add if self.temporaries.owned.contains_key(&*member.name) => {}
-            DestinationOperation::Add => {
-                self.open_link(broker, Owner::Temporary(Arc::from(&*member.name)), Some(member), None, true)?
-            }
+            DestinationOperation::Add => self.open_link(
+                broker,
+                Owner::Temporary(Arc::from(&*member.name)),
+                Some(member),
+                LinkSpec::PRODUCER,
+                true,
+            )?,
             DestinationOperation::Remove => {
                 self.delete_temporary(broker, &member.name);
-                self.respond_when_durable(broker);
+                self.replies.respond_when_durable(broker, &self.session.peer)?;
             }
         }
         Ok(())
@@ -157,29 +163,33 @@ impl Connection {
     }
 
     /// Tells a new consumer of advisory `topics` about the temporary destinations that exist.
-    pub(super) fn subscribe_to_advisories(&mut self, broker: &mut Broker<'_>, consumer: Key, topics: &[Member<'_>]) {
+    pub(super) fn subscribe_to_advisories(
+        &mut self,
+        broker: &mut Broker<'_>,
+        consumer: Key,
+        topics: &[Member<'_>],
+    ) -> Result<(), Error> {
         for about_topics in [false, true] {
             if topics.iter().any(|topic| topic.covers(&Member::only(advisory_topic(about_topics)))) {
                 self.temporaries.advised.insert((consumer, about_topics));
-                broker.watch_directory(self.id, Watch::Temporaries);
-                let is_told =
-                    |about: &&TemporaryInfo| about.is_topic == about_topics && broker.may_see(&self.peer.user, about);
-                broker
-                    .temporaries()
-                    .filter(is_told)
-                    .for_each(|about| advise(broker, &mut self.output, consumer, about, true));
+                for event in broker.watch_directory(self.id, &self.session.peer.user, Watch::Temporaries)? {
+                    if let DirectoryEvent::TemporaryCreated(about) = event
+                        && about.is_topic == about_topics
+                    {
+                        advise(broker, &mut self.output, consumer, &about, true);
+                    }
+                }
             }
         }
         self.check_unread_advisories(broker);
+        Ok(())
     }
 
     pub(super) fn advise_all(&mut self, broker: &mut Broker<'_>, about: &TemporaryInfo, exists: bool) {
-        if broker.may_see(&self.peer.user, about) {
-            for (consumer, _) in self.temporaries.advised.iter().filter(|(_, topics)| *topics == about.is_topic) {
-                advise(broker, &mut self.output, *consumer, about, exists);
-            }
-            self.check_unread_advisories(broker);
+        for (consumer, _) in self.temporaries.advised.iter().filter(|(_, topics)| *topics == about.is_topic) {
+            advise(broker, &mut self.output, *consumer, about, exists);
         }
+        self.check_unread_advisories(broker);
     }
 
     fn check_unread_advisories(&mut self, broker: &mut Broker<'_>) {

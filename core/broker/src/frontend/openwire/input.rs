@@ -3,12 +3,12 @@
 use super::Connection;
 use super::connection::Phase;
 use super::consumers::Departure;
-use super::output::KEPT_BYTES;
 use super::replies::Expects;
 use crate::content::MAX_WHOLE_BYTES;
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
 use crate::mail::CloseReason;
+use crate::session::KEPT_BYTES;
 use packhorse_openwire::{self as wire, Command, Frame, MessageStart, ObjectId, RemoveInfo, frame_length};
 
 /// The largest frame before a login.
@@ -48,7 +48,6 @@ fn expects(response_required: bool, command_id: i32) -> Expects {
 
 impl Connection {
     pub(crate) fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        self.heartbeats.on_received(broker.mono_ms());
         if !self.is_closing() {
             self.run_input(broker, fresh);
             self.serve_consumers(broker);
@@ -100,13 +99,13 @@ impl Connection {
         if self.phase != Phase::Open && length > LOGIN_FRAME_BYTES {
             return Err(violation(too_large(LOGIN_FRAME_BYTES) + "; is the client using another protocol, or TLS?"));
         }
-        let limit = broker.config().max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
+        let limit = broker.env().config.max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
         if self.phase == Phase::Open && length > limit.min(COMMAND_FRAME_BYTES) {
             match MessageStart::decode(&bytes[..bytes.len().min(length)]) {
                 Ok(start) if length > limit => {
                     self.replies.current = expects(start.response_required, start.command_id);
                     let error = self.refuse_oversized(broker, &start, length, limit);
-                    self.end_command(broker, Err(error));
+                    self.replies.end_command(broker, &mut self.output, Err(error));
                     return Ok(Some(length));
                 }
                 Err(wire::Error::Truncated) if bytes.len() < COMMAND_FRAME_BYTES => {}
@@ -122,7 +121,7 @@ impl Connection {
         }
         self.replies.current = expects(frame.response_required, frame.command_id);
         let result = self.run_command(broker, &frame.command);
-        self.end_command(broker, result);
+        self.replies.end_command(broker, &mut self.output, result);
         Ok(Some(length))
     }
 
@@ -146,7 +145,7 @@ impl Connection {
                 if self.replies.take_over() != Expects::Nothing {
                     self.output.send(Command::KeepAliveInfo);
                 } else {
-                    self.output.probe.is_unanswered = false;
+                    self.output.probe.on_answer();
                 }
             }
             (Command::ShutdownInfo, _) => self.begin_close(broker, CloseReason::Lost),
@@ -164,15 +163,17 @@ impl Connection {
         match command {
             Command::Message(message) => self.on_message(broker, message)?,
             Command::MessageAck(ack) => self.on_ack(broker, ack)?,
-            Command::MessagePull(pull) => self.on_pull(broker, pull),
+            Command::MessagePull(pull) => self.consumers.pull(&mut self.output, pull, broker.env().mono_ms),
             Command::TransactionInfo(info) => self.on_transaction_info(broker, info)?,
-            Command::SessionInfo(info) => self.links.open_session(broker.config(), info.session_id.value)?,
+            Command::SessionInfo(info) => self.links.open_session(broker.env().config, info.session_id.value)?,
             Command::ProducerInfo(info) => self.open_producer(broker, info)?,
             Command::ConsumerInfo(info) => self.open_consumer(broker, info)?,
-            Command::ConsumerControl(control) => self.set_prefetch(control),
+            Command::ConsumerControl(control) => self.consumers.set_prefetch(control),
             Command::DestinationInfo(info) => self.on_destination_info(broker, info)?,
-            Command::RemoveSubscriptionInfo(info) => self.unsubscribe(broker, info),
-            Command::RemoveInfo(info) => self.remove(broker, info),
+            Command::RemoveSubscriptionInfo(info) => {
+                self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0)?
+            }
+            Command::RemoveInfo(info) => self.remove(broker, info)?,
             Command::ConnectionInfo(info) if info.connection_id.value == &*self.output.connection_id => {}
             Command::ConnectionInfo(_) => return Err(violation("a socket carries one connection at a time")),
             Command::FlushCommand
@@ -184,7 +185,7 @@ impl Connection {
         Ok(())
     }
 
-    fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) {
+    fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) -> Result<(), Error> {
         let departure = match info.last_delivered_sequence_id {
             ..-1 => Departure::Abrupt(CloseReason::Lost),
             last_seen => Departure::Orderly { last_seen },
@@ -195,6 +196,6 @@ impl Connection {
             ObjectId::Consumer(id) => self.close_consumer(broker, id.into(), departure),
             ObjectId::Producer(id) => self.close_producer(broker, id.into()),
         }
-        self.respond_when_durable(broker);
+        self.replies.respond_when_durable(broker, &self.session.peer)
     }
 }

@@ -2,15 +2,16 @@
 
 use super::links::Owner;
 use super::{Connection, Key};
-use crate::command::{ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport, LinkReport};
+use crate::command::{ClientId, ClientKind};
 use crate::error::{Error, ErrorKind};
-use crate::frontend::{Report, clip};
+use crate::frontend::Report;
 use crate::io::Level;
 use crate::links::Broker;
+use crate::session::{LinkEnd, LinkPart, Part, clip};
 
 impl Connection {
     pub(crate) fn report(&self) -> Report {
-        let transactions = self.txns.len() + self.consumers.enlisted.len();
+        let transactions = self.consumers.enlisted.len();
         Report { sessions: self.links.sessions.len(), links: self.link_keys().count(), transactions }
     }
 
@@ -22,68 +23,31 @@ impl Connection {
         })
     }
 
-    /// Returns at most `limit` matching reports, in the order of their ids.
-    pub(crate) fn inspect(
-        &self,
-        broker: &Broker<'_>,
-        kind: ClientKind,
-        filter: &ClientFilter,
-        limit: usize,
-    ) -> Vec<ClientReport> {
-        if self.is_closing() || filter.user.as_deref().is_some_and(|user| user != self.peer.user.name()) {
-            return Vec::new();
-        }
-        let mut parts: Vec<(u32, Option<i64>)> = match kind {
-            ClientKind::Connection => vec![(0, None)],
-            ClientKind::Session => self.links.sessions.iter().map(|(id, number)| (*number, Some(*id))).collect(),
-            ClientKind::Link => self.links.open.keys().map(|number| (*number, None)).collect(),
+    pub(crate) fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+        let part = |number, session: Option<i64>| {
+            let links = self.link_keys().filter(|key| session.is_none_or(|id| id == key.session)).count();
+            Part { number, links, link: None }
         };
-        parts.sort_unstable();
-        let reports = parts.into_iter().filter_map(|(number, session)| {
-            let id = self.client_id(number);
-            (filter.after < Some(id) && (filter.ids.is_empty() || filter.ids.contains(&id))).then_some(())?;
-            let (links, link) = if kind == ClientKind::Link {
-                let is_wanted = |link: &LinkReport| filter.queue.is_none() || link.queue == filter.queue;
-                (0, Some(self.link_report(broker, number).filter(is_wanted)?))
-            } else {
-                (self.link_keys().filter(|key| session.is_none_or(|id| id == key.session)).count() as u64, None)
-            };
-            Some(ClientReport { id, connection: self.connection_report(broker), links, link })
-        });
-        reports.take(limit).collect()
-    }
-
-    fn client_id(&self, number: u32) -> ClientId {
-        ClientId { connection: self.id.0, number }
-    }
-
-    fn connection_report(&self, broker: &Broker<'_>) -> ConnectionReport {
-        ConnectionReport {
-            peer: self.peer.address.to_string(),
-            user: clip(self.peer.user.name()).into(),
-            container: clip(&self.peer.client_id).into(),
-            protocol: "openwire",
-            encrypted: self.peer.login.is_encrypted(),
-            age_ms: broker.mono_ms().saturating_sub(self.began_ms),
-            sessions: self.links.sessions.len() as u64,
+        let link = |(&number, owner)| Some(Part { number, links: 0, link: Some(self.link_part(number, owner)?) });
+        match kind {
+            _ if self.is_closing() => Vec::new(),
+            ClientKind::Connection => vec![part(0, None)],
+            ClientKind::Session => self.links.sessions.iter().map(|(id, number)| part(*number, Some(*id))).collect(),
+            ClientKind::Link => self.links.open.iter().filter_map(link).collect(),
         }
     }
 
-    fn link_report(&self, broker: &Broker<'_>, number: u32) -> Option<LinkReport> {
-        let (key, report) = match *self.links.open.get(&number)? {
-            Owner::Producer(key) => (key, broker.producer_report(self.producers.link(key)?)),
+    fn link_part(&self, number: u32, owner: &Owner) -> Option<LinkPart<'_>> {
+        let (key, end, credit) = match *owner {
+            Owner::Producer(key) => (key, LinkEnd::Producer(self.producers.link(key)?, 0), 0),
             Owner::Consumer(key) => {
                 let subscriber = self.consumers.get(key)?;
-                let report = broker.consumer_report(&subscriber.sources.get(&number)?.link);
-                (key, LinkReport { credit: subscriber.credit().into(), ..report })
+                (key, LinkEnd::Consumer(&subscriber.sources.get(&number)?.pump), subscriber.credit())
             }
             Owner::Temporary(_) => return None,
         };
-        Some(LinkReport {
-            session: self.client_id(self.links.sessions.get(&key.session).copied().unwrap_or(0)),
-            name: format!("{}:{}:{}", clip(&self.output.connection_id), key.session, key.value),
-            ..report
-        })
+        let name = format!("{}:{}:{}", clip(&self.output.connection_id), key.session, key.value);
+        Some(LinkPart { end, session: self.links.sessions.get(&key.session).copied().unwrap_or(0), name, credit })
     }
 
     /// The protocol cannot end a session or a producer from the broker's side, so those close their connection.
@@ -92,13 +56,9 @@ impl Connection {
         let (ClientKind::Link, Some(&Owner::Consumer(key))) = (kind, self.links.open.get(&number)) else {
             return self.fail(broker, &error);
         };
-        broker.log(
-            Level::Info,
-            self.id,
-            format!("link {} from {} {reason}", self.client_id(number), self.peer.address),
-        );
+        let id = ClientId { connection: self.id.0, number };
+        broker.log(Level::Info, self.id, format!("link {id} from {} {reason}", self.session.peer.address));
         self.revoke_consumer(broker, key, &error);
-        self.run_input(broker, &[]);
-        self.serve_consumers(broker);
+        self.resume(broker, true);
     }
 }

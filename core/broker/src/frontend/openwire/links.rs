@@ -5,8 +5,9 @@ use super::members::Member;
 use super::{Connection, Key};
 use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Consumer, ConsumerSpec, Destination, Producer, ProducerSpec};
-use crate::mail::{CloseReason, LinkRef};
+use crate::links::{Broker, Destination, LinkSpec, Operation, Producer};
+use crate::mail::{CloseReason, LinkRef, Receipt};
+use crate::session::{Control, Link, Pump};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -78,80 +79,77 @@ pub(super) fn check_count(count: usize, limit: u32, what: &str) -> Result<(), Er
 }
 
 impl Connection {
-    /// Begins to open a consumer if there is a `spec`, and a producer otherwise. With `for_command`, the running command
-    /// waits for the result.
+    /// With `for_command`, the running command waits for the result.
     pub(super) fn open_link(
         &mut self,
         broker: &mut Broker<'_>,
         owner: Owner,
         member: Option<Member<'static>>,
-        spec: Option<ConsumerSpec>,
+        spec: LinkSpec,
         for_command: bool,
     ) -> Result<(), Error> {
         let count = self.links.open.len() + self.links.opening.len();
-        check_count(count, broker.config().max_links, "links (limits.max_links)")?;
+        check_count(count, broker.env().config.max_links, "links (limits.max_links)")?;
         let (link, address) = (self.links.draw(), member.as_ref().map(|member| member.address(broker)));
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
-            broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
+            let adopt = Operation::AdoptTemporary { name: member.temporary_name(broker), alias: alias.clone() };
+            broker.operate(Receipt { link, tag: 0 }, &self.session.peer.user, adopt)?;
         }
         let node = Destination {
             address: address.as_deref(),
             bare_is_topic: false,
-            client_id: self.peer.client_id.clone(),
+            client_id: self.session.peer.client_id.clone(),
             link_name: link.id().to_string().into(),
-            peer: self.peer.address.clone(),
+            peer: self.session.peer.address.clone(),
         };
-        let begun = match spec {
-            Some(spec) => broker.open_consumer(link, &self.peer.user, node, spec),
-            None => broker.open_producer(link, &self.peer.user, node, ProducerSpec { numbering: None, bridges: false }),
-        };
-        begun.inspect_err(|_| broker.cancel_open(link))?;
+        let begun = broker.open_link(link, &self.session.peer.user, node, spec);
+        begun.inspect_err(|_| self.cancel_open(broker, link.generation))?;
         let tag = for_command.then(|| self.replies.tag());
         self.links.opening.insert(link.generation, Opening { owner, member, tag });
         Ok(())
+    }
+
+    fn cancel_open(&mut self, broker: &mut Broker<'_>, generation: u32) {
+        self.session.close_link(broker, Link::Opening(LinkRef { generation, ..self.links.origin }), CloseReason::Clean);
     }
 
     fn finish_opening(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> Opening {
         let opening = self.links.opening.remove(&link.generation).expect("a cancelled link does not open");
         self.links.open.insert(link.generation, opening.owner.clone());
         if let Some(tag) = opening.tag {
-            self.complete(broker, tag, Ok(()));
+            self.replies.complete(broker, &mut self.output, tag, Ok(()));
         }
         opening
     }
 
-    pub(super) fn on_producer_opened(&mut self, broker: &mut Broker<'_>, mut producer: Box<Producer>) {
-        producer.waive_credit();
-        match self.finish_opening(broker, producer.link()).owner {
+    pub(super) fn on_producer_opened(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>) {
+        match self.finish_opening(broker, producer.producer_state().link).owner {
             Owner::Producer(key) => self.producers.attach(key, producer),
             Owner::Temporary(alias) => self.temporaries.attach(alias, producer),
             Owner::Consumer(_) => unreachable!("a consumer opens no producer"),
         }
     }
 
-    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, consumer: Box<Consumer>) {
-        let Opening { owner: Owner::Consumer(key), member: Some(member), tag } =
-            self.finish_opening(broker, consumer.link())
+    pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, mut pump: Pump) {
+        let link = pump.pump_state().link;
+        let Opening { owner: Owner::Consumer(key), member: Some(member), tag } = self.finish_opening(broker, link)
         else {
             unreachable!("a consumer's link has a destination")
         };
-        broker.retain_on_rollback(&consumer);
-        self.consumers.touch(key).expect("closing a consumer cancels its links").attach(
-            consumer,
-            member,
-            tag.is_some(),
-        );
+        pump.control_consumer(broker, Control::RetainOnRollback);
+        let subscriber = self.consumers.touch(key).expect("closing a consumer cancels its links");
+        subscriber.attach(link.generation, pump, member, tag.is_some());
     }
 
     pub(super) fn on_link_ended(&mut self, broker: &mut Broker<'_>, link: u32, error: Error) {
         if let Some(Opening { owner, tag, .. }) = self.links.opening.remove(&link) {
-            broker.cancel_open(LinkRef { generation: link, ..self.links.origin });
+            self.cancel_open(broker, link);
             match (owner, tag) {
                 (owner, Some(tag)) => {
-                    self.complete(broker, tag, Err(error));
+                    self.replies.complete(broker, &mut self.output, tag, Err(error));
                     self.close_owner(broker, owner, Departure::UNUSED);
                 }
-                (Owner::Consumer(_), None) => self.refuse(broker, None, &error),
+                (Owner::Consumer(_), None) => self.replies.refuse(broker, &mut self.output, None, &error),
                 // The message that waits for this link cannot be sent.
                 (_, None) => self.fail(broker, &error),
             }
@@ -177,17 +175,17 @@ impl Connection {
     pub(super) fn cancel_openings(&mut self, broker: &mut Broker<'_>, consumer: Key) {
         let is_own = |_: &u32, link: &mut Opening| matches!(link.owner, Owner::Consumer(key) if key == consumer);
         for (generation, opening) in self.links.opening.extract_if(.., is_own).collect::<Vec<_>>() {
-            broker.cancel_open(LinkRef { generation, ..self.links.origin });
+            self.cancel_open(broker, generation);
             if let Some(tag) = opening.tag {
-                self.complete(broker, tag, Ok(()));
+                self.replies.complete(broker, &mut self.output, tag, Ok(()));
             }
         }
     }
 
     /// Closes a producer's link. The link layer still publishes its backlog.
     pub(super) fn close_producer_link(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>) {
-        self.links.open.remove(&producer.link().generation);
-        drop(broker.close_producer(producer, &mut self.txns, CloseReason::Lost));
+        self.links.open.remove(&producer.producer_state().link.generation);
+        self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost);
     }
 
     pub(super) fn close_session(&mut self, broker: &mut Broker<'_>, session: i64, departure: Departure) {
@@ -210,7 +208,7 @@ impl Connection {
     pub(super) fn close_all_links(&mut self, broker: &mut Broker<'_>, departure: Departure) {
         for generation in std::mem::take(&mut self.links.opening).into_keys() {
             // The command gets no error, because a failover client repeats it on its next socket.
-            broker.cancel_open(LinkRef { generation, ..self.links.origin });
+            self.cancel_open(broker, generation);
         }
         self.links.sessions.clear();
         self.close_range(broker, .., departure);

@@ -102,7 +102,7 @@ impl<'a> Member<'a> {
     }
 
     pub(super) fn temporary_name(&self, broker: &Broker<'_>) -> QueueName {
-        temporary_name(self.destination(), broker.id()).expect("the member is temporary")
+        temporary_name(self.destination(), broker.env().id).expect("the member is temporary")
     }
 
     /// As [`Member::address`], for a destination to send to or to create.

@@ -5,39 +5,13 @@ use super::connection::Phase;
 use crate::content::openwire::Strings;
 use crate::error::{Error, ErrorKind};
 use crate::links::Broker;
-use packhorse_openwire::{BrokerId, BrokerInfo, Command, MIN_VERSION, VERSION, WireFormatInfo};
+use crate::session::Intervals;
+use packhorse_openwire::{BrokerId, BrokerInfo, MIN_VERSION, VERSION, WireFormatInfo};
 
 const MAX_INACTIVITY_MS: i64 = 30_000;
 /// The time that a client has to start its heartbeats.
 const INITIAL_DELAY_MS: u64 = 1_000;
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 10;
-
-/// Times are monotonic.
-#[derive(Debug, Default)]
-pub(super) struct Heartbeats {
-    /// 0 turns heartbeats off.
-    timeout_ms: u64,
-    received_ms: u64,
-    sent_ms: u64,
-}
-
-impl Heartbeats {
-    pub(super) fn on_received(&mut self, now_ms: u64) {
-        self.received_ms = self.received_ms.max(now_ms);
-    }
-
-    pub(super) fn on_sent(&mut self, now_ms: u64) {
-        self.sent_ms = now_ms;
-    }
-
-    fn send_at_ms(&self) -> u64 {
-        self.sent_ms + (self.timeout_ms / 3).max(MIN_HEARTBEAT_INTERVAL_MS)
-    }
-
-    pub(super) fn deadline_ms(&self) -> Option<u64> {
-        (self.timeout_ms > 0).then(|| self.send_at_ms().min(self.received_ms + self.timeout_ms))
-    }
-}
 
 pub(super) fn offer() -> WireFormatInfo<'static> {
     WireFormatInfo {
@@ -60,16 +34,18 @@ impl Connection {
             return self.fail(broker, &Error::new(ErrorKind::NotImplemented, text));
         }
         self.enter(Phase::LoggedOut, None);
-        self.heartbeats.timeout_ms = info.max_inactivity_duration.clamp(0, MAX_INACTIVITY_MS) as u64;
-        self.heartbeats.on_received(broker.mono_ms() + INITIAL_DELAY_MS);
+        let timeout_ms = info.max_inactivity_duration.clamp(0, MAX_INACTIVITY_MS) as u64;
+        let send_ms = if timeout_ms == 0 { 0 } else { (timeout_ms / 3).max(MIN_HEARTBEAT_INTERVAL_MS) };
+        self.session.start_heartbeats(broker, Intervals { send_ms, timeout_ms, initial_delay_ms: INITIAL_DELAY_MS });
+        self.client.inactivity_ms = timeout_ms;
         self.output.uses_jakarta =
             info.provider_version.is_some_and(|version| needs_jakarta(broker, &version.to_str()));
         let is_java = info.provider_name.is_some_and(|name| name == "ActiveMQ");
         self.output.strings = if is_java { Strings::Standard } else { Strings::Modified };
         self.output.send(BrokerInfo {
             broker_id: Some(BrokerId { value: broker_id(broker).as_str().into() }),
-            broker_url: Some(self.peer.broker_url.as_str().into()),
-            broker_name: Some(broker.config().broker_name.as_str().into()),
+            broker_url: Some(self.client.broker_url.as_str().into()),
+            broker_name: Some(broker.env().config.broker_name.as_str().into()),
             connection_id: self.id.0 as i64,
             ..BrokerInfo::default()
         });
@@ -77,23 +53,10 @@ impl Connection {
 
     /// A network connector of ActiveMQ Classic introduces itself, and then acts as a producer.
     pub(super) fn on_broker_info(&mut self, broker: &mut Broker<'_>, info: &BrokerInfo<'_>) {
-        self.peer.is_broker = true;
+        self.client.is_broker = true;
         if info.duplex_connection {
             let text = "duplex network connectors are not supported; set duplex=\"false\" and staticBridge=\"true\"";
             self.fail(broker, &Error::new(ErrorKind::NotImplemented, text));
-        }
-    }
-
-    pub(super) fn check_heartbeats(&mut self, broker: &mut Broker<'_>) {
-        let (Heartbeats { timeout_ms, received_ms, .. }, now_ms) = (&self.heartbeats, broker.mono_ms());
-        if *timeout_ms == 0 {
-            return;
-        }
-        if now_ms >= received_ms + timeout_ms {
-            let text = format!("nothing was received for {timeout_ms} ms (wireFormat.maxInactivityDuration)");
-            self.on_lost(broker, &text);
-        } else if now_ms >= self.heartbeats.send_at_ms() {
-            self.output.send(Command::KeepAliveInfo);
         }
     }
 }
@@ -104,12 +67,12 @@ fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
     match [numbers.next(), numbers.next(), numbers.next()].map(Option::flatten) {
         [Some(6), Some(0), _] => true,
         // These were released for both packages, and the two builds introduce themselves with the same bytes.
-        [Some(5), Some(18), Some(0..=3)] => !broker.prefers_javax_exceptions(),
+        [Some(5), Some(18), Some(0..=3)] => !broker.env().javax_exceptions,
         _ => false,
     }
 }
 
 /// Clients compare this in `isSameRM`.
 pub(super) fn broker_id(broker: &Broker<'_>) -> String {
-    format!("ID:packhorse-{:032x}", u128::from_be_bytes(broker.id().0))
+    format!("ID:packhorse-{:032x}", u128::from_be_bytes(broker.env().id.0))
 }

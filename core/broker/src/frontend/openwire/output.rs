@@ -5,25 +5,20 @@ use super::deferred::Deferred;
 use super::probe::Probe;
 use crate::content::openwire::{Scratch, Strings};
 use crate::error::{Error, ErrorKind};
+use crate::session::{self, Piece};
+use packhorse_model::DuplicateId;
 use packhorse_openwire::{
     Command, ConnectionError, ConsumerId, ExceptionResponse, Frame, Message, MessageDispatch, Throwable,
 };
 use packhorse_txn::Code;
 use std::sync::Arc;
 
-/// A buffer shrinks to this capacity after a large frame.
-pub(super) const KEPT_BYTES: usize = 4 << 20;
-
-#[derive(Default)]
-pub(super) struct Output {
-    bytes: Vec<u8>,
-    written: usize,
-    /// While a large message is sent in chunks: its consumer, and all that follows its content.
-    open_frame: Option<(Key, Vec<u8>)>,
+pub(crate) struct Output {
+    pub(crate) buffer: session::Output,
+    /// The consumer whose large message is partly written.
+    mid_frame: Option<Key>,
     pub(super) deferred: Deferred,
     pub(super) probe: Probe,
-    /// No message is dispatched while this many bytes wait.
-    limit: usize,
     /// Bytes of other frames than messages that were added since the output became full.
     excess: usize,
     /// The `brokerSequenceId` of the latest dispatch.
@@ -37,26 +32,29 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(limit: usize) -> Output {
-        Output { limit, ..Output::default() }
+    pub(super) fn new(buffer: session::Output) -> Output {
+        Output {
+            buffer,
+            mid_frame: None,
+            deferred: Deferred::default(),
+            probe: Probe::default(),
+            excess: 0,
+            sequence: 0,
+            connection_id: Arc::default(),
+            uses_jakarta: false,
+            strings: Strings::default(),
+            scratch: Scratch::default(),
+        }
     }
 
-    pub(super) fn unwritten(&self) -> &[u8] {
-        &self.bytes[self.written..]
-    }
-
+    /// Returns whether no message may be dispatched.
     pub(super) fn is_full(&self) -> bool {
-        !self.has_space() || self.open_frame.is_some()
-    }
-
-    /// Returns whether the next chunk of the open frame may be read.
-    pub(super) fn has_space(&self) -> bool {
-        self.unwritten().len() < self.limit
+        !self.buffer.fill().is_ready
     }
 
     /// Returns the consumer whose message is partly written.
     pub(super) fn mid_frame(&self) -> Option<Key> {
-        self.open_frame.as_ref().map(|(key, _)| *key)
+        self.mid_frame
     }
 
     pub(super) fn excess(&self) -> usize {
@@ -64,19 +62,13 @@ impl Output {
     }
 
     pub(super) fn shrink(&mut self) {
-        self.bytes.shrink_to_fit();
         self.deferred.shrink();
         self.scratch = Scratch::default();
     }
 
-    pub(super) fn advance(&mut self, count: usize) {
-        self.written += count;
+    pub(super) fn on_written(&mut self) {
         if !self.is_full() {
             self.excess = 0;
-        }
-        if self.written >= self.bytes.len() / 2 {
-            self.bytes.drain(..std::mem::take(&mut self.written));
-            self.bytes.shrink_to(KEPT_BYTES);
         }
     }
 
@@ -87,7 +79,7 @@ impl Output {
     #[inline]
     pub(super) fn send_frame(&mut self, frame: &Frame<'_>) {
         let was_full = self.is_full();
-        let bytes = self.open_frame.as_mut().map_or(&mut self.bytes, |(_, after)| after);
+        let bytes = self.buffer.next_frame();
         let start = bytes.len();
         frame.encode(bytes);
         if was_full {
@@ -108,14 +100,14 @@ impl Output {
         self.send_deferred();
         let connection_id = self.connection_id.clone();
         let command = self.number(to.consumer_id(&connection_id), Some(message));
-        self.open_frame = Some((to, command.encode_around(length as usize, &mut self.bytes)));
+        let trailer = command.encode_around(length as usize, self.buffer.next_frame());
+        self.buffer.stream(Piece::Open { trailer });
+        self.mid_frame = Some(to);
     }
 
-    pub(super) fn append_chunk(&mut self, chunk: &[u8], is_last: bool) {
-        self.bytes.extend_from_slice(chunk);
-        if let Some((_, mut after)) = self.open_frame.take_if(|_| is_last) {
-            self.bytes.append(&mut after);
-        }
+    pub(super) fn append_chunk(&mut self, bytes: &[u8], is_last: bool) {
+        self.buffer.stream(Piece::Chunk { bytes, is_last });
+        self.mid_frame.take_if(|_| is_last);
     }
 
     /// As [`Output::dispatch`], but adds the message to the deferred batch.
@@ -126,13 +118,26 @@ impl Output {
     }
 
     pub(super) fn send_deferred(&mut self) {
-        self.deferred.move_to(self.open_frame.as_mut().map_or(&mut self.bytes, |(_, after)| after));
+        self.deferred.move_to(self.buffer.next_frame());
+    }
+
+    pub(super) fn send_probe(&mut self) {
+        if self.probe.take_due() {
+            self.send_deferred();
+            self.send_frame(&Frame::request(0, Command::KeepAliveInfo));
+        }
+    }
+
+    /// Identifies the session of a consumer, also after a failover.
+    #[cold]
+    pub(super) fn session_digest(&self, key: Key) -> DuplicateId {
+        DuplicateId::of(&[self.connection_id.as_bytes(), &key.session.to_be_bytes()].concat())
     }
 
     fn number<'a>(&mut self, consumer_id: ConsumerId<'a>, mut message: Option<Message<'a>>) -> MessageDispatch<'a> {
         if let Some(message) = &mut message {
             self.sequence += 1;
-            self.probe.is_due |= message.redelivery_counter > 0;
+            self.probe.on_dispatch(message.redelivery_counter > 0);
             message.message_id.broker_sequence_id = self.sequence;
         }
         MessageDispatch {

@@ -4,29 +4,33 @@
 //! a client that drops the socket because it cannot read a message. To detect that, each run of redeliveries is followed by a
 //! keep-alive that asks for a response.
 
-use super::Connection;
-use packhorse_openwire::{Command, Frame};
-
 #[derive(Debug, Default)]
 pub(super) struct Probe {
     /// A redelivery was dispatched after the latest probe.
-    pub(super) is_due: bool,
-    pub(super) is_unanswered: bool,
+    is_due: bool,
+    is_unanswered: bool,
 }
 
-impl Connection {
-    pub(super) fn send_probe(&mut self) {
-        let probe = &mut self.output.probe;
-        if probe.is_due && !probe.is_unanswered && self.peer.has_reconnected {
-            *probe = Probe { is_due: false, is_unanswered: true };
-            self.output.send_deferred();
-            self.output.send_frame(&Frame::request(0, Command::KeepAliveInfo));
-        }
+impl Probe {
+    pub(super) fn on_dispatch(&mut self, is_redelivery: bool) {
+        self.is_due |= is_redelivery;
     }
 
-    /// Returns whether the client is known to have survived and read what it was sent again.
-    pub(super) fn has_survived_redeliveries(&self) -> bool {
-        let Probe { is_due, is_unanswered } = self.output.probe;
-        self.peer.has_reconnected && !is_due && !is_unanswered
+    /// Returns whether a probe must be sent now.
+    pub(super) fn take_due(&mut self) -> bool {
+        let sends = self.is_due && !self.is_unanswered;
+        if sends {
+            *self = Probe { is_due: false, is_unanswered: true };
+        }
+        sends
+    }
+
+    pub(super) fn on_answer(&mut self) {
+        self.is_unanswered = false;
+    }
+
+    /// Returns whether the client is known to have read all that it was sent again.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.is_due && !self.is_unanswered
     }
 }

@@ -2,13 +2,13 @@
 
 use super::links::{Owner, check_count};
 use super::members::{self, Member};
-use super::output::KEPT_BYTES;
 use super::replies::Expects;
 use super::{Connection, Key};
 use crate::content::openwire as content;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published};
+use crate::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Operation, Producer, Published, TxnMark};
 use crate::mail::{CloseReason, Pacing, Payload, ProducerSignal, TxnHandle};
+use crate::session::{self, Body, KEPT_BYTES, Link, Resumed};
 use bytes::Bytes;
 use packhorse_model::{DuplicateId, Identity};
 use packhorse_openwire::{Message, MessageId, MessageStart, ProducerInfo};
@@ -30,7 +30,6 @@ pub(super) struct Producers {
     senders: BTreeMap<Key, Sender>,
     /// The producer whose message waits for its file or its queue. Later commands must not overtake that.
     backlogged: Option<Key>,
-    has_published: bool,
     /// Reused buffer for the stored form of a message.
     buffer: Vec<u8>,
 }
@@ -59,10 +58,6 @@ impl Producers {
     pub(super) fn has_backlog(&self) -> bool {
         self.backlogged.is_some()
     }
-
-    pub(super) fn has_published(&self) -> bool {
-        self.has_published
-    }
 }
 
 /// How one command's messages are published.
@@ -90,17 +85,20 @@ impl Connection {
         if key == FALLBACK || self.producers.senders.contains_key(&key) {
             return Ok(());
         }
-        check_count(self.producers.senders.len(), broker.config().max_links, "producers (limits.max_links)")?;
+        check_count(self.producers.senders.len(), broker.env().config.max_links, "producers (limits.max_links)")?;
         let mut members = info.destination.map(members::split).transpose()?.unwrap_or_default();
         self.check_targets(broker, &members)?;
         let member = members.pop().filter(|_| !info.destination.is_some_and(members::is_composite));
-        self.open_link(broker, Owner::Producer(key), member, None, true)?;
+        self.open_link(broker, Owner::Producer(key), member, LinkSpec::PRODUCER, true)?;
         self.producers.senders.insert(key, Sender { link: None, has_window: info.window_size > 0 });
         Ok(())
     }
 
-    fn check_targets(&self, broker: &Broker<'_>, members: &[Member<'_>]) -> Result<(), Error> {
-        members.iter().try_for_each(|member| broker.check_recipient(&self.peer.user, &member.target(broker)?))
+    fn check_targets(&mut self, broker: &mut Broker<'_>, members: &[Member<'_>]) -> Result<(), Error> {
+        members.iter().try_for_each(|member| {
+            let address = member.target(broker)?;
+            self.replies.operate(broker, &self.session.peer, Operation::CheckTarget(&address)).map(drop)
+        })
     }
 
     pub(super) fn close_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
@@ -114,8 +112,8 @@ impl Connection {
     pub(super) fn detach_producer(&mut self, broker: &mut Broker<'_>, key: Key) {
         let Some(sender) = self.producers.senders.get_mut(&key) else { return };
         let Some(link) = sender.link.take() else { return };
-        let number = link.link().generation;
-        sender.link = broker.close_producer(link, &mut self.txns, CloseReason::Clean);
+        let number = link.producer_state().link.generation;
+        sender.link = self.session.close_link(broker, Link::Producer(link), CloseReason::Clean);
         if sender.link.is_none() {
             self.links.open.remove(&number);
         }
@@ -124,7 +122,7 @@ impl Connection {
     /// Makes an asynchronous send return its share of the producer's window, whatever its result.
     fn charge_window(&mut self, key: Key, size: i32) {
         // A failover client keeps using a producer whose replay has failed, and ignores an ack that it does not need.
-        let is_replayed = self.peer.has_reconnected;
+        let is_replayed = self.client.has_reconnected;
         let has_window = || self.producers.senders.get(&key).map_or(is_replayed, |sender| sender.has_window);
         if self.replies.current == Expects::Nothing && has_window() {
             self.replies.current = Expects::Window(key, size);
@@ -136,24 +134,24 @@ impl Connection {
         let Some(id) = &message.transaction_id else { return self.route(broker, message, None) };
         let Some(handle) = self.transactions.work_in(id, false)? else { return Ok(()) };
         self.route(broker, message, Some(handle))
-            .inspect_err(|_| broker.fail_txn(&self.txns, handle, Cause::OperationFailed))
+            .inspect_err(|_| broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed)))
     }
 
     fn route(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, txn: Option<TxnHandle>) -> Result<(), Error> {
         let is_composite = members::is_composite(message.destination);
-        let can_carry = |key: &Key| self.producers.link(*key).is_some_and(|link| link.is_relay() || !is_composite);
+        let can_carry =
+            |key: &Key| self.producers.link(*key).is_some_and(|link| link.producer_state().is_relay || !is_composite);
         let Some(via) = [message.producer_id.into(), FALLBACK].into_iter().find(can_carry) else {
             return self
-                .open_link(broker, Owner::Producer(FALLBACK), None, None, false)
+                .open_link(broker, Owner::Producer(FALLBACK), None, LinkSpec::PRODUCER, false)
                 .map(|()| self.repeat_command());
         };
         let pacing = match self.replies.current.command() {
-            Some(_) if self.peer.is_broker && txn.is_none() => Pacing::Bridged,
+            Some(_) if self.client.is_broker && txn.is_none() => Pacing::Bridged,
             None if txn.is_none() => Pacing::Unrefusable,
             _ => Pacing::Refusable,
         };
         let mut sending = Sending { via, txn, pacing, large: None };
-        self.producers.has_published = true;
         if is_composite {
             self.publish_composite(broker, message, sending)
         } else {
@@ -188,41 +186,50 @@ impl Connection {
     }
 
     fn publish(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, sending: &mut Sending) -> Result<(), Error> {
-        let head = content::read(message, broker.broker_ms(), broker.wall_ms())?;
+        let head = content::read(message, broker.env().broker_ms, broker.env().wall_ms)?;
         let identity = self.identify(broker, message)?;
         let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
         let link = senders.get_mut(&sending.via).and_then(|sender| sender.link.as_mut()).expect("the link is open");
         let mut properties = Vec::new();
-        let message = match broker.check_user_id(link, || content::user_id(message)) {
+        let message = match self.session.check_message(broker, link, None, || content::user_id(message)) {
             // A network connector would retry a refused message forever.
-            Err(_) if self.peer.is_broker => &content::with_unverified_user_id(message, &mut properties)?,
-            result => result.map(|()| message)?,
+            Err(_) if self.client.is_broker => &content::with_unverified_user_id(message, &mut properties)?,
+            result => result.map(|_| message)?,
         };
-        if link.is_relay() {
-            broker.address_message(link, &Member::only(message.destination).target(broker)?, false)?;
+        if link.producer_state().is_relay {
+            let to = Member::only(message.destination).target(broker)?;
+            self.session.check_message(broker, link, Some((&to, Some(false))), || None)?;
         }
-        let payload = store(broker, link, message, buffer, &mut sending.large)?;
+        let body = store(broker, message, buffer, &mut sending.large)?;
         let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);
-        let result = broker.publish(link, &mut self.txns, Publish { head, payload, confirm, identity, txn, pacing });
-        *backlogged = link.has_backlog().then_some(sending.via);
-        self.after_publish(broker, confirm, result);
+        let result =
+            self.session.publish(broker, link, session::Message { head, body, confirm, identity, txn, pacing });
+        *backlogged = link.producer_state().has_backlog.then_some(sending.via);
+        match (result, confirm) {
+            (Ok(result), _) => self.after_publish(broker, confirm, result),
+            (Err(error), None) => return Err(error),
+            (Err(error), Some(tag)) => {
+                self.replies.complete(broker, &mut self.output, tag, Ok(()));
+                return Err(error);
+            }
+        }
         Ok(())
     }
 
     fn identify(&self, broker: &Broker<'_>, message: &Message<'_>) -> Result<Option<Identity>, Error> {
-        if broker.config().duplicate_ids.max == 0 {
+        if broker.env().config.duplicate_ids.max == 0 {
             return Ok(None);
         }
-        let by_message_id = || self.peer.resends.then(|| digest(&message.message_id));
+        let by_message_id = || self.client.resends.then(|| digest(&message.message_id));
         Ok(content::duplicate_id(message)?.or_else(by_message_id).map(Identity::Id))
     }
 
     fn after_publish(&mut self, broker: &mut Broker<'_>, confirm: Option<u64>, result: Published) {
         match (result, confirm) {
             (Published::Pending, _) | (Published::Staged(..), None) => {}
-            (Published::Staged(..), Some(tag)) => self.complete(broker, tag, Ok(())),
-            (Published::Refused(error), Some(tag)) => self.complete(broker, tag, Err(error)),
-            (Published::Refused(error), None) => self.refuse(broker, None, &error),
+            (Published::Staged(..), Some(tag)) => self.replies.complete(broker, &mut self.output, tag, Ok(())),
+            (Published::Refused(error), Some(tag)) => self.replies.complete(broker, &mut self.output, tag, Err(error)),
+            (Published::Refused(error), None) => self.replies.refuse(broker, &mut self.output, None, &error),
         }
     }
 
@@ -238,9 +245,9 @@ impl Connection {
         let size = Message::default().window_size().saturating_add(length.try_into().unwrap_or(i32::MAX));
         self.charge_window(start.producer_id.into(), size);
         if let Some(Ok(Some(handle))) = start.transaction_id.map(|id| self.transactions.work_in(&id, false)) {
-            broker.fail_txn(&self.txns, handle, Cause::OperationFailed);
+            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
         }
-        let source = if limit as u64 == broker.config().max_message_bytes {
+        let source = if limit as u64 == broker.env().config.max_message_bytes {
             "limits.max_message_bytes"
         } else {
             "the limit for OpenWire"
@@ -251,44 +258,35 @@ impl Connection {
     pub(super) fn on_producer_signal(&mut self, broker: &mut Broker<'_>, link: u32, signal: ProducerSignal) {
         let Some(&Owner::Producer(key)) = self.links.open.get(&link) else { return };
         let Some(link) = self.producers.link_mut(key) else { return };
-        broker.on_signal(link, &self.txns, signal, 0);
-        while let Some(link) = self.producers.link_mut(key)
-            && let Some((confirm, result)) = broker.publish_backlog(link, &mut self.txns)
-        {
+        for Resumed { confirm, result, .. } in self.session.on_signal(broker, link, signal, 0).0 {
             self.after_publish(broker, confirm, result);
         }
-        if self.producers.link(key).is_some_and(Producer::is_finished) {
+        if self.producers.link(key).is_some_and(|link| link.producer_state().is_finished) {
             self.detach_producer(broker, key);
         }
-        if self.producers.backlogged == Some(key) && !self.producers.link(key).is_some_and(Producer::has_backlog) {
+        if self.producers.backlogged == Some(key)
+            && !self.producers.link(key).is_some_and(|link| link.producer_state().has_backlog)
+        {
             self.producers.backlogged = None;
             self.continue_atomic_send(broker);
         }
     }
 }
 
-/// Encodes the stored form of a message into `buffer`, or into a file if it is large.
+/// Encodes the stored form of a message into `buffer`, without its content if that is large.
 fn store<'b>(
-    broker: &mut Broker<'_>,
-    link: &mut Producer,
+    broker: &Broker<'_>,
     message: &Message<'_>,
     buffer: &'b mut Vec<u8>,
     large: &mut Option<Bytes>,
-) -> Result<Payload<'b>, Error> {
+) -> Result<Body<'b>, Error> {
     let content = message.content.unwrap_or_default();
     buffer.clear();
     buffer.shrink_to(KEPT_BYTES);
-    content::store_fields(message, broker.id(), buffer)?;
+    content::store_fields(message, broker.env().id, buffer)?;
     if buffer.len() + content.len() <= LARGE_FROM_BYTES {
         buffer.extend_from_slice(content);
-        return Ok(Payload::Slice(buffer));
+        return Ok(Body::Small(Payload::Slice(buffer)));
     }
-    let content = large.get_or_insert_with(|| Bytes::copy_from_slice(content));
-    let chunks = content.chunks(LARGE_FROM_BYTES).map(|chunk| content.slice_ref(chunk));
-    let written = [Bytes::copy_from_slice(buffer)]
-        .into_iter()
-        .chain(chunks)
-        .try_for_each(|chunk| broker.write_large(link, chunk));
-    written.inspect_err(|_| broker.abort_large(link))?;
-    Ok(broker.finish_large(link))
+    Ok(Body::Large(buffer, large.get_or_insert_with(|| Bytes::copy_from_slice(content)).clone()))
 }

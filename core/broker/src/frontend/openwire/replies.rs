@@ -1,11 +1,14 @@
 //! Answers each command once, when all that it has asked of the broker is complete.
 
-use super::{Connection, Key};
+use super::Key;
+use super::output::Output;
 use crate::error::{Error, Throttle};
 use crate::io::Level;
-use crate::links::Broker;
-use crate::mail::Receipt;
+use crate::links::{Broker, Operation};
+use crate::mail::{LinkRef, Receipt};
+use crate::session::Peer;
 use packhorse_openwire::{ProducerAck, Response};
+use std::sync::Arc;
 
 /// What the client expects in return for a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,8 +34,11 @@ struct Pending {
     error: Option<Box<Error>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Replies {
+    origin: LinkRef,
+    /// The peer's address, for the log.
+    address: Arc<str>,
     /// What the running command expects.
     pub(super) current: Expects,
     current_tag: Option<usize>,
@@ -43,11 +49,16 @@ pub(super) struct Replies {
 }
 
 impl Replies {
+    pub(super) fn new(peer: &Peer) -> Replies {
+        let (current, current_tag, pending, logged, reported) = Default::default();
+        Replies { origin: peer.origin, address: peer.address.clone(), current, current_tag, pending, logged, reported }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Makes the running command wait for one more [`Connection::complete`] with the returned tag.
+    /// Makes the running command wait for one more [`Replies::complete`] with the returned tag.
     pub(super) fn tag(&mut self) -> u64 {
         let new = || self.pending.insert(Pending { expects: self.current, missing: 1, error: None });
         let tag = *self.current_tag.get_or_insert_with(new);
@@ -64,62 +75,85 @@ impl Replies {
     pub(super) fn take_over(&mut self) -> Expects {
         std::mem::take(&mut self.current)
     }
-}
 
-impl Connection {
-    pub(super) fn receipt(&mut self) -> Receipt {
-        Receipt { link: self.links.origin(), tag: self.replies.tag() }
+    /// Begins an operation, and makes the running command wait for its answers. Returns whether there are any.
+    pub(super) fn operate(
+        &mut self,
+        broker: &mut Broker<'_>,
+        peer: &Peer,
+        operation: Operation<'_>,
+    ) -> Result<bool, Error> {
+        let tag = self.current_tag.unwrap_or(self.pending.vacant_key()) as u64;
+        let answers = broker.operate(Receipt { link: self.origin, tag }, &peer.user, operation)?;
+        (0..answers).for_each(|_| _ = self.tag());
+        Ok(answers > 0)
     }
 
     /// Delays the running command's response, if it has one, until the connection's work so far is durable.
-    pub(super) fn respond_when_durable(&mut self, broker: &mut Broker<'_>) {
-        if self.replies.current.command().is_some() {
-            let receipt = self.receipt();
-            self.replies.pending[receipt.tag as usize].missing += broker.barrier(receipt) - 1;
+    pub(super) fn respond_when_durable(&mut self, broker: &mut Broker<'_>, peer: &Peer) -> Result<(), Error> {
+        if self.current.command().is_some() {
+            self.operate(broker, peer, Operation::Barrier)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_command(&mut self, broker: &mut Broker<'_>, output: &mut Output, result: Result<(), Error>) {
+        let expects = self.take_over();
+        match self.current_tag.take() {
+            Some(tag) => self.complete(broker, output, tag as u64, result),
+            None => self.reply(broker, output, expects, result),
         }
     }
 
-    pub(super) fn end_command(&mut self, broker: &mut Broker<'_>, result: Result<(), Error>) {
-        let expects = self.replies.take_over();
-        match self.replies.current_tag.take() {
-            Some(tag) => self.complete(broker, tag as u64, result),
-            None => self.reply(broker, expects, result),
-        }
-    }
-
-    pub(super) fn complete(&mut self, broker: &mut Broker<'_>, tag: u64, result: Result<(), Error>) {
-        let pending = &mut self.replies.pending[tag as usize];
+    pub(super) fn complete(
+        &mut self,
+        broker: &mut Broker<'_>,
+        output: &mut Output,
+        tag: u64,
+        result: Result<(), Error>,
+    ) {
+        let pending = &mut self.pending[tag as usize];
         pending.missing -= 1;
         if let (Err(error), None) = (result, &pending.error) {
             pending.error = Some(Box::new(error));
         }
         if pending.missing == 0 {
-            let Pending { expects, error, .. } = self.replies.pending.remove(tag as usize);
-            self.reply(broker, expects, error.map_or(Ok(()), |error| Err(*error)));
+            let Pending { expects, error, .. } = self.pending.remove(tag as usize);
+            self.reply(broker, output, expects, error.map_or(Ok(()), |error| Err(*error)));
         }
     }
 
-    pub(super) fn reply(&mut self, broker: &mut Broker<'_>, expects: Expects, result: Result<(), Error>) {
+    pub(super) fn reply(
+        &mut self,
+        broker: &mut Broker<'_>,
+        output: &mut Output,
+        expects: Expects,
+        result: Result<(), Error>,
+    ) {
         if let Expects::Window(key, size) = expects {
-            let connection_id = self.output.connection_id.clone();
-            self.output.send(ProducerAck { producer_id: key.producer_id(&connection_id), size });
+            let connection_id = output.connection_id.clone();
+            output.send(ProducerAck { producer_id: key.producer_id(&connection_id), size });
         }
         match (result, expects.command()) {
-            (Ok(()), Some(correlation_id)) => self.output.send(Response { correlation_id }),
+            (Ok(()), Some(correlation_id)) => output.send(Response { correlation_id }),
             (Ok(()), None) => {}
-            (Err(error), command) => self.refuse(broker, command, &error),
+            (Err(error), command) => self.refuse(broker, output, command, &error),
         }
     }
 
     /// Log lines and errors without a command id are rate-limited, because every message can cause one.
     #[cold]
-    pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<i32>, error: &Error) {
-        let now_ms = broker.mono_ms();
-        if self.replies.logged.admit(error.kind, now_ms) {
-            broker.log(Level::Warn, self.id, format!("a command from {} failed: {}", self.peer.address, error.text));
+    pub(super) fn refuse(&mut self, broker: &mut Broker<'_>, output: &mut Output, command: Option<i32>, error: &Error) {
+        let now_ms = broker.env().mono_ms;
+        if self.logged.admit(error.kind, now_ms) {
+            broker.log(
+                Level::Warn,
+                self.origin.connection,
+                format!("a command from {} failed: {}", self.address, error.text),
+            );
         }
-        if command.is_some() || self.replies.reported.admit(error.kind, now_ms) {
-            self.output.error(command, error);
+        if command.is_some() || self.reported.admit(error.kind, now_ms) {
+            output.error(command, error);
         }
     }
 }

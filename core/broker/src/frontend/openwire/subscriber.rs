@@ -11,20 +11,20 @@ use super::members::Member;
 use super::output::Output;
 use super::redelivery::{self, Duplicate};
 use crate::content;
-use crate::content::stream::{Outline, Progress, Target};
+use crate::content::stream::{Outline, Target};
 use crate::error::Error;
-use crate::links::{Broker, Consumer, DeliveryId, TxnWork, Window};
-use crate::mail::{Answer, Deliver};
+use crate::links::{Broker, TxnWork, Window};
+use crate::mail::{Answer, LinkRef};
+use crate::session::{Control, Delivery, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey};
+use packhorse_model::EntryKey;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long deliveries wait for credit before other consumers can have them.
 const SURPLUS_MS: u64 = 100;
-pub(super) const NO_CREDIT: Window = Window { credit: 0, drain: false };
 
 /// What dispatching borrows from the connection.
-pub(super) struct Sink<'a, 'b> {
+pub(super) struct Outlet<'a, 'b> {
     pub(super) broker: &'a mut Broker<'b>,
     pub(super) output: &'a mut Output,
     pub(super) txns: &'a mut TxnWork,
@@ -32,7 +32,7 @@ pub(super) struct Sink<'a, 'b> {
 
 #[derive(Debug)]
 pub(super) struct Source {
-    pub(super) link: Box<Consumer>,
+    pub(super) pump: Pump,
     pub(super) member: Member<'static>,
     /// The queue has nothing more for the current pull or browse.
     is_exhausted: bool,
@@ -48,21 +48,40 @@ enum Pull {
 }
 
 /// A large message, which is sent in chunks.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Loading {
     link: u32,
-    id: DeliveryId,
-    deliver: Deliver,
-    /// Set while the message is ready, but its frame has not begun.
-    outline: Option<Outline>,
     has_begun: bool,
 }
 
-/// What a dispatch is made from.
-#[derive(Clone, Copy)]
-enum Stored<'a> {
-    Whole(&'a [u8]),
-    Outline(&'a Outline),
+/// What the client has asked for, and what limits the consumer's links besides.
+#[derive(Debug, Default)]
+struct Demand {
+    prefetch: u32,
+    pull: Option<Pull>,
+    /// The latest pull that a message has answered.
+    answered_pull: Option<Pull>,
+    loading: Option<Loading>,
+    /// The surplus was returned, and the links do not read ahead until the consumer has credit.
+    is_idle: bool,
+    grants_are_stale: bool,
+}
+
+impl Demand {
+    fn credit(&self, deliveries: &Deliveries) -> u32 {
+        match self.prefetch {
+            0 => self.pull.is_some().into(),
+            prefetch => prefetch.saturating_sub(deliveries.prefetched()),
+        }
+    }
+
+    fn can_send(&self, deliveries: &Deliveries, output: &Output) -> bool {
+        self.credit(deliveries) > 0 && self.loading.is_none() && !output.is_full()
+    }
+
+    fn set_loading(&mut self, loading: Option<Loading>) {
+        (self.loading, self.grants_are_stale) = (loading, true);
+    }
 }
 
 #[derive(Debug)]
@@ -82,17 +101,10 @@ pub(super) struct Subscriber {
     groups: Groups,
     /// Links that must open before the first dispatch.
     pub(super) unopened: usize,
-    prefetch: u32,
-    pull: Option<Pull>,
-    /// The latest pull that a message has answered.
-    answered_pull: Option<Pull>,
+    demand: Demand,
     /// Links with pending deliveries, in the order of their turns.
     ready: VecDeque<u32>,
-    loading: Option<Box<Loading>>,
     surplus_until_ms: Option<u64>,
-    /// The surplus was returned, and the links do not read ahead until the consumer has credit.
-    is_idle: bool,
-    grants_are_stale: bool,
     has_ended_browse: bool,
 }
 
@@ -109,39 +121,34 @@ impl Subscriber {
             acks_in_order: false,
             groups: Groups::default(),
             unopened: 0,
-            prefetch: prefetch.max(0) as u32,
-            pull: None,
-            answered_pull: None,
+            demand: Demand { prefetch: prefetch.max(0) as u32, ..Demand::default() },
             ready: VecDeque::new(),
-            loading: None,
             surplus_until_ms: None,
-            is_idle: false,
-            grants_are_stale: false,
             has_ended_browse: false,
         }
     }
 
-    pub(super) fn attach(&mut self, link: Box<Consumer>, member: Member<'static>, is_initial: bool) {
-        self.sources.insert(link.link().generation, Source { link, member, is_exhausted: false });
+    pub(super) fn attach(&mut self, link: u32, pump: Pump, member: Member<'static>, is_initial: bool) {
+        self.sources.insert(link, Source { pump, member, is_exhausted: false });
         self.unopened -= usize::from(is_initial);
-        self.grants_are_stale = true;
+        self.demand.grants_are_stale = true;
     }
 
     pub(super) fn detach(&mut self, link: u32) -> Option<Source> {
         self.ready.retain(|ready| *ready != link);
-        self.loading.take_if(|loading| loading.link == link);
-        self.grants_are_stale = true;
+        self.demand.loading.take_if(|loading| loading.link == link);
+        self.demand.grants_are_stale = true;
         self.sources.remove(&link)
     }
 
     pub(super) fn set_prefetch(&mut self, prefetch: i32) {
-        self.prefetch = prefetch.max(0) as u32;
-        self.set_pull(self.pull.filter(|_| self.prefetch == 0));
+        self.demand.prefetch = prefetch.max(0) as u32;
+        self.set_pull(self.demand.pull.filter(|_| self.demand.prefetch == 0));
     }
 
     /// A timeout of 0 waits indefinitely, and a negative one not at all.
     pub(super) fn pull(&mut self, timeout_ms: i64, now_ms: u64) {
-        if self.prefetch == 0 {
+        if self.demand.prefetch == 0 {
             let until_ms = (timeout_ms != 0).then(|| now_ms + timeout_ms.max(0) as u64);
             self.set_pull(Some(Pull::Waiting { until_ms }));
         }
@@ -149,132 +156,131 @@ impl Subscriber {
 
     /// Reopens the latest pull with its original deadline, because the client has discarded the answer and still waits.
     pub(super) fn resume_pull(&mut self) {
-        if self.prefetch == 0 && self.pull.is_none() {
-            self.set_pull(self.answered_pull);
+        if self.demand.prefetch == 0 && self.demand.pull.is_none() {
+            self.set_pull(self.demand.answered_pull);
         }
     }
 
     fn set_pull(&mut self, pull: Option<Pull>) {
-        (self.pull, self.grants_are_stale) = (pull, true);
+        (self.demand.pull, self.demand.grants_are_stale) = (pull, true);
         self.sources.values_mut().for_each(|source| source.is_exhausted &= self.browses);
     }
 
     pub(super) fn credit(&self) -> u32 {
-        match self.prefetch {
-            0 => self.pull.is_some().into(),
-            prefetch => prefetch.saturating_sub(self.deliveries.prefetched()),
-        }
+        self.demand.credit(&self.deliveries)
     }
 
     fn is_draining(&self) -> bool {
-        self.browses || self.pull == Some(Pull::Draining)
-    }
-
-    /// Returns the window of each link that has no pending delivery.
-    fn window(&self) -> Window {
-        let credit = match self.sources.len() as u32 {
-            _ if self.loading.is_some() => 0,
-            count @ 2.. if !self.is_idle && self.prefetch > 0 => self.prefetch.div_ceil(count),
-            _ => self.credit(),
-        };
-        Window { credit, drain: credit > 0 && self.is_draining() }
-    }
-
-    fn grant(&mut self, broker: &mut Broker<'_>, links: impl std::ops::RangeBounds<u32>) {
-        let window = self.window();
-        for (_, Source { link, is_exhausted, .. }) in self.sources.range_mut(links) {
-            let window = if *is_exhausted || link.has_pending() { NO_CREDIT } else { window };
-            broker.grant(link, window);
-        }
-    }
-
-    fn can_send(&self, output: &Output) -> bool {
-        self.credit() > 0 && self.loading.is_none() && !output.is_full()
+        self.browses || self.demand.pull == Some(Pull::Draining)
     }
 
     /// Returns whether a message waits for space in the output.
     pub(super) fn has_pending(&self) -> bool {
-        !self.ready.is_empty() || self.loading.as_ref().is_some_and(|loading| loading.outline.is_some())
+        !self.ready.is_empty() || self.demand.loading.is_some_and(|loading| !loading.has_begun)
     }
 
     pub(super) fn is_mid_frame(&self) -> bool {
-        self.loading.as_ref().is_some_and(|loading| loading.has_begun)
+        self.demand.loading.is_some_and(|loading| loading.has_begun)
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        let pull_ms = if let Some(Pull::Waiting { until_ms }) = self.pull { until_ms } else { None };
+        let pull_ms = if let Some(Pull::Waiting { until_ms }) = self.demand.pull { until_ms } else { None };
         [pull_ms, self.surplus_until_ms].into_iter().flatten().min()
     }
 
     /// Returns whether [`Subscriber::serve`] is due.
-    pub(super) fn on_answer(&mut self, sink: &mut Sink<'_, '_>, link: u32, answer: Answer) -> bool {
-        let (can_send, is_draining) = (self.ready.is_empty() && self.can_send(sink.output), self.is_draining());
+    pub(super) fn on_answer(&mut self, outlet: &mut Outlet<'_, '_>, link: u32, answer: Answer) -> bool {
+        let is_draining = self.is_draining();
         let Some(source) = self.sources.get_mut(&link) else { return false };
+        let before = source.pump.pump_state();
         match answer {
-            Answer::Deliver(deliver) => {
-                let had_pending = source.link.has_pending();
-                if let Some(deliver) = sink.broker.on_deliver(&mut source.link, deliver, can_send) {
-                    self.send(sink, link, deliver);
-                    return self.grants_are_stale;
-                } else if had_pending {
+            Answer::Deliver(_) => {
+                if !self.run(outlet, link, Some(answer), self.ready.is_empty()) {
+                    return self.demand.grants_are_stale;
+                } else if before.has_pending {
                     return false;
                 }
                 self.ready.push_back(link);
             }
-            Answer::Drained { limit } if is_draining && source.link.unused_limit() == Some(limit) => {
+            Answer::Drained { limit } if is_draining && before.unused_limit == Some(limit) => {
                 source.is_exhausted = true
             }
             Answer::Halted => {
-                sink.broker.return_pending(&mut source.link);
-                source.link.end_halt();
+                source.pump.control_consumer(outlet.broker, Control::ReturnPending);
+                source.pump.control_consumer(outlet.broker, Control::EndHalt);
                 self.ready.retain(|ready| *ready != link);
-                self.grant(sink.broker, link..=link);
+                self.run(outlet, link, None, false);
             }
-            Answer::LargeLoaded(chunk) => self.on_large_loaded(sink, link, chunk),
+            Answer::LargeLoaded(_) => _ = self.run(outlet, link, Some(answer), false),
             _ => return false,
         }
         true
     }
 
+    /// Runs a link's pump, which passes the link's window on and `may_send` one message. Returns whether more are pending.
+    fn run(&mut self, outlet: &mut Outlet<'_, '_>, link: u32, answer: Option<Answer>, may_send: bool) -> bool {
+        let (links, had_pull) = (self.sources.len() as u32, self.demand.pull.is_some());
+        let Source { pump, member, is_exhausted } = self.sources.get_mut(&link).expect("the link is attached");
+        let mut dispatcher = Dispatcher {
+            key: self.key,
+            link: pump.pump_state().link,
+            member,
+            links,
+            browses: self.browses,
+            has_backlog: self.has_backlog,
+            is_exhausted: *is_exhausted,
+            may_send,
+            demand: &mut self.demand,
+            deliveries: &mut self.deliveries,
+            groups: &mut self.groups,
+            output: outlet.output,
+        };
+        pump.pump(outlet.broker, outlet.txns, answer, &mut dispatcher);
+        let has_pending = pump.pump_state().has_pending;
+        if had_pull && self.demand.pull.is_none() {
+            self.set_pull(None);
+        }
+        has_pending
+    }
+
     /// Does whatever the consumer's credit, the output and the time now allow.
-    pub(super) fn serve(&mut self, sink: &mut Sink<'_, '_>) {
+    pub(super) fn serve(&mut self, outlet: &mut Outlet<'_, '_>) {
         if self.unopened > 0 {
             return;
         }
-        if matches!(self.pull, Some(Pull::Waiting { until_ms: Some(at_ms) }) if at_ms <= sink.broker.mono_ms()) {
+        if matches!(self.demand.pull, Some(Pull::Waiting { until_ms: Some(at_ms) }) if at_ms <= outlet.broker.env().mono_ms)
+        {
             self.set_pull(Some(Pull::Draining));
         }
         if self.credit() > 0 {
             self.surplus_until_ms = None;
-            self.grants_are_stale |= std::mem::take(&mut self.is_idle) || self.sources.len() == 1;
+            self.demand.grants_are_stale |= std::mem::take(&mut self.demand.is_idle) || self.sources.len() == 1;
         }
-        self.continue_loading(sink);
-        self.send_pending(sink);
-        self.end_drain(sink.output);
-        self.return_surplus(sink.broker);
-        if std::mem::take(&mut self.grants_are_stale) {
-            self.grant(sink.broker, ..);
+        if let Some(Loading { link, .. }) = self.demand.loading {
+            self.run(outlet, link, None, false);
         }
-    }
-
-    fn send_pending(&mut self, sink: &mut Sink<'_, '_>) {
-        while self.can_send(sink.output)
+        while self.demand.can_send(&self.deliveries, outlet.output)
             && let Some(link) = self.ready.pop_front()
         {
-            let consumer = &mut self.source(link).link;
-            let deliver = consumer.pop_pending().expect("a ready link has a pending delivery");
-            let has_more = consumer.has_pending();
-            self.send(sink, link, deliver);
-            if has_more { self.ready.push_back(link) } else { self.grant(sink.broker, link..=link) }
+            if self.run(outlet, link, None, true) {
+                self.ready.push_back(link);
+            }
+        }
+        self.end_drain(outlet.output);
+        self.return_surplus(outlet.broker);
+        let mut from = std::mem::take(&mut self.demand.grants_are_stale).then_some(0);
+        while let Some((&link, _)) = from.and_then(|from| self.sources.range(from..).next()) {
+            self.run(outlet, link, None, false);
+            from = link.checked_add(1);
         }
     }
 
     fn end_drain(&mut self, output: &mut Output) {
-        let is_awaited = self.pull.is_some() || self.prefetch > 0 && !self.has_ended_browse;
+        let is_awaited = self.demand.pull.is_some() || self.demand.prefetch > 0 && !self.has_ended_browse;
         if self.is_draining()
             && is_awaited
             && self.ready.is_empty()
-            && self.loading.is_none()
+            && self.demand.loading.is_none()
             && self.sources.values().rev().all(|source| source.is_exhausted)
         {
             output.dispatch(self.key, None);
@@ -287,111 +293,103 @@ impl Subscriber {
     fn return_surplus(&mut self, broker: &mut Broker<'_>) {
         if self.ready.is_empty() || self.credit() > 0 || self.browses {
             self.surplus_until_ms = None;
-        } else if *self.surplus_until_ms.get_or_insert(broker.mono_ms() + SURPLUS_MS) <= broker.mono_ms() {
-            (self.surplus_until_ms, self.is_idle, self.grants_are_stale) = (None, true, true);
-            for Source { link, .. } in self.sources.values_mut() {
-                if link.has_pending() && !link.is_halted() {
-                    let own = link.link();
-                    broker.halt(link, own);
+        } else if *self.surplus_until_ms.get_or_insert(broker.env().mono_ms + SURPLUS_MS) <= broker.env().mono_ms {
+            (self.surplus_until_ms, self.demand.is_idle, self.demand.grants_are_stale) = (None, true, true);
+            for Source { pump, .. } in self.sources.values_mut() {
+                let state = pump.pump_state();
+                if state.has_pending && !state.is_halted {
+                    pump.control_consumer(broker, Control::Halt(state.link));
                 }
             }
         }
     }
+}
 
-    fn source(&mut self, link: u32) -> &mut Source {
-        self.sources.get_mut(&link).expect("a link with deliveries is attached")
+/// The sink of one of a consumer's links.
+struct Dispatcher<'a> {
+    key: Key,
+    link: LinkRef,
+    member: &'a Member<'static>,
+    /// How many links share the consumer's prefetch.
+    links: u32,
+    browses: bool,
+    has_backlog: bool,
+    is_exhausted: bool,
+    /// It is this link's turn.
+    may_send: bool,
+    demand: &'a mut Demand,
+    deliveries: &'a mut Deliveries,
+    groups: &'a mut Groups,
+    output: &'a mut Output,
+}
+
+impl Sink for Dispatcher<'_> {
+    fn target(&self) -> Target {
+        Target::OpenWire(self.output.strings)
     }
 
-    fn send(&mut self, sink: &mut Sink<'_, '_>, link: u32, deliver: Deliver) {
-        let id = self.source(link).link.begin_delivery(sink.txns, &deliver).0.expect("no delivery is pre-settled");
-        let Content::Body(place) = deliver.content else {
-            let target = Target::OpenWire(sink.output.strings);
-            sink.broker.begin_conversion(&mut self.source(link).link, &deliver, Some(id), target);
-            self.loading = Some(Box::new(Loading { link, id, deliver, outline: None, has_begun: false }));
-            self.grants_are_stale = true;
-            return;
+    fn window(&self) -> Window {
+        let credit = match self.links {
+            _ if self.demand.loading.is_some() || self.is_exhausted => 0,
+            count @ 2.. if !self.demand.is_idle && self.demand.prefetch > 0 => self.demand.prefetch.div_ceil(count),
+            _ => self.demand.credit(self.deliveries),
         };
-        let content = Stored::Whole(deliver.body.as_deref().unwrap_or_else(|| sink.broker.body(place)));
-        let result = self.dispatch(sink.broker, sink.output, link, id, &deliver, content);
-        self.end_delivery(sink.broker, link, id, &deliver, result);
+        Window { credit, drain: credit > 0 && (self.browses || self.demand.pull == Some(Pull::Draining)) }
     }
 
-    /// Begins the frame of a large message that is ready, and reads on while the output has space.
-    fn continue_loading(&mut self, sink: &mut Sink<'_, '_>) {
-        let Some(mut loading) = self.loading.take() else { return };
-        let Loading { link, id, deliver, outline, has_begun } = &mut *loading;
-        if let Some(outline) = outline.take_if(|_| !sink.output.is_full()) {
-            let result = self.dispatch(sink.broker, sink.output, *link, *id, deliver, Stored::Outline(&outline));
-            if result.is_err() || outline.length == 0 {
-                self.grants_are_stale = true;
-                return self.end_delivery(sink.broker, *link, *id, deliver, result);
-            }
-            *has_begun = true;
-        }
-        if *has_begun && sink.output.has_space() {
-            sink.broker.read_large(&mut self.source(*link).link);
-        }
-        self.loading = Some(loading);
+    fn can_begin(&self) -> bool {
+        self.may_send && self.demand.can_send(self.deliveries, self.output)
     }
 
-    /// If a chunk fails after the frame has begun, the frame stays open, and the connection ends for that reason.
-    fn on_large_loaded(&mut self, sink: &mut Sink<'_, '_>, link: u32, chunk: Option<Bytes>) {
-        let Some(mut loading) = self.loading.take() else { return };
-        let consumer = &mut self.source(link).link;
-        match sink.broker.on_large_loaded(consumer, chunk) {
-            Some(Progress::Preparing) => {}
-            Some(Progress::Ready(outline)) => loading.outline = Some(outline),
-            Some(Progress::Chunk(chunk)) if consumer.has_unread() => sink.output.append_chunk(&chunk, false),
-            last => {
-                self.grants_are_stale = true;
-                if let Some(Progress::Chunk(chunk)) = last {
-                    sink.output.append_chunk(&chunk, true);
-                    self.end_delivery(sink.broker, link, loading.id, &loading.deliver, Ok(()));
-                }
-                return;
-            }
-        }
-        self.loading = Some(loading);
+    fn can_continue(&self) -> bool {
+        let fill = self.output.buffer.fill();
+        fill.is_ready || fill.has_space && self.demand.loading.is_some_and(|loading| loading.has_begun)
     }
 
-    fn end_delivery(
-        &mut self,
-        broker: &mut Broker<'_>,
-        link: u32,
-        id: DeliveryId,
-        deliver: &Deliver,
-        result: Result<(), Error>,
-    ) {
-        let window = self.window();
-        let Source { link, is_exhausted, .. } = self.source(link);
-        match result {
-            Ok(()) => broker.end_delivery(link),
-            Err(error) => broker.reject_unconvertible(link, deliver.key, Some(id), &error),
-        }
-        if !*is_exhausted && !link.has_pending() {
-            broker.regrant(link, || window);
-        }
+    fn send(&mut self, broker: &Broker<'_>, delivery: &mut Delivery, content: &[u8]) -> Result<(), Unsent> {
+        self.may_send = false;
+        self.dispatch(broker, delivery, Stored::Whole(content)).map_err(Unsent::Unconvertible)
     }
 
-    fn dispatch(
-        &mut self,
-        broker: &Broker<'_>,
-        output: &mut Output,
-        link: u32,
-        id: DeliveryId,
-        deliver: &Deliver,
-        stored: Stored<'_>,
-    ) -> Result<(), Error> {
-        let Source { link: consumer, member, .. } = &self.sources[&link];
+    fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        self.demand.set_loading(Some(Loading { link: self.link.generation, has_begun: false }));
+        Ok(())
+    }
+
+    fn begin(&mut self, broker: &Broker<'_>, delivery: &Delivery, outline: &Outline) -> Result<bool, Unsent> {
+        let result = self.dispatch(broker, delivery, Stored::Outline(outline));
+        let has_begun = result.is_ok() && outline.length > 0;
+        self.demand.set_loading(has_begun.then_some(Loading { link: self.link.generation, has_begun }));
+        result.map(|()| !has_begun).map_err(Unsent::Unconvertible)
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        self.output.append_chunk(&chunk, is_last);
+        if is_last {
+            self.demand.set_loading(None);
+        }
+        Ok(())
+    }
+
+    /// If the frame has begun, it stays open, and the connection ends for that reason.
+    fn abort(&mut self) {
+        self.demand.set_loading(None);
+    }
+}
+
+impl Dispatcher<'_> {
+    fn dispatch(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) -> Result<(), Error> {
+        let (deliver, member, output, env) = (&delivery.message, self.member, &mut *self.output, broker.env());
+        let (link, id) = (self.link.generation, delivery.id.expect("no delivery is pre-settled"));
         let source = content::openwire::Source {
             head: &deliver.head,
             overlay: deliver.overlay.as_deref(),
-            broker: broker.id(),
-            entry: EntryKey { queue: consumer.queue(), sequence: deliver.key.sequence },
+            broker: env.id,
+            entry: EntryKey { queue: delivery.queue, sequence: deliver.key.sequence },
             destination: member.destination(),
             strings: output.strings,
-            broker_ms: broker.broker_ms(),
-            wall_ms: broker.wall_ms(),
+            broker_ms: env.broker_ms,
+            wall_ms: env.wall_ms,
         };
         let content = match stored {
             Stored::Whole(content) => content,
@@ -408,7 +406,7 @@ impl Subscriber {
         message.group_first_for_consumer = !self.browses && !member.is_topic() && self.groups.record(link, &message);
         let temporary = message.reply_to.and_then(|reply_to| destinations::temporary_reply_to(broker, reply_to));
         if let Some((reply_to, name)) = message.reply_to.zip(temporary.as_ref()) {
-            message.reply_to = Some(destinations::present_reply_to(broker, consumer, reply_to, name));
+            message.reply_to = Some(destinations::present_reply_to(broker, self.link, reply_to, name));
         }
         if let Stored::Outline(&Outline { kind, length, .. }) = stored {
             (message.kind, message.content) = (kind, None);
@@ -417,16 +415,15 @@ impl Subscriber {
             } else {
                 output.dispatch(self.key, Some(message))
             }
-        } else if self.has_backlog && self.prefetch > 0 && output.deferred.has_room(content.len()) {
-            output.defer(self.key, message, broker.mono_ms());
+        } else if self.has_backlog && self.demand.prefetch > 0 && output.deferred.has_room(content.len()) {
+            output.defer(self.key, message, env.mono_ms);
         } else {
             output.dispatch(self.key, Some(message));
         }
         self.deliveries.push(output.sequence, link, id, &message.message_id, Duplicate::of(deliver));
         output.scratch = scratch;
-        if self.pull.is_some() {
-            self.answered_pull = self.pull;
-            self.set_pull(None);
+        if self.demand.pull.is_some() {
+            self.demand.answered_pull = self.demand.pull.take();
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::Connection;
 use super::links::check_count;
 use super::replies::Expects;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Asker, Broker, TxnRequest, TxnResponse};
+use crate::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
 use crate::mail::{LinkRef, TxnAnswer, TxnHandle};
 use packhorse_model::Xid;
 use packhorse_openwire::{
@@ -165,7 +165,7 @@ impl Connection {
 
     fn ask(&mut self, broker: &mut Broker<'_>, link: LinkRef, question: Question, request: TxnRequest) {
         let tag = self.transactions.questions.insert(question) as u64;
-        broker.transact(&mut self.txns, Asker { link, tag }, request);
+        broker.transact(&mut self.session.txns, Asker { link, tag }, request);
     }
 
     fn begin(&mut self, broker: &mut Broker<'_>, name: Name) -> Result<(), Error> {
@@ -174,9 +174,9 @@ impl Connection {
             return Ok(());
         }
         // The home limits the transactions that have begun, and this also those that have failed to.
-        let limit = broker.config().transactions.max_open_per_connection.saturating_mul(2);
+        let limit = broker.env().config.transactions.max_open_per_connection.saturating_mul(2);
         check_count(self.transactions.open.len(), limit, "open or refused transactions")?;
-        let client = self.peer.client_id.clone();
+        let client = self.session.peer.client_id.clone();
         let (control, request) = match &name {
             Name::Local(_) => (self.links.origin(), TxnRequest::Declare { client }),
             Name::Branch(xid) => {
@@ -200,12 +200,12 @@ impl Connection {
         self.transactions.is_beginning = false;
         let state = match response {
             TxnResponse::Begun(_, handle) => State::Active(handle),
-            TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.peer.has_reconnected => State::Replayed,
+            TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => State::Replayed,
             failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
             failure => return self.answer(broker, expects, format_args!("begin"), failure),
         };
         self.transactions.open.insert(name, Association { state, control, sessions: 1, has_acks: false });
-        self.reply(broker, expects, Ok(()));
+        self.replies.reply(broker, &mut self.output, expects, Ok(()));
     }
 
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
@@ -278,7 +278,7 @@ impl Connection {
             TxnResponse::Xa(reply) if reply.code() != Code::Ok => {
                 self.output.xa_error(expects.command(), reply.code(), &format!("{what} failed"))
             }
-            response => self.reply(broker, expects, into_result(response)),
+            response => self.replies.reply(broker, &mut self.output, expects, into_result(response)),
         }
     }
 
@@ -287,7 +287,9 @@ impl Connection {
             self.transactions.atomic_send.take_if(|send| matches!(send, AtomicSend::Ending(own) if *own == handle));
             return self.on_decided(broker, handle, committed, by);
         }
-        let (_, Some((Asker { link, tag }, response))) = broker.on_txn_answer(&mut self.txns, answer) else { return };
+        let (_, Some((Asker { link, tag }, response))) = broker.on_txn_answer(&mut self.session.txns, answer) else {
+            return;
+        };
         match (self.transactions.questions.remove(tag as usize), response) {
             (Question::Begin(name, expects), response) => self.on_begun(broker, name, link, expects, response),
             (Question::End { xid, expects, has_acks }, response) => {
@@ -308,10 +310,10 @@ impl Connection {
             (Question::Recover(expects), response) => self.answer(broker, expects, format_args!("Recover"), response),
             (Question::EndAtomicSend(tag), TxnResponse::Failed(error)) if error == Cause::Full.into() => {
                 let text = "the message was not sent, because a member of its composite destination is full";
-                self.complete(broker, tag, Err(Error::new(ErrorKind::Full, text)));
+                self.replies.complete(broker, &mut self.output, tag, Err(Error::new(ErrorKind::Full, text)));
             }
             (Question::Discharge(tag) | Question::EndAtomicSend(tag), response) => {
-                self.complete(broker, tag, into_result(response))
+                self.replies.complete(broker, &mut self.output, tag, into_result(response))
             }
             (Question::BeginAtomicSend, response) => {
                 self.transactions.is_beginning = false;
@@ -329,7 +331,7 @@ impl Connection {
             return result.map(Some);
         }
         self.transactions.is_beginning = true;
-        let request = TxnRequest::Declare { client: self.peer.client_id.clone() };
+        let request = TxnRequest::Declare { client: self.session.peer.client_id.clone() };
         self.ask(broker, self.links.origin(), Question::BeginAtomicSend, request);
         self.repeat_command();
         Ok(None)
@@ -342,10 +344,10 @@ impl Connection {
 
     pub(super) fn continue_atomic_send(&mut self, broker: &mut Broker<'_>) {
         if let Some(AtomicSend::Sent { handle, fail, tag }) = self.transactions.atomic_send
-            && !self.txns.has_backlog(handle)
+            && !self.producers.has_backlog()
         {
             // A full queue can withhold the answer to the commit, but not the outcome.
-            broker.watch_outcome(&self.txns, handle);
+            broker.mark_txn(&self.session.txns, TxnMark::Watched(handle));
             self.transactions.atomic_send = Some(AtomicSend::Ending(handle));
             let request = TxnRequest::Discharge { handle, fail, token: None };
             self.ask(broker, self.links.origin(), Question::EndAtomicSend(tag), request);

@@ -225,7 +225,9 @@ impl Rig {
     pub(super) fn connect(&mut self, shard: usize) -> ConnectionId {
         self.last_connection += 1;
         let id = ConnectionId(self.last_connection);
-        self.shards[shard].connections.insert(id, |origin, _| Frontend::Test(Box::new(test::Connection::new(origin))));
+        let Shard { owners, connections, .. } = &mut self.shards[shard];
+        let broker = owners.broker();
+        connections.insert(id, |origin, _| Frontend::Test(Box::new(test::Connection::new(&broker, origin))));
         self.connections.insert(id, shard);
         id
     }
