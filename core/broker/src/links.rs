@@ -12,9 +12,7 @@ mod destinations;
 mod directory;
 mod forward;
 mod implicit_xa;
-mod input_budget;
-mod login;
-mod membership;
+mod large;
 mod node;
 mod open;
 mod options;
@@ -38,8 +36,7 @@ pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
 pub(crate) use implicit_xa::XaMode;
-pub(crate) use login::{Login, LoginStep};
-pub(crate) use membership::NodeLogin;
+pub(crate) use large::Chunk;
 pub(crate) use node::{FoundNode, NodeQuery};
 pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
@@ -76,7 +73,7 @@ use temporary::Temporaries;
 /// Something that the broker tells a front end.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// To be passed to [`Broker::finish_login`].
+    /// The result of a password check.
     Login(Verdict),
     /// The users have changed, so [`Broker::check_login`] is due.
     AccessChanged,
@@ -109,9 +106,7 @@ pub(crate) struct Links {
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: BTreeMap<LinkRef, Producer>,
     directory: DirectoryWatch,
-    input_budget: input_budget::InputBudget,
-    /// The length of each large message that a browser holds in memory.
-    whole_reads: BTreeMap<LinkRef, u64>,
+    whole_reads: large::WholeReads,
     client_sessions: BTreeSet<(ClientSession, ConnectionId)>,
     ordered_sessions: ack_modes::OrderedSessions,
     /// Registry only.
@@ -162,7 +157,7 @@ impl Links {
             ("paused connections", self.pauses.len()),
             ("orphaned producers", self.orphans.len()),
             ("directory watches", self.directory.len()),
-            ("large frames", self.input_budget.len() + self.whole_reads.len()),
+            ("large frames", self.whole_reads.len()),
             ("client ids", self.client_ids.len()),
             ("temporary destinations", self.temporaries.len()),
             ("client sessions", self.client_sessions.len()),
@@ -174,6 +169,8 @@ impl Links {
 #[derive(Clone, Copy)]
 pub(crate) struct Environment<'a> {
     pub(crate) id: BrokerId,
+    /// Identifies this run to other brokers.
+    pub(crate) incarnation: u64,
     pub(crate) config: &'a Config,
     pub(crate) network: &'a NetworkOptions,
     pub(crate) mono_ms: u64,
@@ -209,6 +206,7 @@ impl<'a> Broker<'a> {
         let cx = &*self.cx;
         Environment {
             id: cx.storage.broker_id(),
+            incarnation: cx.incarnation,
             config: &cx.config,
             network: &cx.network,
             mono_ms: cx.now.mono_ms(),

@@ -9,8 +9,11 @@
 
 mod admission;
 mod channel;
+mod download;
 mod heartbeats;
 mod inspect;
+mod login;
+mod node_login;
 mod output;
 mod peer_login;
 mod publish;
@@ -25,6 +28,8 @@ pub(crate) use channel::{
 };
 pub(crate) use heartbeats::Intervals;
 pub(crate) use inspect::{LinkEnd, LinkPart, Part, clip};
+pub(crate) use login::LoginStep;
+pub(crate) use node_login::NodeLogin;
 pub(crate) use output::{KEPT_BYTES, Output, Piece};
 pub(crate) use peer_login::{DialReply, DialStep, PeerLogin};
 pub(crate) use publish::{Body, Message, Resumed, Upload};
@@ -33,10 +38,11 @@ pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnL
 
 use crate::error::Error;
 use crate::io::{Effect, Endpoint, Protocol, Security};
-use crate::links::{Broker, Destination, Event, Login, LoginStep, Producer, TxnWork, XaMode};
+use crate::links::{Broker, Destination, Event, Producer, TxnWork, XaMode};
 use crate::mail::{CloseReason, LinkRef, Principal};
 use admission::Admission;
 use heartbeats::Heartbeats;
+use login::Login;
 use reading::Reading;
 use std::sync::Arc;
 

@@ -7,11 +7,13 @@ use super::{Closing, Report, Status};
 use crate::content::stream::{Outline, Target};
 use crate::io::{Endpoint, Security};
 use crate::links::{
-    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, LoginStep, Producer, Published, Settlement, TxnRequest,
-    TxnResponse, Window, XaMode,
+    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, Producer, Published, Settlement, TxnRequest, TxnResponse,
+    Window, XaMode,
 };
 use crate::mail::{Answer, CloseReason, LinkRef, Pacing, Payload, Subscription, TxnAnswer, TxnHandle};
-use crate::session::{Body, Credentials, Delivery, Link, Message, Notice, Pump, Session, Sink, Unsent, Upload};
+use crate::session::{
+    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Pump, Session, Sink, Unsent, Upload,
+};
 use bytes::Bytes;
 use packhorse_model::{ContentFormat, Head, HeadFlags, Outcome};
 use packhorse_queue::DeliveryKey;

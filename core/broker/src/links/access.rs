@@ -18,6 +18,10 @@ pub(super) struct Grant {
 }
 
 impl Broker<'_> {
+    pub(crate) fn access(&self) -> &Access {
+        &self.cx.access
+    }
+
     /// Binds a new connection to its principal, and counts it against the user's limit until it is closed.
     pub(crate) fn admit(&self, txns: &mut TxnWork, user: &Principal) -> Result<(), Error> {
         txns.user = user.clone();

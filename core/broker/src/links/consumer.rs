@@ -2,16 +2,13 @@
 //!
 //! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links are unaffected.
 
-mod download;
-
 use super::settle::{RETURN_SEEN, Unsettled};
 use super::{Broker, ConsumerSpec, TxnWork};
 use crate::config::Config;
-use crate::mail::{CloseReason, Deliver, LinkRef, Request, TxnHandle};
+use crate::mail::{CloseReason, Deliver, LinkRef, Request, Subscription, TxnHandle};
 use bytes::Bytes;
-use download::Download;
 use packhorse_model::{Content, Outcome, QueueId, Resident, TxnId};
-use packhorse_queue::ConsumerId;
+use packhorse_queue::{ConsumerId, DeliveryKey};
 use std::collections::VecDeque;
 
 /// Maximum deliveries that a queue dispatches ahead of what the link has sent.
@@ -60,7 +57,6 @@ pub(crate) struct Consumer {
     mean_bytes: u64,
     /// Received but not yet sent.
     pending: VecDeque<Deliver>,
-    download: Option<Box<Download>>,
     acquisition: Acquisition,
     blocked: bool,
     /// The queue has answered the current drain.
@@ -69,8 +65,6 @@ pub(crate) struct Consumer {
     bridge_window: Option<u32>,
     /// A rollback is in progress, and the queue gets no credit.
     halted: bool,
-    /// A read is in progress for a large message that has been taken back.
-    stale_read: bool,
 }
 
 impl Consumer {
@@ -86,12 +80,10 @@ impl Consumer {
             granted: 0,
             mean_bytes: 1024,
             pending: VecDeque::new(),
-            download: None,
             acquisition: Acquisition::Plain,
             blocked: false,
             drained: false,
             halted: false,
-            stale_read: false,
         }
     }
 
@@ -139,9 +131,8 @@ impl Consumer {
         self.halted = false;
     }
 
-    /// Returns whether the `Answer::LargeLoaded` that has just arrived is for a message that was taken back.
-    pub(crate) fn take_stale_read(&mut self) -> bool {
-        std::mem::take(&mut self.stale_read)
+    pub(crate) fn subscription_mode(&self) -> Subscription {
+        self.spec.subscription
     }
 
     pub(crate) fn has_pending(&self) -> bool {
@@ -191,9 +182,6 @@ impl Consumer {
     ) -> (Option<DeliveryId>, Option<(TxnId, TxnHandle)>) {
         let key = deliver.key;
         let delivery = (!self.spec.subscription.pre_settled).then(|| self.unsettled.insert(key));
-        if let Content::Large { id: file, length } = deliver.content {
-            self.download = Some(Download::of_file(file, length, key, delivery));
-        }
         let (Acquisition::In(handle), Some(id)) = (self.acquisition, delivery) else { return (delivery, None) };
         (delivery, self.acquire_in(txns, handle, id, key).map(|txn| (txn, handle)))
     }
@@ -284,9 +272,24 @@ impl Broker<'_> {
         self.cx.storage.cache().get(place).expect("a dispatched body stays cached for the turn")
     }
 
+    /// Ends a delivery without the peer: the message is pre-settled, or cannot be converted.
+    pub(crate) fn end_with(&mut self, of: &mut Consumer, key: DeliveryKey, id: Option<DeliveryId>, outcome: Outcome) {
+        if let Some(id) = id {
+            of.unsettled.remove(id);
+        }
+        self.settle_key(of, key, outcome, None);
+    }
+
+    /// Ends a delivery whose file is damaged.
+    pub(crate) fn end_unreadable(&mut self, of: &mut Consumer, key: DeliveryKey, id: Option<DeliveryId>) {
+        if let Some(id) = id {
+            of.unsettled.remove(id);
+        }
+        self.request(of.queue, Request::Unreadable { key });
+    }
+
     /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it instead.
     pub(crate) fn pass_over(&mut self, of: &mut Consumer, delivery: DeliveryId) {
-        self.take_download(of);
         if let Some(key) = of.unsettled.remove(delivery) {
             let outcome = match of.bridge_window {
                 Some(_) => Outcome::Reject { detail: "too large for the bridge's destination".into() },
@@ -318,7 +321,6 @@ impl Broker<'_> {
 
     /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
     pub(crate) fn take_back(&mut self, of: &mut Consumer, was_seen: impl Fn(DeliveryId) -> bool) {
-        of.stale_read |= self.take_download(of).is_some_and(|download| download.is_reading());
         let sent = of.unsettled.take_all().map(|(id, key)| (key, was_seen(id)));
         let mut deliveries: Vec<_> = sent.chain(of.pending.drain(..).map(|deliver| (deliver.key, false))).collect();
         deliveries.sort_unstable();
@@ -335,7 +337,6 @@ impl Broker<'_> {
             self.return_pending(&mut consumer);
         }
         self.request(consumer.queue, Request::Unsubscribe { consumer: consumer.id, reason });
-        self.take_download(&mut consumer);
         self.release_name(consumer.link);
     }
 }

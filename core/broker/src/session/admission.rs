@@ -1,8 +1,8 @@
 //! From an accepted socket to an admitted client: the login, the user's connection limit and client ids.
 
-use super::{Notice, PeerLogin, Session};
+use super::{LoginStep, Notice, PeerLogin, Session};
 use crate::error::Error;
-use crate::links::{Broker, LoginStep, XaMode};
+use crate::links::{Broker, XaMode};
 use crate::mail::{ClientIdEvent, Exclusivity};
 use packhorse_access::Verdict;
 use packhorse_model::ClientSession;
@@ -95,18 +95,18 @@ impl Admission {
 impl Session {
     /// Returns the SASL mechanisms to offer, strongest first.
     pub(crate) fn sasl_mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
-        broker.mechanisms(&self.login)
+        self.login.mechanisms(broker)
     }
 
     /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind `Limit` is temporary.
     pub(crate) fn log_in(&mut self, broker: &mut Broker<'_>, credentials: Credentials<'_>) -> Result<LoginStep, Error> {
         let login = &mut self.login;
         let step = match credentials {
-            Credentials::Password { user, password } => broker.authenticate_password(login, user, password),
-            Credentials::Sasl(mechanism, response) => broker.authenticate(login, mechanism, response),
-            Credentials::Response(response) => broker.continue_login(login, response),
+            Credentials::Password { user, password } => login.authenticate_password(broker, user, password),
+            Credentials::Sasl(mechanism, response) => login.authenticate(broker, mechanism, response),
+            Credentials::Response(response) => login.continue_login(broker, response),
             Credentials::NodeIntroduction(node, introduction) => node.challenge_node(broker, introduction),
-            Credentials::NodeProof(node, proof) => Ok(broker.throttle_node_login(login, node.check_node(proof))),
+            Credentials::NodeProof(node, proof) => Ok(login.throttle_node_login(broker, node.check_node(proof))),
         };
         if std::mem::take(&mut self.admission.is_logged_out) {
             self.txns.reset();
@@ -115,7 +115,7 @@ impl Session {
     }
 
     pub(super) fn on_verdict(&mut self, broker: &mut Broker<'_>, verdict: Verdict) -> Option<Notice> {
-        let step = (self.admission.wait == Wait::Verdict).then(|| broker.finish_login(&mut self.login, verdict))?;
+        let step = (self.admission.wait == Wait::Verdict).then(|| self.login.finish_login(broker, verdict))?;
         Some(Notice::Login(self.advance_login(step)))
     }
 

@@ -1,8 +1,9 @@
 //! Logins between brokers: a bridge's SASL client, and both sides of the login between cluster nodes.
 
+use super::{LoginStep, NodeLogin};
 use crate::command::Stall;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, LoginStep, NodeLogin};
+use crate::links::Broker;
 use crate::mail::{DialPlan, Principal};
 use crate::options::{Bridge, BridgeProtocol};
 use packhorse_model::BrokerId;

@@ -3,6 +3,7 @@
 //! A message in memory is sent whole. A large one is read in chunks, converted if necessary, and sent as the output
 //! drains. A pump that cannot send is *blocked*: its queue dispatches nothing more to it, and other links are unaffected.
 
+use super::download::{Download, Failure};
 use crate::command::LinkReport;
 use crate::content;
 use crate::content::stream::{Outline, Progress, Target};
@@ -11,7 +12,8 @@ use crate::io::Level;
 use crate::links::{Broker, Consumer, DeliveryId, Settlement, Settling, TransactedDelivery, TxnWork, Window};
 use crate::mail::{Answer, CloseReason, Deliver, LinkRef, TxnHandle};
 use bytes::Bytes;
-use packhorse_model::{Content, QueueId, TxnId};
+use packhorse_model::{Content, Outcome, QueueId, TxnId};
+use packhorse_queue::DeliveryKey;
 
 /// A message that is being sent.
 #[derive(Debug)]
@@ -135,6 +137,7 @@ pub(crate) struct PumpState {
 #[derive(Debug)]
 struct Streaming {
     delivery: Delivery,
+    download: Download,
     /// Set while the conversion is ready, but the sink is not.
     outline: Option<Outline>,
     /// The next read yields a chunk for the sink.
@@ -148,11 +151,13 @@ struct Stopped;
 pub(crate) struct Pump {
     consumer: Box<Consumer>,
     streaming: Option<Box<Streaming>>,
+    /// A read is in progress for a large message that has been taken back.
+    has_stale_read: bool,
 }
 
 impl From<Box<Consumer>> for Pump {
     fn from(consumer: Box<Consumer>) -> Pump {
-        Pump { consumer, streaming: None }
+        Pump { consumer, streaming: None, has_stale_read: false }
     }
 }
 
@@ -226,7 +231,7 @@ impl Pump {
                 }
                 return Ok(self.is_blocked(sink));
             }
-            Some(Answer::LargeLoaded(chunk)) if !self.consumer.take_stale_read() => {
+            Some(Answer::LargeLoaded(chunk)) if !std::mem::take(&mut self.has_stale_read) => {
                 self.on_large_loaded(broker, txns, chunk, sink)?
             }
             _ => {}
@@ -273,7 +278,7 @@ impl Pump {
         let (target, mut is_converted) = (sink.target(), false);
         // The OpenWire encoder converts a body in memory itself.
         if !matches!(target, Target::OpenWire(_)) && content::needs_conversion(&message.head) {
-            let Some(is_whole) = broker.convert_to_amqp10(&mut self.consumer, &mut message) else { return Ok(()) };
+            let Some(is_whole) = self.convert(broker, &mut message) else { return Ok(()) };
             is_converted = !is_whole;
         }
         let (id, txn) = self.consumer.begin_delivery(txns, &message);
@@ -289,6 +294,24 @@ impl Pump {
         self.end(broker, txns, &delivery, sent, sink)
     }
 
+    /// Replaces a body in memory with its AMQP form.
+    ///
+    /// Returns false if the message must be converted in chunks, and `None` if it was dead-lettered instead.
+    #[inline(never)]
+    fn convert(&mut self, broker: &mut Broker<'_>, message: &mut Deliver) -> Option<bool> {
+        let Content::Body(place) = &mut message.content else { return Some(false) };
+        let converted =
+            content::to_amqp10(&message.head, message.body.as_deref().unwrap_or_else(|| broker.body(*place)));
+        let converted = converted.map_err(|why| self.reject(broker, message.key, None, &why.into())).ok()?;
+        let Some(body) = converted else { return Some(false) };
+        // The queue has kept even a pre-settled message, in case the conversion fails.
+        if self.consumer.subscription_mode().pre_settled {
+            broker.end_with(&mut self.consumer, message.key, None, Outcome::Acknowledge);
+        }
+        (place.length, message.body) = (body.len() as u32, Some(body));
+        Some(true)
+    }
+
     #[cold]
     fn announce(
         &mut self,
@@ -301,10 +324,9 @@ impl Pump {
         if let Err(why) = sink.announce(broker, &mut delivery, is_converted) {
             return self.refuse(broker, &delivery, why);
         }
-        if is_converted {
-            broker.begin_conversion(&mut self.consumer, &delivery.message, delivery.id, sink.target());
-        }
-        self.streaming = Some(Box::new(Streaming { delivery, outline: None, has_begun: !is_converted }));
+        let (target, browses) = (is_converted.then(|| sink.target()), self.consumer.subscription_mode().browses);
+        let download = Download::new(broker, self.consumer.link(), &delivery.message, target, browses);
+        self.streaming = Some(Box::new(Streaming { delivery, download, outline: None, has_begun: !is_converted }));
         self.continue_streaming(broker, txns, sink)
     }
 
@@ -315,24 +337,28 @@ impl Pump {
         chunk: Option<Bytes>,
         sink: &mut impl Sink,
     ) -> Result<(), Stopped> {
-        let Some(mut streaming) = self.streaming.take() else { return Ok(()) };
-        match broker.on_large_loaded(&mut self.consumer, chunk) {
-            Some(Progress::Preparing) => {}
-            Some(Progress::Ready(outline)) => streaming.outline = Some(outline),
-            Some(Progress::Chunk(chunk)) => {
-                let is_last = !self.consumer.has_unread();
+        let Some(Streaming { delivery, download, outline, .. }) = self.streaming.as_deref_mut() else { return Ok(()) };
+        match download.on_loaded(broker, chunk) {
+            Ok(Progress::Preparing) => {}
+            Ok(Progress::Ready(ready)) => *outline = Some(ready),
+            Ok(Progress::Chunk(chunk)) => {
+                let is_last = !download.has_unread();
                 let sent = sink.append(broker, chunk, is_last);
                 // A pre-settled message is acknowledged only when the sink has passed all of it on.
-                if sent.is_err() || is_last && streaming.delivery.id.is_some() {
-                    return self.end(broker, txns, &streaming.delivery, sent, sink);
+                if sent.is_err() || is_last && delivery.id.is_some() {
+                    return self.end_streaming(broker, txns, sent, sink);
                 }
             }
-            None => {
+            Err(Failure::Unconvertible(error)) => {
                 sink.abort();
-                return Ok(());
+                return self.end_streaming(broker, txns, Err(Unsent::Unconvertible(error)), sink);
+            }
+            Err(Failure::Unreadable) => {
+                sink.abort();
+                broker.end_unreadable(&mut self.consumer, delivery.message.key, delivery.id);
+                self.drop_streaming(broker);
             }
         }
-        self.streaming = Some(streaming);
         Ok(())
     }
 
@@ -343,21 +369,43 @@ impl Pump {
         txns: &mut TxnWork,
         sink: &mut impl Sink,
     ) -> Result<(), Stopped> {
-        let Some(mut streaming) = self.streaming.take() else { return Ok(()) };
-        if let Some(outline) = streaming.outline.take_if(|_| sink.can_continue()) {
-            match sink.begin(broker, &streaming.delivery, &outline) {
-                Ok(false) => streaming.has_begun = true,
-                sent => return self.end(broker, txns, &streaming.delivery, sent.map(drop), sink),
+        let Some(Streaming { delivery, download, outline, has_begun }) = self.streaming.as_deref_mut() else {
+            return Ok(());
+        };
+        if let Some(outline) = outline.take_if(|_| sink.can_continue()) {
+            match sink.begin(broker, delivery, &outline) {
+                Ok(false) => *has_begun = true,
+                sent => return self.end_streaming(broker, txns, sent.map(drop), sink),
             }
         }
-        if streaming.outline.is_none() && (!streaming.has_begun || sink.can_continue()) {
-            if !self.consumer.has_unread() {
-                return self.end(broker, txns, &streaming.delivery, Ok(()), sink);
+        if outline.is_none() && (!*has_begun || sink.can_continue()) {
+            if !download.has_unread() {
+                return self.end_streaming(broker, txns, Ok(()), sink);
+            } else if !self.has_stale_read {
+                download.read(broker);
             }
-            broker.read_large(&mut self.consumer);
         }
-        self.streaming = Some(streaming);
         Ok(())
+    }
+
+    /// Gives up the large message, if there is one. Returns whether the answer to a read is still to come.
+    fn drop_streaming(&mut self, broker: &mut Broker<'_>) -> bool {
+        self.streaming.take().is_some_and(|streaming| streaming.download.release(broker))
+    }
+
+    fn end_streaming(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        sent: Result<(), Unsent>,
+        sink: &impl Sink,
+    ) -> Result<(), Stopped> {
+        let Streaming { delivery, download, .. } = *self.streaming.take().expect("a large message is being sent");
+        download.release(broker);
+        if sent.is_ok() && delivery.id.is_none() {
+            broker.end_with(&mut self.consumer, delivery.message.key, None, Outcome::Acknowledge);
+        }
+        self.end(broker, txns, &delivery, sent, sink)
     }
 
     #[inline]
@@ -372,7 +420,6 @@ impl Pump {
         if let Err(why) = sent {
             return self.refuse(broker, delivery, why);
         }
-        broker.end_delivery(&mut self.consumer);
         if let Some(delivery) = delivery.id.filter(|_| sink.settles_when_written()) {
             self.settle(broker, txns, Settlement { delivery, outcome: None, confirm: None, txn: None });
         }
@@ -382,9 +429,7 @@ impl Pump {
     #[cold]
     fn refuse(&mut self, broker: &mut Broker<'_>, delivery: &Delivery, why: Unsent) -> Result<(), Stopped> {
         match (why, delivery.id) {
-            (Unsent::Unconvertible(error), id) => {
-                broker.reject_unconvertible(&mut self.consumer, delivery.message.key, id, &error)
-            }
+            (Unsent::Unconvertible(error), id) => self.reject(broker, delivery.message.key, id, &error),
             (Unsent::TooLarge(text), Some(id)) => {
                 broker.log(Level::Warn, self.consumer.link().connection, text);
                 broker.pass_over(&mut self.consumer, id);
@@ -392,6 +437,14 @@ impl Pump {
             (Unsent::TooLarge(_) | Unsent::Failed, _) => return Err(Stopped),
         }
         Ok(())
+    }
+
+    /// Dead-letters a message that the consumer's protocol cannot carry. A browser only skips it.
+    #[cold]
+    fn reject(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>, why: &Error) {
+        let detail = format!("cannot be converted: {}", why.text);
+        broker.log(Level::Warn, self.consumer.link().connection, format!("message {} {detail}", key.sequence));
+        broker.end_with(&mut self.consumer, key, id, Outcome::Reject { detail });
     }
 
     #[inline]
@@ -456,8 +509,8 @@ impl Pump {
             Control::ReturnPending => broker.return_pending(consumer),
             Control::Halt(answer_to) => broker.halt(consumer, answer_to),
             Control::TakeBack(was_seen) => {
-                self.streaming = None;
                 broker.take_back(consumer, was_seen);
+                self.has_stale_read |= self.drop_streaming(broker);
             }
             Control::EndHalt => consumer.end_halt(),
             Control::RetainOnRollback => broker.retain_on_rollback(consumer),
@@ -475,7 +528,8 @@ impl Pump {
         broker.consumer_report(&self.consumer)
     }
 
-    pub(super) fn close(self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+    pub(super) fn close(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+        self.drop_streaming(broker);
         broker.close_consumer(*self.consumer, txns, reason);
     }
 }

@@ -4,9 +4,9 @@ use super::Connection;
 use super::errors::Refused;
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
-use crate::links::{Broker, LoginStep, NodeLogin};
+use crate::links::Broker;
 use crate::mail::CloseReason;
-use crate::session::{Credentials, Introduction, Notice, clip};
+use crate::session::{Credentials, Introduction, LoginStep, NodeLogin, Notice, clip};
 use packhorse_amqp10::codec::{self, SaslCode};
 use packhorse_sasl::Mechanism;
 

@@ -6,9 +6,9 @@ use super::replies::Expects;
 use crate::error::{Error, ErrorKind};
 use crate::frontend::clip;
 use crate::io::Level;
-use crate::links::{Broker, LoginStep, XaMode};
+use crate::links::{Broker, XaMode};
 use crate::mail::Exclusivity;
-use crate::session::{Credentials, Notice, Peer};
+use crate::session::{Credentials, LoginStep, Notice, Peer};
 use packhorse_openwire::{Command, ConnectionInfo, Text};
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@ use super::Connection;
 use super::connection::Phase;
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
-use crate::links::{Broker, LoginStep, XaMode};
+use crate::links::{Broker, XaMode};
 use crate::mail::{CloseReason, Exclusivity};
-use crate::session::{Credentials, Intervals, Notice, clip};
+use crate::session::{Credentials, Intervals, LoginStep, Notice, clip};
 use packhorse_stomp::{HEART_BEAT, HeartBeat, Version, guess_unescaped};
 use std::sync::Arc;
 

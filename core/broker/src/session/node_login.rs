@@ -3,8 +3,8 @@
 //! Both sides introduce themselves with a fresh nonce. A proof is an HMAC over both introductions and the prover's
 //! role, so it is valid on no other connection and in no other direction. A node proves nothing to its own broker id.
 
-use super::Broker;
 use crate::command::Stall;
+use crate::links::Broker;
 use crate::options::Secret;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::wire_struct;
@@ -34,35 +34,35 @@ impl NodeLogin {
     pub(crate) const MECHANISM: &str = "PACKHORSE-CLUSTER";
 
     /// Returns `None` unless this broker is in a cluster.
-    pub(crate) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
-        let (nonce, cluster) = (broker.nonce(), broker.cx.network.cluster.as_ref()?);
-        let (id, incarnation) = (broker.cx.storage.broker_id(), broker.cx.incarnation);
+    pub(super) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
+        let (nonce, env) = (broker.nonce(), broker.env());
+        let (id, incarnation, cluster) = (env.id, env.incarnation, env.network.cluster.as_ref()?);
         let own = Introduction { cluster: QueueName::new(&cluster.name).ok()?, broker: id, incarnation, nonce };
         Some(NodeLogin { secret: cluster.secret.clone(), dials, own, peer: None })
     }
 
-    pub(crate) fn introduction(&self) -> Vec<u8> {
+    pub(super) fn introduction(&self) -> Vec<u8> {
         self.own.encode()
     }
 
     /// Takes in the peer's introduction. Only the first valid one counts.
-    pub(crate) fn meet(&mut self, introduction: &[u8]) {
+    pub(super) fn meet(&mut self, introduction: &[u8]) {
         self.peer = self.peer.take().or(Introduction::decode(introduction).ok());
     }
 
-    pub(crate) fn proof(&self) -> Result<Key, Stall> {
+    pub(super) fn proof(&self) -> Result<Key, Stall> {
         Ok(self.sign(self.dials, &self.own, self.peer()?))
     }
 
     /// Checks the peer's proof, and returns its broker id.
-    pub(crate) fn verify(&self, proof: &[u8]) -> Result<BrokerId, Stall> {
+    pub(super) fn verify(&self, proof: &[u8]) -> Result<BrokerId, Stall> {
         let peer = self.peer()?;
         let is_valid =
             Key::try_from(proof).is_ok_and(|proof| keys_equal(&proof, &self.sign(!self.dials, peer, &self.own)));
         is_valid.then_some(peer.broker).ok_or_else(NodeLogin::wrong_secret)
     }
 
-    pub(crate) fn wrong_secret() -> Stall {
+    pub(super) fn wrong_secret() -> Stall {
         Stall::new("wrong-secret", "wrong cluster secret: cluster.secret must be the same on every node")
     }
 

@@ -1,0 +1,85 @@
+//! A shard's side of large messages: reads of their chunks, and the budget for those that connections read whole.
+
+use super::{Broker, LARGE_FROM_BYTES};
+use crate::mail::LinkRef;
+use bytes::Bytes;
+use packhorse_model::{ConnectionId, LargeId};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Reads from sockets and reads from files may each use this fraction of `limits.memory_bytes`.
+const MEMORY_DIVISOR: u64 = 4;
+
+/// A part of a large message.
+pub(crate) enum Chunk {
+    InFile(LargeId, Range<u64>),
+    InMemory(Bytes),
+}
+
+/// The large messages that a shard's connections hold in memory.
+#[derive(Debug, Default)]
+pub(super) struct WholeReads {
+    /// The bytes that each connection has received of its incomplete messages.
+    from_sockets: BTreeMap<ConnectionId, u64>,
+    /// The length of each browser's message.
+    from_files: BTreeMap<LinkRef, u64>,
+}
+
+impl WholeReads {
+    pub(super) fn len(&self) -> usize {
+        self.from_sockets.len() + self.from_files.len()
+    }
+}
+
+/// Decides which large messages may be read whole.
+pub(crate) struct LargeBudget<'a> {
+    reads: &'a mut WholeReads,
+    limit: u64,
+}
+
+impl LargeBudget<'_> {
+    /// Records how much input a connection has buffered, and returns whether it may read more. If not, ask again later.
+    ///
+    /// The two largest frames always continue, so that some frame completes even if one peer has stalled.
+    pub(crate) fn may_buffer_input(self, connection: ConnectionId, bytes: usize) -> bool {
+        let buffered = &mut self.reads.from_sockets;
+        if bytes <= LARGE_FROM_BYTES {
+            buffered.remove(&connection);
+            return true;
+        }
+        buffered.insert(connection, bytes as u64);
+        // Sizes are rounded, or frames that grow in step would each seem the largest right after their read.
+        let rank = |bytes: u64, id: ConnectionId| (bytes / LARGE_FROM_BYTES as u64, id);
+        buffered.values().sum::<u64>() <= self.limit
+            || buffered.iter().filter(|(id, other)| rank(**other, **id) > rank(bytes as u64, connection)).count() < 2
+    }
+
+    /// Reserves memory for all of a file, and returns whether there was enough.
+    pub(crate) fn try_read_whole(self, link: LinkRef, length: u64) -> bool {
+        let fits = self.reads.from_files.values().sum::<u64>() + length <= self.limit;
+        if fits {
+            self.reads.from_files.insert(link, length);
+        }
+        fits
+    }
+
+    pub(crate) fn end_whole_read(self, link: LinkRef) {
+        self.reads.from_files.remove(&link);
+    }
+}
+
+impl Broker<'_> {
+    pub(crate) fn large_budget(&mut self) -> LargeBudget<'_> {
+        let limit = self.cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(self.cx.config.shards);
+        LargeBudget { reads: &mut self.links.whole_reads, limit }
+    }
+
+    /// The chunk arrives as `Answer::LargeLoaded` in a later turn, also if it is in memory.
+    pub(crate) fn load_chunk(&mut self, link: LinkRef, chunk: Chunk) {
+        let files = self.cx.storage.large();
+        match chunk {
+            Chunk::InFile(file, Range { start, end }) => _ = files.read(link, file, start, (end - start) as u32),
+            Chunk::InMemory(bytes) => files.defer(link, bytes),
+        }
+    }
+}
