@@ -84,7 +84,7 @@ pub(crate) enum Event {
     },
     ConsumerOpened(Box<Consumer>),
     Link(LinkRef, Answer),
-    /// To be passed to [`Broker::on_txn_answer`].
+    /// To be passed to [`TxnWork::on_txn_answer`].
     Transaction(TxnAnswer),
     /// Another connection of the same client session has taken over, and this one must close.
     Superseded,
@@ -190,6 +190,21 @@ pub(crate) struct Broker<'a> {
     links: &'a mut Links,
 }
 
+/// The view that decides who may act on a transaction, and runs the requests that only the registry can judge.
+pub(crate) struct Branches<'a> {
+    cx: &'a mut Context,
+    topology: &'a Topology,
+    queues: &'a mut QueueSet,
+    transactions: &'a mut Transactions,
+}
+
+/// The read-only view that interprets addresses and checks permissions on them.
+#[derive(Clone, Copy)]
+pub(crate) struct Addresses<'a> {
+    cx: &'a Context,
+    topology: &'a Topology,
+}
+
 impl<'a> Broker<'a> {
     pub(crate) fn new(
         cx: &'a mut Context,
@@ -199,6 +214,15 @@ impl<'a> Broker<'a> {
         links: &'a mut Links,
     ) -> Broker<'a> {
         Broker { cx, topology, queues, transactions, links }
+    }
+
+    pub(crate) fn branches(&mut self) -> Branches<'_> {
+        Branches { cx: self.cx, topology: self.topology, queues: self.queues, transactions: self.transactions }
+    }
+
+    #[inline]
+    pub(crate) fn addresses(&self) -> Addresses<'_> {
+        Addresses { cx: self.cx, topology: self.topology }
     }
 
     #[inline]
@@ -267,8 +291,8 @@ impl<'a> Broker<'a> {
             LinksMail::Answer { to, answer } => self.cx.outbox.answer(to, answer),
             LinksMail::Transaction(answer) => self.cx.outbox.answer_txn(answer),
             LinksMail::Login { connection, verdict } => deliver(self, connection, Event::Login(verdict)),
-            LinksMail::Forwarded { id, request } => self.on_forwarded(id, &request),
-            LinksMail::Restricted { user, input } => self.on_restricted(&user, *input),
+            LinksMail::Forwarded { id, request } => self.branches().on_forwarded(id, &request),
+            LinksMail::Restricted { user, input } => self.branches().on_restricted(&user, *input),
             LinksMail::Opening { link, step } => {
                 if let Some(event) = self.continue_opening(link, step) {
                     deliver(self, link.connection, event);
@@ -286,7 +310,7 @@ impl<'a> Broker<'a> {
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),
             LinksMail::Resume(link, reason) => self.links.pauses.remove(self.cx, link, reason),
             LinksMail::CatchUp(link) => self.on_catch_up(link),
-            LinksMail::ImplicitXa { user, input, replays } => self.on_implicit(&user, *input, replays),
+            LinksMail::ImplicitXa { user, input, replays } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
             LinksMail::QueueCreated(queue) => self.announce(self.on_queue_created(queue), deliver),
             LinksMail::TemporaryCreated(queue, alias) => {

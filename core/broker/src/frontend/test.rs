@@ -157,11 +157,11 @@ impl Connection {
                 };
                 self.consumer.as_mut().unwrap().settle(broker, &mut self.session.txns, settlement);
             }
-            "begin" => broker.transact(&mut self.session.txns, asker, TxnRequest::Declare { client: node.client_id }),
+            "begin" => self.session.txns.transact(broker, asker, TxnRequest::Declare { client: node.client_id }),
             "commit" | "rollback" => {
                 let request =
                     TxnRequest::Discharge { handle: self.txn.take().unwrap(), fail: verb == "rollback", token: None };
-                broker.transact(&mut self.session.txns, asker, request);
+                self.session.txns.transact(broker, asker, request);
             }
             _ => panic!("unknown command {verb}"),
         }
@@ -204,7 +204,7 @@ impl Connection {
             Event::Transaction(answer) if answer.control() != self.session.peer.origin.control() => {
                 self.foreign_answers.push(answer)
             }
-            Event::Transaction(answer) => match broker.on_txn_answer(&mut self.session.txns, answer).1.unwrap().1 {
+            Event::Transaction(answer) => match self.session.txns.on_txn_answer(broker, answer).1.unwrap().1 {
                 TxnResponse::Begun(_, handle) => self.txn = Some(handle),
                 response => self.say(&format!("{response:?}")),
             },

@@ -1,6 +1,6 @@
 //! Permissions and per-user limits. A link is checked when it opens, and again whenever the users change.
 
-use super::{Broker, Event, Producer, TxnWork};
+use super::{Addresses, Broker, Event, Producer, TxnWork};
 use crate::error::Error;
 use crate::mail::{Answer, LinkRef, Principal};
 use packhorse_access::{Access, Permit, Resource, Right};
@@ -17,30 +17,34 @@ pub(super) struct Grant {
     _permit: Permit,
 }
 
-impl Broker<'_> {
-    pub(crate) fn access(&self) -> &Access {
-        &self.cx.access
-    }
-
+impl TxnWork {
     /// Binds a new connection to its principal, and counts it against the user's limit until it is closed.
-    pub(crate) fn admit(&self, txns: &mut TxnWork, user: &Principal) -> Result<(), Error> {
-        txns.user = user.clone();
-        if txns.permit.is_none() {
-            txns.permit = Some(self.cx.access.acquire(user, Resource::Connection)?);
+    pub(crate) fn admit(&mut self, broker: &Broker<'_>, user: &Principal) -> Result<(), Error> {
+        self.user = user.clone();
+        if self.permit.is_none() {
+            self.permit = Some(broker.cx.access.acquire(user, Resource::Connection)?);
         }
         Ok(())
     }
+}
 
-    /// Fails if the login is no longer valid. The front end must then close the connection.
-    pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
-        Ok(self.cx.access.account(user).map(drop)?)
-    }
-
+impl Addresses<'_> {
     pub(crate) fn authorize(&self, user: &Principal, right: Right, queue: &QueueName) -> Result<(), Error> {
         if self.cx.may_use_temporary(user, queue) {
             return Ok(());
         }
         Ok(self.cx.access.authorize(user, right, queue.as_str())?)
+    }
+}
+
+impl Broker<'_> {
+    pub(crate) fn access(&self) -> &Access {
+        &self.cx.access
+    }
+
+    /// Fails if the login is no longer valid. The front end must then close the connection.
+    pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
+        Ok(self.cx.access.account(user).map(drop)?)
     }
 
     /// Returns the name of the user who opened a link, if it has an account.
@@ -72,7 +76,7 @@ impl Broker<'_> {
         queue: Option<QueueName>,
     ) -> Result<(), Error> {
         if user.user().is_some() && !self.links.grants.contains_key(&link) {
-            queue.iter().try_for_each(|queue| self.authorize(&user, right, queue))?;
+            queue.iter().try_for_each(|queue| self.addresses().authorize(&user, right, queue))?;
             let _permit = self.cx.access.acquire(&user, Resource::Link)?;
             self.links.grants.insert(link, Grant { user, right, queue, _permit });
         }
@@ -83,12 +87,12 @@ impl Broker<'_> {
     pub(crate) fn set_access(&mut self, access: Arc<Access>, mut deliver: impl FnMut(&mut Self, ConnectionId, Event)) {
         let before = std::mem::replace(&mut self.cx.access, access);
         let check = |(link, grant): (&LinkRef, &Grant)| {
-            Some((*link, self.authorize(&grant.user, grant.right, grant.queue.as_ref()?).err()?))
+            Some((*link, self.addresses().authorize(&grant.user, grant.right, grant.queue.as_ref()?).err()?))
         };
         // These do not wait for the end of the turn, so that no further message gets through.
         for (link, error) in self.links.grants.iter().filter_map(check).collect::<Vec<_>>() {
             deliver(self, link.connection, Event::Link(link, Answer::Ended(error)));
         }
-        self.fail_revoked_work(&before);
+        self.branches().fail_revoked_work(&before);
     }
 }

@@ -100,7 +100,7 @@ impl Consumer {
         self.queue
     }
 
-    /// The queue learns of it with the next [`Broker::grant`].
+    /// The queue learns of it with the next [`Consumer::grant`].
     pub(crate) fn set_bridge_window(&mut self, window: u32) {
         self.bridge_window = Some(window);
     }
@@ -110,7 +110,7 @@ impl Consumer {
         (self.pending.len() + self.unsettled.len()) as u64
     }
 
-    /// Returns whether this changed the state. The queue learns of it with the next [`Broker::grant`].
+    /// Returns whether this changed the state. The queue learns of it with the next [`Consumer::grant`].
     pub(crate) fn set_blocked(&mut self, blocked: bool) -> bool {
         std::mem::replace(&mut self.blocked, blocked) != blocked
     }
@@ -126,7 +126,7 @@ impl Consumer {
         self.halted
     }
 
-    /// Lets the next [`Broker::grant`] reach the queue.
+    /// Lets the next [`Consumer::grant`] reach the queue.
     pub(crate) fn end_halt(&mut self) {
         self.halted = false;
     }
@@ -198,69 +198,148 @@ impl Consumer {
     fn read_ahead(&self, config: &Config) -> u64 {
         (config.max_output_bytes as u64 / self.mean_bytes.max(1)).clamp(1, READ_AHEAD)
     }
-}
 
-impl Broker<'_> {
     /// Passes the peer's credit to the queue, up to the read-ahead. A blocked link passes neither credit nor a drain.
-    pub(crate) fn grant(&mut self, to: &mut Consumer, window: Window) {
-        if to.halted {
+    pub(crate) fn grant(&mut self, broker: &mut Broker<'_>, window: Window) {
+        if self.halted {
             return;
         }
-        let ahead = to.received + to.read_ahead(self.config());
-        let mut covered = if to.blocked { to.received } else { to.covered(window.credit) };
-        if let Some(window) = to.bridge_window {
-            covered = covered.min(to.received + u64::from(window).saturating_sub(to.in_flight()));
+        let ahead = self.received + self.read_ahead(broker.config());
+        let mut covered = if self.blocked { self.received } else { self.covered(window.credit) };
+        if let Some(window) = self.bridge_window {
+            covered = covered.min(self.received + u64::from(window).saturating_sub(self.in_flight()));
         }
-        to.granted = covered.min(ahead);
-        let further = (covered - to.granted) as u32;
-        self.request(
-            to.queue,
-            Request::Credit { consumer: to.id, limit: to.granted, further, drain: window.drain && !to.blocked },
+        self.granted = covered.min(ahead);
+        let further = (covered - self.granted) as u32;
+        broker.request(
+            self.queue,
+            Request::Credit { consumer: self.id, limit: self.granted, further, drain: window.drain && !self.blocked },
         );
     }
 
     /// Passes more credit to the queue when half of the read-ahead is used. Call it after each delivery.
     #[inline]
-    pub(crate) fn regrant(&mut self, to: &mut Consumer, window: impl FnOnce() -> Window) {
-        if !to.blocked && to.granted.saturating_sub(to.received) <= to.read_ahead(self.config()) / 2 {
+    pub(crate) fn regrant(&mut self, broker: &mut Broker<'_>, window: impl FnOnce() -> Window) {
+        if !self.blocked && self.granted.saturating_sub(self.received) <= self.read_ahead(broker.config()) / 2 {
             let window = window();
-            if to.covered(window.credit) > to.granted {
-                self.grant(to, window);
+            if self.covered(window.credit) > self.granted {
+                self.grant(broker, window);
             }
         }
     }
 
     /// Handles `Answer::Drained`. [`Consumer::take_drained`] tells whether the peer's drain is complete.
-    pub(crate) fn on_drained(&mut self, of: &mut Consumer, limit: u64, window: Window) {
-        if of.granted != limit {
+    pub(crate) fn on_drained(&mut self, broker: &mut Broker<'_>, limit: u64, window: Window) {
+        if self.granted != limit {
             // The answer crossed a newer grant, which is answered too.
-        } else if limit >= of.covered(window.credit) || of.received < limit {
-            of.drained = true;
-        } else if !of.blocked {
-            self.grant(of, window);
+        } else if limit >= self.covered(window.credit) || self.received < limit {
+            self.drained = true;
+        } else if !self.blocked {
+            self.grant(broker, window);
         }
     }
 
     /// Handles `Answer::Deliver`. Returns the delivery if it is to be sent now; otherwise it may be pending.
     #[inline]
-    pub(crate) fn on_deliver(&mut self, to: &mut Consumer, mut deliver: Deliver, can_send: bool) -> Option<Deliver> {
-        to.received += 1;
-        if to.acquisition == Acquisition::Suspended {
-            self.settle_key(to, deliver.key, Outcome::ReturnUnseen, None);
+    pub(crate) fn on_deliver(
+        &mut self,
+        broker: &mut Broker<'_>,
+        mut deliver: Deliver,
+        can_send: bool,
+    ) -> Option<Deliver> {
+        self.received += 1;
+        if self.acquisition == Acquisition::Suspended {
+            self.settle_key(broker, deliver.key, Outcome::ReturnUnseen, None);
             return None;
         }
-        to.mean_bytes = (to.mean_bytes * 7 + deliver.content.length()) / 8;
-        if can_send && to.pending.is_empty() {
+        self.mean_bytes = (self.mean_bytes * 7 + deliver.content.length()) / 8;
+        if can_send && self.pending.is_empty() {
             return Some(deliver);
         }
         // The cache may evict the body after this turn.
         if let (Content::Body(place), None) = (deliver.content, &deliver.body) {
-            deliver.body = Some(self.share_body(place));
+            deliver.body = Some(broker.share_body(place));
         }
-        to.pending.push_back(deliver);
+        self.pending.push_back(deliver);
         None
     }
 
+    /// Ends a delivery without the peer: the message is pre-settled, or cannot be converted.
+    pub(crate) fn end_with(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        id: Option<DeliveryId>,
+        outcome: Outcome,
+    ) {
+        if let Some(id) = id {
+            self.unsettled.remove(id);
+        }
+        self.settle_key(broker, key, outcome, None);
+    }
+
+    /// Ends a delivery whose file is damaged.
+    pub(crate) fn end_unreadable(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>) {
+        if let Some(id) = id {
+            self.unsettled.remove(id);
+        }
+        broker.request(self.queue, Request::Unreadable { key });
+    }
+
+    /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it instead.
+    pub(crate) fn pass_over(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.remove(delivery) {
+            let outcome = match self.bridge_window {
+                Some(_) => Outcome::Reject { detail: "too large for the bridge's destination".into() },
+                None => Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::new() },
+            };
+            self.settle_key(broker, key, outcome, None);
+        }
+    }
+
+    /// Voids the credit of a consumer whose transaction is ending, and returns its pending deliveries.
+    pub(crate) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
+        self.set_acquisition(txns, Acquisition::Suspended);
+        self.return_pending(broker);
+        self.grant(broker, window);
+    }
+
+    /// Returns the deliveries that have not been sent to their queue.
+    pub(crate) fn return_pending(&mut self, broker: &mut Broker<'_>) {
+        while let Some(deliver) = self.pending.pop_front() {
+            self.settle_key(broker, deliver.key, Outcome::ReturnUnseen, None);
+        }
+    }
+
+    /// Stops dispatch to a consumer until [`Consumer::end_halt`]. `answer_to` gets `Answer::Halted`.
+    pub(crate) fn halt(&mut self, broker: &mut Broker<'_>, answer_to: LinkRef) {
+        self.halted = true;
+        broker.request(self.queue, Request::Halt { consumer: self.id, answer_to });
+    }
+
+    /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
+    pub(crate) fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: impl Fn(DeliveryId) -> bool) {
+        let sent = self.unsettled.take_all().map(|(id, key)| (key, was_seen(id)));
+        let mut deliveries: Vec<_> = sent.chain(self.pending.drain(..).map(|deliver| (deliver.key, false))).collect();
+        deliveries.sort_unstable();
+        for (key, seen) in deliveries {
+            self.settle_key(broker, key, if seen { RETURN_SEEN } else { Outcome::ReturnUnseen }, None);
+        }
+    }
+
+    /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get the link's name.
+    pub(crate) fn close_consumer(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+        self.set_acquisition(txns, Acquisition::Suspended);
+        if reason == CloseReason::Shutdown {
+            broker.request(self.queue, Request::Credit { consumer: self.id, limit: 0, further: 0, drain: false });
+            self.return_pending(broker);
+        }
+        broker.request(self.queue, Request::Unsubscribe { consumer: self.id, reason });
+        broker.release_name(self.link);
+    }
+}
+
+impl Broker<'_> {
     /// Borrows the body of a delivery that was dispatched in this turn.
     #[inline]
     pub(crate) fn body(&self, place: Resident) -> &[u8] {
@@ -270,73 +349,5 @@ impl Broker<'_> {
     /// As [`Broker::body`], but the bytes outlive the turn.
     pub(crate) fn share_body(&self, place: Resident) -> Bytes {
         self.cx.storage.cache().get(place).expect("a dispatched body stays cached for the turn")
-    }
-
-    /// Ends a delivery without the peer: the message is pre-settled, or cannot be converted.
-    pub(crate) fn end_with(&mut self, of: &mut Consumer, key: DeliveryKey, id: Option<DeliveryId>, outcome: Outcome) {
-        if let Some(id) = id {
-            of.unsettled.remove(id);
-        }
-        self.settle_key(of, key, outcome, None);
-    }
-
-    /// Ends a delivery whose file is damaged.
-    pub(crate) fn end_unreadable(&mut self, of: &mut Consumer, key: DeliveryKey, id: Option<DeliveryId>) {
-        if let Some(id) = id {
-            of.unsettled.remove(id);
-        }
-        self.request(of.queue, Request::Unreadable { key });
-    }
-
-    /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it instead.
-    pub(crate) fn pass_over(&mut self, of: &mut Consumer, delivery: DeliveryId) {
-        if let Some(key) = of.unsettled.remove(delivery) {
-            let outcome = match of.bridge_window {
-                Some(_) => Outcome::Reject { detail: "too large for the bridge's destination".into() },
-                None => Outcome::ReturnModified { undeliverable_here: true, annotations: Bytes::new() },
-            };
-            self.settle_key(of, key, outcome, None);
-        }
-    }
-
-    /// Voids the credit of a consumer whose transaction is ending, and returns its pending deliveries.
-    pub(crate) fn stop_acquiring(&mut self, of: &mut Consumer, txns: &mut TxnWork, window: Window) {
-        of.set_acquisition(txns, Acquisition::Suspended);
-        self.return_pending(of);
-        self.grant(of, window);
-    }
-
-    /// Returns the deliveries that have not been sent to their queue.
-    pub(crate) fn return_pending(&mut self, of: &mut Consumer) {
-        while let Some(deliver) = of.pending.pop_front() {
-            self.settle_key(of, deliver.key, Outcome::ReturnUnseen, None);
-        }
-    }
-
-    /// Stops dispatch to a consumer until [`Consumer::end_halt`]. `answer_to` gets `Answer::Halted`.
-    pub(crate) fn halt(&mut self, of: &mut Consumer, answer_to: LinkRef) {
-        of.halted = true;
-        self.request(of.queue, Request::Halt { consumer: of.id, answer_to });
-    }
-
-    /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
-    pub(crate) fn take_back(&mut self, of: &mut Consumer, was_seen: impl Fn(DeliveryId) -> bool) {
-        let sent = of.unsettled.take_all().map(|(id, key)| (key, was_seen(id)));
-        let mut deliveries: Vec<_> = sent.chain(of.pending.drain(..).map(|deliver| (deliver.key, false))).collect();
-        deliveries.sort_unstable();
-        for (key, seen) in deliveries {
-            self.settle_key(of, key, if seen { RETURN_SEEN } else { Outcome::ReturnUnseen }, None);
-        }
-    }
-
-    /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get the link's name.
-    pub(crate) fn close_consumer(&mut self, mut consumer: Consumer, txns: &mut TxnWork, reason: CloseReason) {
-        consumer.set_acquisition(txns, Acquisition::Suspended);
-        if reason == CloseReason::Shutdown {
-            self.request(consumer.queue, Request::Credit { consumer: consumer.id, limit: 0, further: 0, drain: false });
-            self.return_pending(&mut consumer);
-        }
-        self.request(consumer.queue, Request::Unsubscribe { consumer: consumer.id, reason });
-        self.release_name(consumer.link);
     }
 }

@@ -50,7 +50,7 @@ impl Broker<'_> {
                 self.cx.outbox.send(REGISTRY, TopicsMail::EndUnused(queue, Some(receipt.link)).into())
             }
             Operation::EndSubscription(_) => return Ok(0),
-            Operation::CheckTarget(address) => return self.find_recipient(user, address, false).map(|_| 0),
+            Operation::CheckTarget(address) => return self.addresses().find_recipient(user, address, false).map(|_| 0),
             Operation::AdoptTemporary { name, alias } => {
                 self.links.temporaries.adopt(receipt.link, name, alias);
                 return Ok(0);
@@ -69,23 +69,23 @@ impl Broker<'_> {
     }
 
     fn create_destination(&mut self, receipt: Receipt, user: &Principal, address: &str) -> Result<(), Error> {
-        let address = self.parse_address(self.split_address(address, false).0, false)?;
+        let address = self.addresses().parse_address(self.addresses().split_address(address, false).0, false)?;
         let route = self.topology.resolve(&address)?;
         if let Some(route) = route.filter(|route| self.cx.must_propagate(route.queue)) {
             self.cx.when_propagated(route.queue, None, Due::Settled(receipt));
         } else if route.is_some() {
             self.cx.outbox.answer(receipt.link, Answer::Settled { tag: receipt.tag });
         } else {
-            self.check_auto_create(user, &address)?;
+            self.addresses().check_auto_create(user, &address)?;
             self.topology.require_address(self.cx, user, address, Waiter::Receipt(receipt));
         }
         Ok(())
     }
 
     fn delete_destination(&mut self, receipt: Receipt, user: &Principal, address: &str) -> Result<(), Error> {
-        let address = self.parse_address(address, false)?;
+        let address = self.addresses().parse_address(address, false)?;
         self.cx.access.authorize(user, Right::Delete, address.name().as_str())?;
-        self.check_temporary_creator(user, address.name())?;
+        self.addresses().check_temporary_creator(user, address.name())?;
         match self.topology.resolve(&address)? {
             Some(route) => {
                 let mail = AdminMail::DeleteUnused { queue: route.queue, receipt };

@@ -78,7 +78,7 @@ impl Broker<'_> {
             return Ok(visible.cloned().map(DirectoryEvent::TemporaryCreated).collect());
         };
         let right = if browses { Right::Browse } else { Right::Receive };
-        patterns.iter().try_for_each(|pattern| self.authorize(user, right, pattern.as_name()))?;
+        patterns.iter().try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
         if !browses {
             self.links.directory.watchers.insert((Subject::Queues, connection), user.clone());
         }

@@ -1,6 +1,6 @@
 //! Transactions of other nodes in the same database. This node is asked first, and forwards what it does not know.
 
-use super::{Broker, TxnRequest, TxnWork};
+use super::{Branches, Broker, TxnRequest, TxnWork};
 use crate::command::{self, NetworkReply};
 use crate::io::{BranchScan, Forward, ForwardedRequest, TxnOwner, encode_answer};
 use crate::mail::{Principal, REGISTRY, TxnAnswer};
@@ -20,33 +20,35 @@ const VERBS: [(&str, Verb); 5] = [
     ("forget", Verb::Forget),
 ];
 
-impl Broker<'_> {
+impl TxnWork {
     /// Returns what to ask the other nodes if this node's answer is not enough.
-    pub(super) fn fallback(&self, txns: &TxnWork, to: ReplyTo, request: &TxnRequest) -> Option<Box<Forward>> {
-        if !self.cx.network.shares_database {
+    pub(super) fn fallback(&self, broker: &Broker<'_>, to: ReplyTo, request: &TxnRequest) -> Option<Box<Forward>> {
+        if !broker.cx.network.shares_database {
             return None;
         }
         let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, owner, text });
         Some(Box::new(match request {
             TxnRequest::Decide { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
-                let user = txns.user.user().map_or("", |name| name);
+                let user = self.user.user().map_or("", |name| name);
                 forwarded(TxnOwner::OfBranch(xid.clone()), format!("{verb} {xid} {user}"))
             }
             TxnRequest::Status(token) => {
-                let session = u128::from_be_bytes(txns.scoped(token.session).0);
+                let session = u128::from_be_bytes(self.scoped(token.session).0);
                 forwarded(TxnOwner::Broker(token.broker), format!("status {session} {}", token.counter))
             }
             TxnRequest::Recover { after, max } => {
-                let is_admin = self.cx.access.role(&txns.user) == Some(Role::Admin);
-                let client_prefix = if is_admin { "".into() } else { txns.user.client_name(&"".into()) };
+                let is_admin = broker.cx.access.role(&self.user) == Some(Role::Admin);
+                let client_prefix = if is_admin { "".into() } else { self.user.client_name(&"".into()) };
                 let local = Page { xids: Vec::new(), more: false };
                 Forward::Scan(BranchScan { to, local, after: after.clone(), max: (*max).max(1), client_prefix })
             }
             _ => return None,
         }))
     }
+}
 
+impl Branches<'_> {
     /// Runs another node's request, on the registry. The command's id travels in the reply address.
     pub(super) fn on_forwarded(&mut self, id: u64, request: &str) {
         let control = Control { connection: OTHER_NODES, number: (id >> 32) as u32, shard: REGISTRY };
@@ -62,7 +64,7 @@ impl Broker<'_> {
         match (words.next()?, words.next()?, words.next()?) {
             ("status", session, counter) => {
                 let session = ClientSession(session.parse::<u128>().ok()?.to_be_bytes());
-                let token = Token { broker: self.id(), session, counter: counter.parse().ok()? };
+                let token = Token { broker: self.cx.storage.broker_id(), session, counter: counter.parse().ok()? };
                 self.transactions.tell_sessions(self.cx, SessionInput::Status { to, token });
             }
             (verb, xid, user) => {

@@ -3,7 +3,7 @@
 //! The registry chooses between start, join and resume. It answers `XAER_DUPID` to the replay of a branch that takes no
 //! more work, and the front end then discards that work.
 
-use super::{Broker, TxnWork};
+use super::{Branches, Broker, TxnWork};
 use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer};
 use packhorse_access::Role;
 use packhorse_model::{ConnectionId, Xid};
@@ -21,18 +21,20 @@ pub(crate) enum XaMode {
     Replaying,
 }
 
-impl Broker<'_> {
-    pub(super) fn submit_implicit(&mut self, txns: &TxnWork, connection: ConnectionId, input: HomeInput) {
-        self.transactions.prepare_request(self.cx, self.queues, connection);
-        let replays = txns.xa_mode == XaMode::Replaying;
-        if self.cx.shard() == REGISTRY {
-            self.on_implicit(&txns.user, input, replays);
+impl TxnWork {
+    pub(super) fn submit_implicit(&self, broker: &mut Broker<'_>, connection: ConnectionId, input: HomeInput) {
+        broker.transactions.prepare_request(broker.cx, broker.queues, connection);
+        let replays = self.xa_mode == XaMode::Replaying;
+        if broker.cx.shard() == REGISTRY {
+            broker.branches().on_implicit(&self.user, input, replays);
         } else {
-            let mail = LinksMail::ImplicitXa { user: txns.user.clone(), input: Box::new(input), replays };
-            self.cx.outbox.send(REGISTRY, Body::Links(mail));
+            let mail = LinksMail::ImplicitXa { user: self.user.clone(), input: Box::new(input), replays };
+            broker.cx.outbox.send(REGISTRY, Body::Links(mail));
         }
     }
+}
 
+impl Branches<'_> {
     pub(super) fn on_implicit(&mut self, user: &Principal, mut input: HomeInput, replays: bool) {
         if let Input::Xa { to, xid, verb, .. } = &mut input {
             match self.infer_verb(xid, *verb, replays) {
@@ -49,7 +51,7 @@ impl Broker<'_> {
 
     /// Returns the verb to pass to the home, or the answer if that is known already.
     fn infer_verb(&self, xid: &Xid, verb: Verb, replays: bool) -> Result<Verb, Code> {
-        let (state, outcome) = self.transactions.home().standing(xid, self.broker_ms());
+        let (state, outcome) = self.transactions.home().standing(xid, self.cx.broker_ms());
         // This may be a join or a resume. A second branch of the name would commit only the rest of the work.
         if let (Verb::Start, State::None, Some(Completed::RolledBack(cause))) = (verb, state, outcome)
             && !replays

@@ -2,7 +2,7 @@
 //!
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or `Answer::Ended`.
 
-use super::{AddressOptions, Broker, Consumer, Event, Producer, TopicSpec};
+use super::{AddressOptions, Addresses, Broker, Consumer, Event, Producer, TopicSpec};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
     Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName, LinkRef, LinkRole, Numbering, OpenStep,
@@ -73,6 +73,34 @@ pub(super) struct Opening {
     peer: Arc<str>,
 }
 
+impl Addresses<'_> {
+    /// A temporary name says itself what it is. The proxy for a temporary topic of another broker is a queue.
+    pub(super) fn parse_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
+        let address = self.topology.link_address(text, bare_is_topic)?;
+        let name = address.name();
+        Ok(match Temporary::parse(name.as_str()) {
+            Some(parts) if parts.is_topic && parts.home == self.cx.storage.broker_id() => Address::Topic(name.clone()),
+            Some(_) => Address::Queue(name.clone()),
+            None => address,
+        })
+    }
+
+    /// Checks that `user` may create the missing destination by using it.
+    pub(super) fn check_auto_create(&self, user: &Principal, address: &Address) -> Result<(), Error> {
+        let name = address.name();
+        check_new_name(name)?;
+        match Temporary::parse(name.as_str()) {
+            Some(parts) if parts.home == self.cx.storage.broker_id() => Err(Error::temporary_missing(name)),
+            None if !self.topology.address_policy(&self.cx.config, name.as_str()).auto_create => {
+                let kind = address.kind();
+                let text = format!("there is no {kind} \"{name}\", and {kind}s are not created on first use here");
+                Err(Error::new(ErrorKind::NotFound, text))
+            }
+            _ => self.authorize(user, Right::Create, name),
+        }
+    }
+}
+
 impl Broker<'_> {
     /// Begins to open a producer. Fails at once if the address is unusable.
     pub(crate) fn open_producer(
@@ -121,20 +149,20 @@ impl Broker<'_> {
         mut spec: LinkSpec,
     ) -> Result<(), Error> {
         let Destination { address, bare_is_topic, client_id, link_name, peer } = destination;
-        let (address, options) = address.map(|address| self.split_address(address, bare_is_topic)).unzip();
+        let (address, options) = address.map(|address| self.addresses().split_address(address, bare_is_topic)).unzip();
         // Applications often use one destination object for both sending and receiving.
         let options = AddressOptions::parse(options.unwrap_or_default())?;
         if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
         }
         let role = if let LinkSpec::Producer(_) = spec { LinkRole::Producer } else { LinkRole::Consumer };
-        let address = address.map(|address| self.parse_address(address, bare_is_topic)).transpose()?;
+        let address = address.map(|address| self.addresses().parse_address(address, bare_is_topic)).transpose()?;
         // A link that cannot open must not take over another one.
         if let Some(address) = &address {
             if role == LinkRole::Producer || self.topology.directory().by_address(address).is_none() {
                 check_not_service(address.name().as_str())?;
             }
-            self.authorize(user, spec.right(), address.name())?;
+            self.addresses().authorize(user, spec.right(), address.name())?;
             if role == LinkRole::Consumer {
                 self.check_temporary_consumer(link, address.name())?;
             }
@@ -151,32 +179,6 @@ impl Broker<'_> {
     fn claim_name(&mut self, link: LinkRef) {
         if let Some(Opening { name, peer, .. }) = self.links.opening.get(&link) {
             self.cx.outbox.post(Body::Frontend(FrontendMail::Claim { name: name.clone(), link, peer: peer.clone() }));
-        }
-    }
-
-    /// A temporary name says itself what it is. The proxy for a temporary topic of another broker is a queue.
-    pub(super) fn parse_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
-        let address = self.topology.link_address(text, bare_is_topic)?;
-        let name = address.name();
-        Ok(match Temporary::parse(name.as_str()) {
-            Some(parts) if parts.is_topic && parts.home == self.id() => Address::Topic(name.clone()),
-            Some(_) => Address::Queue(name.clone()),
-            None => address,
-        })
-    }
-
-    /// Checks that `user` may create the missing destination by using it.
-    pub(super) fn check_auto_create(&self, user: &Principal, address: &Address) -> Result<(), Error> {
-        let name = address.name();
-        check_new_name(name)?;
-        match Temporary::parse(name.as_str()) {
-            Some(parts) if parts.home == self.id() => Err(Error::temporary_missing(name)),
-            None if !self.topology.address_policy(&self.cx.config, name.as_str()).auto_create => {
-                let kind = address.kind();
-                let text = format!("there is no {kind} \"{name}\", and {kind}s are not created on first use here");
-                Err(Error::new(ErrorKind::NotFound, text))
-            }
-            _ => self.authorize(user, Right::Create, name),
         }
     }
 
@@ -225,7 +227,7 @@ impl Broker<'_> {
             return Ok(());
         }
         let Some(route) = self.topology.resolve(address)? else {
-            self.check_auto_create(user, address)?;
+            self.addresses().check_auto_create(user, address)?;
             self.topology.require_address(self.cx, user, address.clone(), Waiter::Link(link));
             return Ok(());
         };

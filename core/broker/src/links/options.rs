@@ -1,6 +1,6 @@
 //! Options in an address, such as `orders?consumer.priority=5`, as ActiveMQ Classic and Artemis write them.
 
-use super::{Broker, ConsumerSpec};
+use super::{Addresses, Broker, ConsumerSpec};
 use crate::error::{Error, ErrorKind};
 use crate::mail::ClientKey;
 use packhorse_model::split_options;
@@ -37,7 +37,7 @@ fn pairs(options: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 impl AddressOptions {
-    /// Parses the second part of [`Broker::split_address`].
+    /// Parses the second part of [`Addresses::split_address`].
     pub(crate) fn parse(text: &str) -> Result<AddressOptions, Error> {
         let mut options = AddressOptions::default();
         for (key, value) in pairs(text) {
@@ -89,12 +89,7 @@ pub(crate) struct AddressInfo<'a> {
     pub(crate) is_only_topic: bool,
 }
 
-impl Broker<'_> {
-    pub(crate) fn look_up<'a>(&self, address: &'a str, bare_is_topic: bool) -> AddressInfo<'a> {
-        let (is_topic, is_only_topic) = (self.is_topic(address, bare_is_topic), self.is_only_topic(address));
-        AddressInfo { options: self.split_address(address, bare_is_topic).1, is_topic, is_only_topic }
-    }
-
+impl Addresses<'_> {
     /// Splits an address into its name and its options, unless a destination has the whole text as its name.
     pub(crate) fn split_address<'a>(&self, address: &'a str, bare_is_topic: bool) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);
@@ -113,5 +108,13 @@ impl Broker<'_> {
             (_, "") => address,
             _ => self.split_address(address, true).0,
         }
+    }
+}
+
+impl Broker<'_> {
+    pub(crate) fn look_up<'a>(&self, address: &'a str, bare_is_topic: bool) -> AddressInfo<'a> {
+        let (is_topic, is_only_topic) =
+            (self.addresses().is_topic(address, bare_is_topic), self.addresses().is_only_topic(address));
+        AddressInfo { options: self.addresses().split_address(address, bare_is_topic).1, is_topic, is_only_topic }
     }
 }

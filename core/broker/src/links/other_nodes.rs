@@ -9,7 +9,7 @@ use packhorse_store::OtherNode;
 impl Broker<'_> {
     /// Returns the name in an address that this node has nothing for, if it may be a topic on another node.
     pub(crate) fn unknown_topic(&self, address: &str) -> Option<QueueName> {
-        let parsed = self.parse_address(address, self.is_only_topic(address)).ok()?;
+        let parsed = self.addresses().parse_address(address, self.addresses().is_only_topic(address)).ok()?;
         let may_be_topic = parsed.kind() == QueueKind::Topic || parsed.name().as_str() == address;
         let is_missing = matches!(self.topology.resolve(&parsed), Ok(None));
         (may_be_topic && is_missing && !parsed.name().is_temporary()).then(|| parsed.name().clone())

@@ -53,6 +53,28 @@ impl Pauses {
     }
 }
 
+impl TxnWork {
+    /// Forgets the pauses of a closed connection, and tells the queues that may withhold its answers.
+    pub(super) fn end_pacing(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
+        broker.links.pauses.0.extract_if(all_of(connection), |_, _| true).for_each(drop);
+        if std::mem::take(&mut self.may_be_blocked) {
+            broker.cx.outbox.send_to_all(|| Body::Queues(QueuesMail::ConnectionClosed(connection)));
+        }
+    }
+
+    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it after the last.
+    pub(super) fn withhold_commit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        answer: TxnAnswer,
+    ) -> Option<TxnAnswer> {
+        let Some(queue) = self.pop_limited(handle) else { return Some(answer) };
+        broker.request(queue, Request::WithholdCommit(Box::new(answer)));
+        None
+    }
+}
+
 impl Broker<'_> {
     /// Returns whether a connection must not be read, because of what it has published without credit.
     pub(crate) fn pauses_connection(&self, connection: ConnectionId) -> bool {
@@ -69,7 +91,7 @@ impl Broker<'_> {
         }
         self.cx.storage.discard(&message.payload);
         if let Some(handle) = message.txn {
-            self.fail_txn(txns, handle, Cause::OperationFailed);
+            txns.fail_txn(self, handle, Cause::OperationFailed);
         }
         Err(Error::disk_full())
     }
@@ -114,14 +136,6 @@ impl Broker<'_> {
         }
     }
 
-    /// Forgets the pauses of a closed connection, and tells the queues that may withhold its answers.
-    pub(super) fn end_pacing(&mut self, txns: &mut TxnWork, connection: ConnectionId) {
-        self.links.pauses.0.extract_if(all_of(connection), |_, _| true).for_each(drop);
-        if std::mem::take(&mut txns.may_be_blocked) {
-            self.cx.outbox.send_to_all(|| Body::Queues(QueuesMail::ConnectionClosed(connection)));
-        }
-    }
-
     /// Lists the producers that wait for this shard's queues, and its own producers that wait for disk space.
     pub(crate) fn blocked(&self) -> Vec<Blocked> {
         let starved = self.links.starved.iter().filter(|_| self.cx.storage.pressure().low_space);
@@ -132,17 +146,5 @@ impl Broker<'_> {
     pub(super) fn on_catch_up(&mut self, link: LinkRef) {
         let resume = LinksMail::Resume(link, Pause::Shard(self.cx.shard()));
         self.cx.outbox.send(link.shard, Body::Links(resume));
-    }
-
-    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it after the last.
-    pub(super) fn withhold_commit(
-        &mut self,
-        txns: &mut TxnWork,
-        handle: TxnHandle,
-        answer: TxnAnswer,
-    ) -> Option<TxnAnswer> {
-        let Some(queue) = txns.pop_limited(handle) else { return Some(answer) };
-        self.request(queue, Request::WithholdCommit(Box::new(answer)));
-        None
     }
 }

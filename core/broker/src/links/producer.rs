@@ -192,7 +192,7 @@ impl Producer {
 impl Broker<'_> {
     /// Sets the destination of a relay's next message.
     pub(crate) fn address_message(&self, from: &mut Producer, to: &str, bare_is_topic: bool) -> Result<(), Error> {
-        let recipient = self.find_recipient(&from.user, to, bare_is_topic)?;
+        let recipient = self.addresses().find_recipient(&from.user, to, bare_is_topic)?;
         from.route.default_durable = match &recipient {
             Recipient::Found(route) => route.default_durable,
             Recipient::Missing(Address::Queue(name) | Address::Topic(name)) => {
@@ -258,7 +258,7 @@ impl Broker<'_> {
             Err(error) => {
                 self.cx.storage.discard(&message.payload);
                 if let Some(handle) = message.txn {
-                    self.fail_txn(txns, handle, Cause::OperationFailed);
+                    txns.fail_txn(self, handle, Cause::OperationFailed);
                 }
                 Some((message.confirm, Published::Refused(error)))
             }
@@ -314,7 +314,7 @@ impl Broker<'_> {
         };
         // The queue would refuse this too, but only the link can tell the producer why.
         if !self.cx.storage.has_space_for(&head.for_queue(queue), payload) {
-            self.fail_txn(txns, handle, Cause::OperationFailed);
+            txns.fail_txn(self, handle, Cause::OperationFailed);
             return Err(Error::disk_full());
         }
         let part = Part { adds: 1, bytes: payload.length(), ..Part::default() };
@@ -420,7 +420,7 @@ impl Broker<'_> {
                 } else {
                     Cause::OperationFailed
                 };
-                self.fail_all_txns(txns, cause);
+                txns.fail_all_txns(self, cause);
             }
         }
         if reason != CloseReason::Lost {
@@ -430,7 +430,7 @@ impl Broker<'_> {
             let Some(handle) = message.txn else { return true };
             self.cx.storage.discard(&message.payload);
             txns.count_backlog(message.txn, -1);
-            self.fail_txn(txns, handle, Cause::OperationFailed);
+            txns.fail_txn(self, handle, Cause::OperationFailed);
             false
         });
         self.publish_orphaned(*producer);

@@ -3,7 +3,7 @@
 //! The credit of such a link depends on no queue. A message for a full queue waits at that queue, so others pass it.
 //! A message for a missing queue waits in the link's backlog while the queue is created.
 
-use super::{AddressOptions, Broker};
+use super::{AddressOptions, Addresses, Broker};
 use crate::error::Error;
 use crate::mail::{LinkRef, Principal, Request};
 use crate::topology::{Route, Waiter, check_not_service};
@@ -37,7 +37,7 @@ pub(super) struct Relay {
     limited: BTreeSet<QueueId>,
 }
 
-impl Broker<'_> {
+impl Addresses<'_> {
     pub(super) fn find_recipient(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Recipient, Error> {
         let (to, options) = self.split_address(to, bare_is_topic);
         if !options.is_empty() {
@@ -51,7 +51,9 @@ impl Broker<'_> {
             None => self.check_auto_create(user, &address).map(|()| Recipient::Missing(address)),
         }
     }
+}
 
+impl Broker<'_> {
     /// Returns the route of a backlogged message. If that is pending, `ProducerSignal::DestinationCreated` follows.
     pub(super) fn poll_recipient(
         &mut self,

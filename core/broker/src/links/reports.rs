@@ -4,18 +4,20 @@ use super::{Broker, Consumer, Producer};
 use crate::command::LinkReport;
 use packhorse_model::{QueueId, QueueKind};
 
+impl Consumer {
+    pub(crate) fn consumer_report(&self, broker: &Broker<'_>) -> LinkReport {
+        let role = if self.spec.subscription.browses { "browser" } else { "consumer" };
+        LinkReport {
+            selector: self.spec.options.selector.as_ref().map(|selector| format!("{:.1000}", selector.text())),
+            unsettled: self.unsettled.len() as u64,
+            ..broker.link_report(role, self.queue)
+        }
+    }
+}
+
 impl Broker<'_> {
     pub(crate) fn producer_report(&self, producer: &Producer) -> LinkReport {
         self.link_report("producer", producer.route.queue)
-    }
-
-    pub(crate) fn consumer_report(&self, consumer: &Consumer) -> LinkReport {
-        let role = if consumer.spec.subscription.browses { "browser" } else { "consumer" };
-        LinkReport {
-            selector: consumer.spec.options.selector.as_ref().map(|selector| format!("{:.1000}", selector.text())),
-            unsettled: consumer.unsettled.len() as u64,
-            ..self.link_report(role, consumer.queue)
-        }
     }
 
     fn link_report(&self, role: &'static str, id: QueueId) -> LinkReport {

@@ -104,68 +104,66 @@ impl Consumer {
         self.unsettled.enlisted.insert(id, Enlisted { txn, outcome: None });
         Some(txn_id)
     }
-}
 
-impl Broker<'_> {
     #[inline]
-    pub(crate) fn settle(&mut self, by: &mut Consumer, txns: &mut TxnWork, settlement: Settlement) -> Settling {
+    pub(crate) fn settle(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, settlement: Settlement) -> Settling {
         let Settlement { delivery, outcome, confirm, txn } = settlement;
-        let outcome = outcome.unwrap_or_else(|| by.spec.default_outcome.clone());
-        if let Some(txn) = txn.filter(|_| !by.spec.subscription.browses) {
-            self.settle_in(by, txns, txn, delivery, outcome, confirm);
+        let outcome = outcome.unwrap_or_else(|| self.spec.default_outcome.clone());
+        if let Some(txn) = txn.filter(|_| !self.spec.subscription.browses) {
+            self.settle_in(broker, txns, txn, delivery, outcome, confirm);
             return Settling::Silent;
         }
-        let Some(key) = by.unsettled.remove(delivery) else { return Settling::Silent };
-        self.settle_key(by, key, outcome, confirm)
+        let Some(key) = self.unsettled.remove(delivery) else { return Settling::Silent };
+        self.settle_key(broker, key, outcome, confirm)
     }
 
     #[inline]
     pub(super) fn settle_key(
-        &mut self,
-        by: &Consumer,
+        &self,
+        broker: &mut Broker<'_>,
         key: DeliveryKey,
         outcome: Outcome,
         confirm: Option<u64>,
     ) -> Settling {
-        if by.spec.subscription.browses {
+        if self.spec.subscription.browses {
             return confirm.map_or(Settling::Silent, Settling::Confirm);
         }
-        let receipt = confirm.map(|tag| Receipt { link: by.link, tag });
-        self.request(by.queue, Request::Settle { key, outcome, receipt });
+        let receipt = confirm.map(|tag| Receipt { link: self.link, tag });
+        broker.request(self.queue, Request::Settle { key, outcome, receipt });
         if confirm.is_some() { Settling::Pending } else { Settling::Silent }
     }
 
     fn settle_in(
         &mut self,
-        by: &mut Consumer,
+        broker: &mut Broker<'_>,
         txns: &mut TxnWork,
         handle: TxnHandle,
         id: DeliveryId,
         outcome: Outcome,
         confirm: Option<u64>,
     ) {
-        match by.unsettled.enlisted.get(&id) {
+        match self.unsettled.enlisted.get(&id) {
             // One delivery cannot be part of two transactions, so neither may commit.
             Some(&Enlisted { txn: other, .. }) if other != handle => {
-                self.fail_txn(txns, handle, Cause::OperationFailed);
-                return self.fail_txn(txns, other, Cause::OperationFailed);
+                txns.fail_txn(broker, handle, Cause::OperationFailed);
+                return txns.fail_txn(broker, other, Cause::OperationFailed);
             }
             // The first outcome stands, but the peer may have stopped waiting for a confirm.
             Some(&Enlisted { outcome: Some(index), .. }) => {
                 if confirm.is_none() {
-                    by.unsettled.remove(id);
+                    self.unsettled.remove(id);
                     txns.waive_confirm(handle, index);
                 }
                 return;
             }
             _ => {}
         }
-        let key = if confirm.is_none() { by.unsettled.remove(id) } else { by.unsettled.keys.get(id.0).copied() };
-        let Some(key) = key else { return self.fail_txn(txns, handle, Cause::Stale) };
+        let key = if confirm.is_none() { self.unsettled.remove(id) } else { self.unsettled.keys.get(id.0).copied() };
+        let Some(key) = key else { return txns.fail_txn(broker, handle, Cause::Stale) };
         let pending = match txns.consume_in(handle) {
             None => Pending::Late(outcome),
-            Some((txn, control)) if self.add_removals(by, txn, control, 1) => {
-                self.request(by.queue, Request::StageSettle { txn, key, outcome });
+            Some((txn, control)) if self.add_removals(broker, txn, control, 1) => {
+                broker.request(self.queue, Request::StageSettle { txn, key, outcome });
                 if confirm.is_none() {
                     return;
                 }
@@ -173,53 +171,53 @@ impl Broker<'_> {
             }
             Some(_) => {
                 if confirm.is_none() {
-                    self.settle_key(by, key, RETURN_SEEN, None);
+                    self.settle_key(broker, key, RETURN_SEEN, None);
                 }
                 return;
             }
         };
-        let outcome = txns.hold(handle, TransactedDelivery { link: by.link, id, key, confirm, pending });
+        let outcome = txns.hold(handle, TransactedDelivery { link: self.link, id, key, confirm, pending });
         if confirm.is_some() {
-            by.unsettled.enlisted.insert(id, Enlisted { txn: handle, outcome });
+            self.unsettled.enlisted.insert(id, Enlisted { txn: handle, outcome });
         }
     }
 
     /// Acknowledges leading `deliveries` in a transaction with one request, and without confirms.
     ///
-    /// Returns how many it took. The next one needs [`Broker::settle`].
+    /// Returns how many it took. The next one needs [`Consumer::settle`].
     pub(crate) fn accept_in(
         &mut self,
-        by: &mut Consumer,
+        broker: &mut Broker<'_>,
         txns: &mut TxnWork,
         handle: TxnHandle,
         deliveries: impl Iterator<Item = DeliveryId>,
     ) -> usize {
-        if by.spec.subscription.browses || !by.unsettled.enlisted.is_empty() {
+        if self.spec.subscription.browses || !self.unsettled.enlisted.is_empty() {
             return 0;
         }
         let Some((txn, control)) = txns.consume_in(handle) else { return 0 };
         let keys = txns.key_buffer();
-        keys.extend(deliveries.map_while(|id| by.unsettled.keys.try_remove(id.0)));
-        if !keys.is_empty() && self.add_removals(by, txn, control, keys.len()) {
-            self.queues.stage_accept(self.cx, by.queue, txn, keys);
+        keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));
+        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
+            broker.queues.stage_accept(broker.cx, self.queue, txn, keys);
         } else {
             for key in keys.iter() {
-                self.settle_key(by, *key, RETURN_SEEN, None);
+                self.settle_key(broker, *key, RETURN_SEEN, None);
             }
         }
         keys.len()
     }
 
     /// Registers settlements with the transaction's home. Returns whether it took them.
-    pub(super) fn add_removals(&mut self, by: &Consumer, txn: TxnId, control: Control, count: usize) -> bool {
+    pub(super) fn add_removals(&self, broker: &mut Broker<'_>, txn: TxnId, control: Control, count: usize) -> bool {
         let part = Part { removes: count as u64, ..Part::default() };
-        let Err(why) = self.transactions.add_work(self.cx, self.queues, txn, control, by.queue, part) else {
+        let Err(why) = broker.transactions.add_work(broker.cx, broker.queues, txn, control, self.queue, part) else {
             return true;
         };
         let deliveries = if count == 1 { "a delivery".to_string() } else { format!("{count} deliveries") };
         let text =
             format!("the settlement of {deliveries} in transaction {txn} was refused: {}", Error::from(why).text);
-        self.log(Level::Info, by.link.connection, text);
+        broker.log(Level::Info, self.link.connection, text);
         false
     }
 
@@ -228,21 +226,21 @@ impl Broker<'_> {
     /// Fails, and the link must end, if a rollback takes deliveries back while the link `is_sending` one in chunks.
     pub(crate) fn complete(
         &mut self,
-        by: &mut Consumer,
+        broker: &mut Broker<'_>,
         delivery: TransactedDelivery,
         committed: bool,
         is_sending: bool,
     ) -> Result<Settling, Error> {
         let TransactedDelivery { id, key, confirm, pending, .. } = delivery;
         // The id may have been settled and reused.
-        let is_unsettled = by.unsettled.keys.get(id.0) == Some(&key);
+        let is_unsettled = self.unsettled.keys.get(id.0) == Some(&key);
         let only_acquired =
-            is_unsettled && by.unsettled.enlisted.get(&id).is_some_and(|enlisted| enlisted.outcome.is_none());
+            is_unsettled && self.unsettled.enlisted.get(&id).is_some_and(|enlisted| enlisted.outcome.is_none());
         let outcome = match (pending, committed, confirm) {
             (Pending::Acquired, ..) if !only_acquired => return Ok(Settling::Silent),
             // The delivery stays with the link, outside any transaction.
             (Pending::Acquired, true, _) | (Pending::Late(_), false, Some(_)) => {
-                by.unsettled.enlisted.remove(&id);
+                self.unsettled.enlisted.remove(&id);
                 return Ok(Settling::Silent);
             }
             (Pending::Acquired, false, _) if is_sending => {
@@ -251,18 +249,18 @@ impl Broker<'_> {
             }
             // The peer may still settle the delivery, so its id stays taken. The queue will ignore the stale key.
             (Pending::Acquired, false, _) => {
-                by.unsettled.enlisted.remove(&id);
-                return Ok(self.settle_key(by, key, RETURN_SEEN, None));
+                self.unsettled.enlisted.remove(&id);
+                return Ok(self.settle_key(broker, key, RETURN_SEEN, None));
             }
             (Pending::Late(outcome), true, _) => Some(outcome),
-            (Pending::Late(_), false, None) => Some(by.spec.default_outcome.clone()),
+            (Pending::Late(_), false, None) => Some(self.spec.default_outcome.clone()),
             (Pending::Staged, ..) => None,
         };
         if is_unsettled {
-            by.unsettled.remove(id);
+            self.unsettled.remove(id);
         }
         Ok(match outcome {
-            Some(outcome) => self.settle_key(by, key, outcome, confirm),
+            Some(outcome) => self.settle_key(broker, key, outcome, confirm),
             None => confirm.map_or(Settling::Silent, Settling::Confirm),
         })
     }

@@ -1,6 +1,6 @@
 //! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that subscription's queue.
 
-use super::{Broker, ConsumerSpec};
+use super::{Addresses, Broker, ConsumerSpec};
 use crate::mail::{Binding, ClientKey, Join, LinkRef, Principal, SubscriptionKey, TopicsMail};
 use packhorse_model::{Address, Pattern, QueueName};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl ConsumerSpec {
     }
 }
 
-impl Broker<'_> {
+impl Addresses<'_> {
     /// Returns whether a name without a prefix means a topic when the peer has named no kind.
     pub(crate) fn is_only_topic(&self, name: &str) -> bool {
         let name = self.without_options(name);
@@ -47,7 +47,9 @@ impl Broker<'_> {
     pub(crate) fn is_topic(&self, address: &str, bare_is_topic: bool) -> bool {
         matches!(self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic), Ok(Address::Topic(_)))
     }
+}
 
+impl Broker<'_> {
     pub(crate) fn durable_subscription(&self, key: &SubscriptionKey) -> Option<Arc<Binding>> {
         self.topology.subscriptions().by_key(key).map(|(_, binding)| binding.clone())
     }

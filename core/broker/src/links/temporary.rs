@@ -1,6 +1,6 @@
 //! Temporary queues and topics. Each ends with the link that created it, and only that link's connection consumes.
 
-use super::Broker;
+use super::{Addresses, Broker};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, LinkRef, Principal, QueuesMail, REGISTRY};
 use packhorse_access::Role;
@@ -25,6 +25,19 @@ impl Temporaries {
 
     pub(super) fn len(&self) -> usize {
         self.by_creator.len().max(self.owners.len())
+    }
+}
+
+impl Addresses<'_> {
+    /// Fails if `name` is a temporary destination of another user, unless `user` is an administrator.
+    pub(super) fn check_temporary_creator(&self, user: &Principal, name: &QueueName) -> Result<(), Error> {
+        let Some(id) = self.topology.temporary(name).filter(|_| name.is_temporary()) else { return Ok(()) };
+        let is_creator = self.topology.creator(id).is_some_and(|creator| Some(creator) == user.user());
+        if is_creator || self.cx.access.role(user) == Some(Role::Admin) {
+            return Ok(());
+        }
+        let text = format!("\"{name}\" is a temporary destination; only its creator and administrators can delete it");
+        Err(Error::new(ErrorKind::Unauthorized, text))
     }
 }
 
@@ -56,17 +69,6 @@ impl Broker<'_> {
             self.links.temporaries.owners.remove(&name);
             self.cx.outbox.send(shard, Body::Queues(QueuesMail::DeleteTemporary(name)));
         }
-    }
-
-    /// Fails if `name` is a temporary destination of another user, unless `user` is an administrator.
-    pub(super) fn check_temporary_creator(&self, user: &Principal, name: &QueueName) -> Result<(), Error> {
-        let Some(id) = self.topology.temporary(name).filter(|_| name.is_temporary()) else { return Ok(()) };
-        let is_creator = self.topology.creator(id).is_some_and(|creator| Some(creator) == user.user());
-        if is_creator || self.cx.access.role(user) == Some(Role::Admin) {
-            return Ok(());
-        }
-        let text = format!("\"{name}\" is a temporary destination; only its creator and administrators can delete it");
-        Err(Error::new(ErrorKind::Unauthorized, text))
     }
 
     /// Fails if `name` is a temporary destination of another connection.

@@ -95,7 +95,7 @@ pub(crate) enum TxnMark {
     Watched(TxnHandle),
 }
 
-/// The deliveries of a transaction that has ended. Each must be passed to [`Broker::complete`].
+/// The deliveries of a transaction that has ended. Each must be passed to [`Consumer::complete`].
 #[derive(Debug, Default)]
 pub(crate) struct Ended {
     pub(crate) deliveries: Vec<TransactedDelivery>,
@@ -121,13 +121,13 @@ enum QuestionKind {
     Other,
 }
 
-impl Broker<'_> {
+impl TxnWork {
     /// Sends a request to the transaction's home. The response comes as `Event::Transaction`.
     ///
     /// If the request [ends](TxnRequest::ends) an association, that must have no backlog and no acquirers left.
-    pub(crate) fn transact(&mut self, txns: &mut TxnWork, asker: Asker, request: TxnRequest) {
-        txns.last_question = txns.last_question.wrapping_add(1);
-        let to = ReplyTo { control: asker.link.control(), question: txns.last_question };
+    pub(crate) fn transact(&mut self, broker: &mut Broker<'_>, asker: Asker, request: TxnRequest) {
+        self.last_question = self.last_question.wrapping_add(1);
+        let to = ReplyTo { control: asker.link.control(), question: self.last_question };
         let kind = match &request {
             TxnRequest::Declare { .. } => QuestionKind::Begin(None),
             TxnRequest::Start { xid, verb: Verb::Join | Verb::Resume, .. } => QuestionKind::Rejoin(xid.clone()),
@@ -135,155 +135,157 @@ impl Broker<'_> {
             &TxnRequest::Discharge { handle, fail, .. } => QuestionKind::Discharge { handle, fail },
             _ => QuestionKind::Other,
         };
-        let fallback = self.fallback(txns, to, &request);
-        txns.questions.insert(to.question, Question { asker, kind, fallback });
-        let ends = request.ends(txns, asker.link);
+        let fallback = self.fallback(broker, to, &request);
+        self.questions.insert(to.question, Question { asker, kind, fallback });
+        let ends = request.ends(self, asker.link);
         // Whatever has been revoked, a connection may end its own work.
-        let role = self.cx.access.role(&txns.user);
+        let role = broker.cx.access.role(&self.user);
         if ends.is_none() && role == Some(Role::Viewer) {
-            return self.cx.outbox.answer_txn(TxnAnswer::Denied { to, error: read_only(&txns.user) });
+            return broker.cx.outbox.answer_txn(TxnAnswer::Denied { to, error: read_only(&self.user) });
         }
         let input = match request {
-            TxnRequest::Declare { client } => Input::Declare { to, client: txns.client_name(&client) },
+            TxnRequest::Declare { client } => Input::Declare { to, client: self.client_name(&client) },
             TxnRequest::Discharge { handle, fail, token } => {
-                let Some((txn, control)) = txns.get(handle) else {
-                    return self.cx.outbox.answer_txn(TxnAnswer::Reply { to, reply: Reply::Unknown });
+                let Some((txn, control)) = self.get(handle) else {
+                    return broker.cx.outbox.answer_txn(TxnAnswer::Reply { to, reply: Reply::Unknown });
                 };
-                txns.deactivate(handle);
-                let token = token.map(|token| Token { session: txns.scoped(token.session), ..token });
+                self.deactivate(handle);
+                let token = token.map(|token| Token { session: self.scoped(token.session), ..token });
                 // The home knows the transaction under the control link that began it.
                 Input::Discharge { to: ReplyTo { control, ..to }, txn, fail, token }
             }
             TxnRequest::Start { xid, verb, timeout_ms, client } => {
-                let client = txns.client_name(&client);
-                let start = Start { timeout_ms, local_work: txns.has_local_work(to.control), client };
+                let client = self.client_name(&client);
+                let start = Start { timeout_ms, local_work: self.has_local_work(to.control), client };
                 Input::Xa { to, xid, verb, start: Some(start) }
             }
             TxnRequest::End { xid, verb } | TxnRequest::Decide { xid, verb } => {
                 if let Some((handle, _)) = ends {
-                    self.leave_branch(txns, handle);
+                    self.leave_branch(broker, handle);
                 }
                 Input::Xa { to, xid, verb, start: None }
             }
             TxnRequest::Recover { after, max } => Input::Recover { to, scan: Scan::After(after), max },
             TxnRequest::Status(token) => {
-                let token = Token { session: txns.scoped(token.session), ..token };
-                return self.transactions.tell_sessions(self.cx, SessionInput::Status { to, token });
+                let token = Token { session: self.scoped(token.session), ..token };
+                return broker.transactions.tell_sessions(broker.cx, SessionInput::Status { to, token });
             }
         };
-        if txns.xa_mode != XaMode::Explicit && matches!(input, Input::Xa { verb: Verb::Start | Verb::Prepare, .. }) {
-            return self.submit_implicit(txns, asker.link.connection, input);
+        if self.xa_mode != XaMode::Explicit && matches!(input, Input::Xa { verb: Verb::Start | Verb::Prepare, .. }) {
+            return self.submit_implicit(broker, asker.link.connection, input);
         }
         if role != Some(Role::Admin) && ends.is_none() && matches!(input, Input::Xa { .. } | Input::Recover { .. }) {
-            return self.submit_restricted(asker.link.connection, txns.user.clone(), input);
+            return broker.branches().submit_restricted(asker.link.connection, self.user.clone(), input);
         }
-        self.transactions.submit(self.cx, self.queues, input);
+        broker.transactions.submit(broker.cx, broker.queues, input);
     }
 
     /// Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
-    fn leave_branch(&mut self, txns: &mut TxnWork, handle: TxnHandle) {
-        match txns.get(handle) {
-            Some((txn, control)) if txns.deactivate(handle) => self.transactions.watch(self.cx, txn, control, handle),
-            _ => drop(txns.remove(handle)),
+    fn leave_branch(&mut self, broker: &mut Broker<'_>, handle: TxnHandle) {
+        match self.get(handle) {
+            Some((txn, control)) if self.deactivate(handle) => {
+                broker.transactions.watch(broker.cx, txn, control, handle)
+            }
+            _ => drop(self.remove(handle)),
         }
     }
 
     /// Handles `Event::Transaction`. Complete the deliveries first, then send the response.
     pub(crate) fn on_txn_answer(
         &mut self,
-        txns: &mut TxnWork,
+        broker: &mut Broker<'_>,
         mut answer: TxnAnswer,
     ) -> (Ended, Option<(Asker, TxnResponse)>) {
         let mut ended = Ended::default();
-        if let Some(forward) = take_fallback(txns, &answer) {
-            self.effect(Effect::Forward(forward));
+        if let Some(forward) = take_fallback(self, &answer) {
+            broker.effect(Effect::Forward(forward));
             return (ended, None);
         }
-        if let Some(handle) = committed_locally(txns, &answer) {
-            let Some(due) = self.withhold_commit(txns, handle, answer) else { return (ended, None) };
+        if let Some(handle) = committed_locally(self, &answer) {
+            let Some(due) = self.withhold_commit(broker, handle, answer) else { return (ended, None) };
             answer = due;
         }
         let response = match answer {
-            TxnAnswer::Reply { to, reply } => txns
+            TxnAnswer::Reply { to, reply } => self
                 .questions
                 .remove(&to.question)
-                .and_then(|question| Some((question.asker, respond(txns, question, reply, &mut ended)?))),
+                .and_then(|question| Some((question.asker, respond(self, question, reply, &mut ended)?))),
             TxnAnswer::Status { to, status } => {
-                txns.questions.remove(&to.question).map(|question| (question.asker, TxnResponse::Status(status)))
+                self.questions.remove(&to.question).map(|question| (question.asker, TxnResponse::Status(status)))
             }
             TxnAnswer::Denied { to, error } => {
-                txns.questions.remove(&to.question).map(|question| (question.asker, TxnResponse::Failed(error)))
+                self.questions.remove(&to.question).map(|question| (question.asker, TxnResponse::Failed(error)))
             }
             TxnAnswer::Decided { handle, committed, .. } => {
-                ended = Ended { deliveries: txns.remove(handle), committed };
+                ended = Ended { deliveries: self.remove(handle), committed };
                 None
             }
             TxnAnswer::Refused { control, txn, why } => {
                 let text = format!("work in transaction {txn} was refused: {}", Error::from(why).text);
-                self.log(Level::Info, control.connection, text);
+                broker.log(Level::Info, control.connection, text);
                 None
             }
         };
         (ended, response)
     }
 
-    pub(crate) fn mark_txn(&mut self, txns: &TxnWork, mark: TxnMark) {
+    pub(crate) fn mark_txn(&self, broker: &mut Broker<'_>, mark: TxnMark) {
         match mark {
-            TxnMark::Failed(handle, cause) => self.fail_txn(txns, handle, cause),
-            TxnMark::AllFailed(cause) => self.fail_all_txns(txns, cause),
-            TxnMark::Watched(handle) => self.watch_outcome(txns, handle),
+            TxnMark::Failed(handle, cause) => self.fail_txn(broker, handle, cause),
+            TxnMark::AllFailed(cause) => self.fail_all_txns(broker, cause),
+            TxnMark::Watched(handle) => self.watch_outcome(broker, handle),
         }
     }
 
     /// Marks a transaction rollback-only, because one of its operations failed.
-    pub(crate) fn fail_txn(&mut self, txns: &TxnWork, handle: TxnHandle, cause: Cause) {
-        if let Some((txn, _)) = txns.get(handle) {
-            self.transactions.submit(self.cx, self.queues, Input::Failed { txn, cause });
+    pub(crate) fn fail_txn(&self, broker: &mut Broker<'_>, handle: TxnHandle, cause: Cause) {
+        if let Some((txn, _)) = self.get(handle) {
+            broker.transactions.submit(broker.cx, broker.queues, Input::Failed { txn, cause });
         }
     }
 
     /// Marks all active transactions rollback-only, because work of any of them may be dropped unseen.
-    pub(crate) fn fail_all_txns(&mut self, txns: &TxnWork, cause: Cause) {
-        txns.active().for_each(|handle| self.fail_txn(txns, handle, cause));
+    pub(crate) fn fail_all_txns(&self, broker: &mut Broker<'_>, cause: Cause) {
+        self.active().for_each(|handle| self.fail_txn(broker, handle, cause));
     }
 
     /// Rolls back the active transactions of a control link. They must have no acquirers left.
     ///
     /// Also returns the number of requests to begin one that will now get no response.
-    pub(crate) fn close_control(&mut self, txns: &mut TxnWork, link: LinkRef) -> (Ended, usize) {
-        self.transactions.submit(self.cx, self.queues, Input::ControlLost { control: link.control() });
+    pub(crate) fn close_control(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> (Ended, usize) {
+        broker.transactions.submit(broker.cx, broker.queues, Input::ControlLost { control: link.control() });
         let begins = |question: &Question| {
             question.asker.link == link && matches!(question.kind, QuestionKind::Begin(_) | QuestionKind::Rejoin(_))
         };
-        let abandoned = txns.questions.extract_if(.., |_, question| begins(question)).count();
-        let handles: Vec<_> = txns.begun_by(link.control()).collect();
-        let deliveries = handles.into_iter().flat_map(|handle| txns.remove(handle)).collect();
+        let abandoned = self.questions.extract_if(.., |_, question| begins(question)).count();
+        let handles: Vec<_> = self.begun_by(link.control()).collect();
+        let deliveries = handles.into_iter().flat_map(|handle| self.remove(handle)).collect();
         (Ended { deliveries, committed: false }, abandoned)
     }
 
     /// Joins a connection to a client session whose next commit will have the number `next`.
     pub(crate) fn join_session(
         &mut self,
-        txns: &mut TxnWork,
+        broker: &mut Broker<'_>,
         connection: ConnectionId,
         session: ClientSession,
         next: u64,
     ) {
-        let session = txns.scoped(session);
-        txns.client_session = Some(session);
-        self.links.client_sessions.insert((session, connection));
-        self.transactions.tell_sessions(self.cx, SessionInput::Open { session, next });
+        let session = self.scoped(session);
+        self.client_session = Some(session);
+        broker.links.client_sessions.insert((session, connection));
+        broker.transactions.tell_sessions(broker.cx, SessionInput::Open { session, next });
     }
 
     /// Rolls back all unprepared work of a connection, after its links were closed.
-    pub(crate) fn close_connection(&mut self, txns: &mut TxnWork, connection: ConnectionId) {
-        txns.permit = None;
-        self.links.directory.forget(connection);
-        self.end_pacing(txns, connection);
-        if let Some(session) = txns.client_session.take() {
-            self.links.client_sessions.remove(&(session, connection));
+    pub(crate) fn close_connection(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
+        self.permit = None;
+        broker.links.directory.forget(connection);
+        self.end_pacing(broker, connection);
+        if let Some(session) = self.client_session.take() {
+            broker.links.client_sessions.remove(&(session, connection));
         }
-        self.transactions.on_connection_closed(self.cx, self.queues, connection);
+        broker.transactions.on_connection_closed(broker.cx, broker.queues, connection);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Who may act on a transaction. Its owner is part of its client name, so the checks keep no state.
 
-use super::Broker;
+use super::Branches;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer};
 use packhorse_access::{Access, Right, Role, split_client};
@@ -10,7 +10,7 @@ use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 /// Branches read from the home at a time.
 const SCAN_CHUNK: usize = 256;
 
-impl Broker<'_> {
+impl Branches<'_> {
     /// Sends an XA request of a user who is no administrator to the registry, which knows the branches.
     pub(super) fn submit_restricted(&mut self, connection: ConnectionId, user: Principal, input: HomeInput) {
         self.transactions.prepare_request(self.cx, self.queues, connection);
@@ -22,7 +22,7 @@ impl Broker<'_> {
     }
 
     pub(super) fn on_restricted(&mut self, user: &Principal, input: HomeInput) {
-        let branch = |xid| self.transactions.home().branch(xid, self.broker_ms());
+        let branch = |xid| self.transactions.home().branch(xid, self.cx.broker_ms());
         let answer = match &input {
             Input::Recover { to, scan: Scan::After(after), max } => {
                 TxnAnswer::Reply { to: *to, reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))) }
@@ -43,7 +43,7 @@ impl Broker<'_> {
 
     fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
         let chunks = std::iter::from_fn(|| {
-            let chunk = self.transactions.home().branches(after.as_ref(), SCAN_CHUNK, self.broker_ms());
+            let chunk = self.transactions.home().branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
             after = chunk.last()?.xid.clone();
             Some(chunk)
         });
@@ -70,7 +70,7 @@ impl Broker<'_> {
 
     /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared ones are unaffected.
     pub(super) fn fail_revoked_work(&mut self, before: &Access) {
-        let (home, now_ms) = (self.transactions.home(), self.broker_ms());
+        let (home, now_ms) = (self.transactions.home(), self.cx.broker_ms());
         for txn in home.locals(None, usize::MAX, now_ms).into_iter().chain(home.branches(None, usize::MAX, now_ms)) {
             let Some(owner) = split_client(&txn.client).0.and_then(|name| before.principal(name)) else { continue };
             let is_revoked = |right, queue| {

@@ -222,7 +222,7 @@ impl TxnWork {
         self.associations.get(&handle).is_none_or(|association| association.committed)
     }
 
-    /// Takes the consumers that need `Broker::stop_acquiring` before the work in the transaction ends.
+    /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction ends.
     pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> BTreeSet<LinkRef> {
         self.associations
             .get_mut(&handle)

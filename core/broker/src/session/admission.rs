@@ -132,7 +132,7 @@ impl Session {
     /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
     pub(crate) fn admit(&mut self, broker: &Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
         let user = &self.peer.user;
-        let result = broker.check_login(user).and_then(|()| broker.admit(&mut self.txns, user));
+        let result = broker.check_login(user).and_then(|()| self.txns.admit(broker, user));
         self.txns.set_xa_mode(xa_mode);
         self.peer.is_authenticated |= result.is_ok();
         self.admission.deadline_ms =
@@ -144,7 +144,7 @@ impl Session {
     pub(crate) fn admit_client(&mut self, broker: &mut Broker<'_>, client: Introduction) -> Result<(), Error> {
         self.admit(broker, XaMode::Explicit)?;
         if let Some((session, next)) = client.client_session {
-            broker.join_session(&mut self.txns, self.peer.origin.connection, session, next);
+            self.txns.join_session(broker, self.peer.origin.connection, session, next);
         }
         if client.claims_id {
             self.claim_client_id(broker, self.peer.client_id.clone(), client.exclusivity);
@@ -173,7 +173,7 @@ impl Session {
     /// The connection's links must be closed. The socket may log in again.
     pub(crate) fn log_out(&mut self, broker: &mut Broker<'_>) {
         if !std::mem::replace(&mut self.admission.is_logged_out, true) {
-            broker.close_connection(&mut self.txns, self.peer.origin.connection);
+            self.txns.close_connection(broker, self.peer.origin.connection);
         }
         self.release_client_ids(broker);
     }

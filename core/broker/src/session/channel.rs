@@ -291,7 +291,7 @@ impl<E: Encoder> Channel<E> {
 
     fn transact(&mut self, broker: &mut Broker<'_>, wait: Wait, request: TxnRequest) {
         self.wait = Some(wait);
-        broker.transact(&mut self.session.txns, Asker { link: self.session.peer.origin, tag: self.command }, request);
+        self.session.txns.transact(broker, Asker { link: self.session.peer.origin, tag: self.command }, request);
     }
 
     /// Abandons the running command, and answers it with an error. `txn` is a transaction that must not commit without it.
@@ -308,7 +308,7 @@ impl<E: Encoder> Channel<E> {
             let _ = self.session.upload(broker, relay, Upload::Abort);
         }
         if let Some(handle) = txn {
-            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
         if let Some(id) = receipt {
             self.receipts.add(self.command, id);
@@ -411,7 +411,7 @@ impl<E: Encoder> Channel<E> {
 
     fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
         // No delivery waits for the outcome, because acknowledgements in a transaction ask for no confirm.
-        match broker.on_txn_answer(&mut self.session.txns, answer).1 {
+        match self.session.txns.on_txn_answer(broker, answer).1 {
             Some((_, TxnResponse::Begun(_, handle))) if let Some(Wait::Begin(name)) = self.wait.take() => {
                 self.transactions.insert(name, handle);
             }

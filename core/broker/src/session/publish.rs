@@ -57,7 +57,7 @@ impl Session {
         user_id: impl FnOnce() -> Option<&'m [u8]>,
     ) -> Result<bool, Error> {
         if let Some((to, bare_is_topic)) = to {
-            broker.address_message(from, to, bare_is_topic.unwrap_or_else(|| broker.is_only_topic(to)))?;
+            broker.address_message(from, to, bare_is_topic.unwrap_or_else(|| broker.addresses().is_only_topic(to)))?;
         }
         broker.check_user_id(from, user_id)?;
         Ok(from.default_durable())

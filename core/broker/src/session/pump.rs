@@ -204,14 +204,14 @@ impl Pump {
         sink: &mut impl Sink,
     ) -> Result<bool, Stopped> {
         let can_send = self.streaming.is_none() && sink.can_begin();
-        if let Some(message) = broker.on_deliver(&mut self.consumer, message, can_send) {
+        if let Some(message) = self.consumer.on_deliver(broker, message, can_send) {
             self.send(broker, txns, message, sink)?;
         }
         let is_blocked = self.is_blocked(sink);
         if self.consumer.set_blocked(is_blocked) {
-            broker.grant(&mut self.consumer, sink.window());
+            self.consumer.grant(broker, sink.window());
         } else {
-            broker.regrant(&mut self.consumer, || sink.window());
+            self.consumer.regrant(broker, || sink.window());
         }
         Ok(is_blocked)
     }
@@ -225,9 +225,9 @@ impl Pump {
     ) -> Result<bool, Stopped> {
         match answer {
             Some(Answer::Drained { limit }) => {
-                broker.on_drained(&mut self.consumer, limit, sink.window());
+                self.consumer.on_drained(broker, limit, sink.window());
                 if self.finish_drain(sink) {
-                    broker.grant(&mut self.consumer, sink.window());
+                    self.consumer.grant(broker, sink.window());
                 }
                 return Ok(self.is_blocked(sink));
             }
@@ -247,7 +247,7 @@ impl Pump {
         self.finish_drain(sink);
         let is_blocked = self.is_blocked(sink);
         if self.consumer.set_blocked(is_blocked) || !is_blocked {
-            broker.grant(&mut self.consumer, sink.window());
+            self.consumer.grant(broker, sink.window());
         }
         Ok(is_blocked)
     }
@@ -306,7 +306,7 @@ impl Pump {
         let Some(body) = converted else { return Some(false) };
         // The queue has kept even a pre-settled message, in case the conversion fails.
         if self.consumer.subscription_mode().pre_settled {
-            broker.end_with(&mut self.consumer, message.key, None, Outcome::Acknowledge);
+            self.consumer.end_with(broker, message.key, None, Outcome::Acknowledge);
         }
         (place.length, message.body) = (body.len() as u32, Some(body));
         Some(true)
@@ -355,7 +355,7 @@ impl Pump {
             }
             Err(Failure::Unreadable) => {
                 sink.abort();
-                broker.end_unreadable(&mut self.consumer, delivery.message.key, delivery.id);
+                self.consumer.end_unreadable(broker, delivery.message.key, delivery.id);
                 self.drop_streaming(broker);
             }
         }
@@ -403,7 +403,7 @@ impl Pump {
         let Streaming { delivery, download, .. } = *self.streaming.take().expect("a large message is being sent");
         download.release(broker);
         if sent.is_ok() && delivery.id.is_none() {
-            broker.end_with(&mut self.consumer, delivery.message.key, None, Outcome::Acknowledge);
+            self.consumer.end_with(broker, delivery.message.key, None, Outcome::Acknowledge);
         }
         self.end(broker, txns, &delivery, sent, sink)
     }
@@ -432,7 +432,7 @@ impl Pump {
             (Unsent::Unconvertible(error), id) => self.reject(broker, delivery.message.key, id, &error),
             (Unsent::TooLarge(text), Some(id)) => {
                 broker.log(Level::Warn, self.consumer.link().connection, text);
-                broker.pass_over(&mut self.consumer, id);
+                self.consumer.pass_over(broker, id);
             }
             (Unsent::TooLarge(_) | Unsent::Failed, _) => return Err(Stopped),
         }
@@ -444,12 +444,12 @@ impl Pump {
     fn reject(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>, why: &Error) {
         let detail = format!("cannot be converted: {}", why.text);
         broker.log(Level::Warn, self.consumer.link().connection, format!("message {} {detail}", key.sequence));
-        broker.end_with(&mut self.consumer, key, id, Outcome::Reject { detail });
+        self.consumer.end_with(broker, key, id, Outcome::Reject { detail });
     }
 
     #[inline]
     pub(crate) fn settle(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, settlement: Settlement) -> Settling {
-        broker.settle(&mut self.consumer, txns, settlement)
+        self.consumer.settle(broker, txns, settlement)
     }
 
     /// Returns the transaction that an unsettled delivery is part of.
@@ -459,7 +459,7 @@ impl Pump {
     }
 
     pub(super) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
-        broker.stop_acquiring(&mut self.consumer, txns, window);
+        self.consumer.stop_acquiring(broker, txns, window);
     }
 
     pub(super) fn complete(
@@ -469,7 +469,7 @@ impl Pump {
         committed: bool,
         is_sending: bool,
     ) -> Result<Settling, Error> {
-        broker.complete(&mut self.consumer, delivery, committed, is_sending)
+        self.consumer.complete(broker, delivery, committed, is_sending)
     }
 
     /// Acknowledges the leading `deliveries` in a transaction with one request, and without confirms.
@@ -482,7 +482,7 @@ impl Pump {
         handle: TxnHandle,
         deliveries: impl Iterator<Item = DeliveryId>,
     ) -> usize {
-        broker.accept_in(&mut self.consumer, txns, handle, deliveries)
+        self.consumer.accept_in(broker, txns, handle, deliveries)
     }
 
     /// Acknowledges deliveries in a transaction. They stay unsettled until [`Control::Committed`].
@@ -493,7 +493,7 @@ impl Pump {
         handle: TxnHandle,
         deliveries: impl Iterator<Item = DeliveryId>,
     ) {
-        broker.accept_retained(&self.consumer, txns, handle, deliveries);
+        self.consumer.accept_retained(broker, txns, handle, deliveries);
     }
 
     #[inline]
@@ -503,20 +503,20 @@ impl Pump {
             Control::Credit(txns, txn) => consumer.on_credit(txns, txn),
             Control::BridgeWindow(limit, window) => {
                 consumer.set_bridge_window(limit);
-                broker.grant(consumer, window);
+                consumer.grant(broker, window);
             }
-            Control::RevokeCredit => broker.grant(consumer, Window::CLOSED),
-            Control::ReturnPending => broker.return_pending(consumer),
-            Control::Halt(answer_to) => broker.halt(consumer, answer_to),
+            Control::RevokeCredit => consumer.grant(broker, Window::CLOSED),
+            Control::ReturnPending => consumer.return_pending(broker),
+            Control::Halt(answer_to) => consumer.halt(broker, answer_to),
             Control::TakeBack(was_seen) => {
-                broker.take_back(consumer, was_seen);
+                consumer.take_back(broker, was_seen);
                 self.has_stale_read |= self.drop_streaming(broker);
             }
             Control::EndHalt => consumer.end_halt(),
-            Control::RetainOnRollback => broker.retain_on_rollback(consumer),
+            Control::RetainOnRollback => consumer.retain_on_rollback(broker),
             Control::Committed(delivery) => consumer.on_committed(delivery),
-            Control::Redelivered(delivery) => broker.count_redelivery(consumer, delivery),
-            Control::Expired(delivery) => broker.expire(consumer, delivery),
+            Control::Redelivered(delivery) => consumer.count_redelivery(broker, delivery),
+            Control::Expired(delivery) => consumer.expire(broker, delivery),
         }
     }
 
@@ -525,11 +525,11 @@ impl Pump {
     }
 
     pub(super) fn describe(&self, broker: &Broker<'_>) -> LinkReport {
-        broker.consumer_report(&self.consumer)
+        self.consumer.consumer_report(broker)
     }
 
     pub(super) fn close(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
         self.drop_streaming(broker);
-        broker.close_consumer(*self.consumer, txns, reason);
+        self.consumer.close_consumer(broker, txns, reason);
     }
 }

@@ -81,10 +81,10 @@ impl Session {
             None => {}
         }
         match command {
-            TxnCommand::Request(asker, request) => broker.transact(&mut self.txns, asker, request),
+            TxnCommand::Request(asker, request) => self.txns.transact(broker, asker, request),
             TxnCommand::Stop(handle) => _ = self.txns.deactivate(handle),
             TxnCommand::RollBackStopped(asker, handle) => {
-                broker.transact(&mut self.txns, asker, TxnRequest::Discharge { handle, fail: true, token: None })
+                self.txns.transact(broker, asker, TxnRequest::Discharge { handle, fail: true, token: None })
             }
         }
         Ok(())
@@ -109,13 +109,13 @@ impl Session {
         let (deliveries, committed);
         match event {
             TxnEvent::Answer(answer) => {
-                (Ended { deliveries, committed }, concluded.response) = broker.on_txn_answer(&mut self.txns, answer)
+                (Ended { deliveries, committed }, concluded.response) = self.txns.on_txn_answer(broker, answer)
             }
             TxnEvent::ControlClosed(link) => {
                 for handle in self.txns.begun_by(link.control()).collect::<Vec<_>>() {
                     self.stop_acquirers(broker, handle, links);
                 }
-                (Ended { deliveries, committed }, concluded.abandoned) = broker.close_control(&mut self.txns, link);
+                (Ended { deliveries, committed }, concluded.abandoned) = self.txns.close_control(broker, link);
             }
         }
         for delivery in deliveries {

@@ -117,7 +117,7 @@ impl Owners {
             self.cx.outbox.recycle_answers(answers);
             while let Some(answer) = self.cx.outbox.next_txn_answer() {
                 match answer.control().connection {
-                    OTHER_NODES => self.broker().answer_forwarded(&answer),
+                    OTHER_NODES => self.broker().branches().answer_forwarded(&answer),
                     connection => connections.notify(&mut self.broker(), connection, Event::Transaction(answer)),
                 }
             }

@@ -144,7 +144,7 @@ impl Connection {
         broker.log(Level::Warn, self.id, format!("link \"{name}\" ended: {fault}"));
         // The frame that the engine refused may have been a settlement in any transaction.
         if self.links.outbound(token).is_some() {
-            broker.mark_txn(&self.session.txns, TxnMark::AllFailed(Cause::OperationFailed));
+            self.session.txns.mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
         }
         self.close_link(broker, token, CloseReason::Failed);
     }
@@ -152,7 +152,7 @@ impl Connection {
     pub(super) fn on_session_failed(&mut self, broker: &mut Broker<'_>, session: SessionId, fault: &Fault) {
         broker.log(Level::Warn, self.id, format!("session ended: {fault}"));
         // The engine drops the frames that follow on this session, which may be work for any coordinator.
-        broker.mark_txn(&self.session.txns, TxnMark::AllFailed(Cause::OperationFailed));
+        self.session.txns.mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
         self.remove_links(broker, session);
     }
 

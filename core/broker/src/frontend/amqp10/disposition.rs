@@ -79,7 +79,7 @@ impl Connection {
         let in_txn = |broker: &mut Broker<'_>, handle: TxnHandle, state: Option<DeliveryState<'_>>| match state {
             None | Some(DeliveryState::Received(_)) => Ok((Some(handle), None)),
             Some(state) => outcome_of(&state).map(|outcome| (Some(handle), Some(outcome))).ok_or_else(|| {
-                broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
+                self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
                 unknown_outcome()
             }),
         };
@@ -108,7 +108,7 @@ impl Connection {
         if let Some(DeliveryState::Transactional(state)) = state
             && let Ok(handle) = txn_id::resolve(&self.session.txns, state.txn_id)
         {
-            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::Stale));
+            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::Stale));
         }
     }
 }

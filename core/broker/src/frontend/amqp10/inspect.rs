@@ -98,7 +98,7 @@ impl Connection {
             return self.force_close(broker, CloseReason::Stolen, reason);
         }
         // The engine drops the frames that follow on this session, which may be work for any coordinator.
-        broker.mark_txn(&self.session.txns, TxnMark::AllFailed(Cause::OperationFailed));
+        self.session.txns.mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
         self.close_links(broker, Some(session), CloseReason::Stolen);
         let _ = self.engine.end(session, Some(&Refused::new("amqp:resource-deleted", reason).error()));
         self.remove_links(broker, session);

@@ -171,7 +171,7 @@ impl Connection {
             why = why.with_info("delivery-tag", |out| codec::put_binary(out, tag));
         }
         if let Some(handle) = envelope.txn {
-            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
         broker.log(Level::Warn, self.id, format!("a message was rejected: {why}"));
         self.reject(broker, token, envelope.confirm, envelope.txn, &why);
@@ -258,7 +258,7 @@ impl Connection {
 
     pub(super) fn close_inbound(&mut self, broker: &mut Broker<'_>, token: u64, inbound: Inbound, reason: CloseReason) {
         if let (Some(handle), CloseReason::Lost) = (inbound.partial_txn(), reason) {
-            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
         if let Some(producer) = self.session.close_link(broker, session::Link::Producer(inbound.producer), reason)
             && let Some(link) = self.links.get(token)

@@ -45,7 +45,7 @@ impl Envelope {
         let handle = txn_id::resolve(txns, state.txn_id)?;
         if *self.txn.get_or_insert(handle) != handle {
             //= amqp10 4.4.1 (one delivery in two transactions: neither can be committed)
-            broker.mark_txn(txns, TxnMark::Failed(handle, Cause::OperationFailed));
+            txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
             return Err(Refused::new("amqp:transaction:rollback", "the frames of one delivery name two transactions"));
         }
         Ok(())

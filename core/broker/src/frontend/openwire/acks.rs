@@ -175,9 +175,7 @@ impl Connection {
             (None, None) => {}
             (Some(Ok(Some(handle))), Some(range)) => self.enlist(broker, key, range, handle),
             (Some(Ok(Some(_))), None) if self.temporaries.advises(key) => {}
-            (Some(Ok(Some(handle))), None) => {
-                broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::Stale))
-            }
+            (Some(Ok(Some(handle))), None) => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
             (Some(discarded), range) => {
                 if let Some(range) = range {
                     self.apply_ack(broker, key, range, &MessageAck { kind: AckKind::Delivered, ..*ack });
@@ -209,7 +207,7 @@ impl Connection {
     fn enlist(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, handle: TxnHandle) {
         let ranges = self.consumers.enlisted.entry(handle).or_default();
         if ranges.is_empty() {
-            broker.mark_txn(&self.session.txns, TxnMark::Watched(handle));
+            self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
         }
         let all = ranges.entry(key).or_insert(range.clone());
         *all = *all.start().min(range.start())..=*all.end().max(range.end());
@@ -227,7 +225,7 @@ impl Connection {
                 Some(source) => {
                     source.pump.accept_retained(broker, &mut self.session.txns, handle, run.iter().map(|(_, id)| *id))
                 }
-                None => broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::QueueGone)),
+                None => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::QueueGone)),
             }
         }
     }

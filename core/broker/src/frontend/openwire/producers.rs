@@ -134,7 +134,7 @@ impl Connection {
         let Some(id) = &message.transaction_id else { return self.route(broker, message, None) };
         let Some(handle) = self.transactions.work_in(id, false)? else { return Ok(()) };
         self.route(broker, message, Some(handle))
-            .inspect_err(|_| broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed)))
+            .inspect_err(|_| self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed)))
     }
 
     fn route(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, txn: Option<TxnHandle>) -> Result<(), Error> {
@@ -245,7 +245,7 @@ impl Connection {
         let size = Message::default().window_size().saturating_add(length.try_into().unwrap_or(i32::MAX));
         self.charge_window(start.producer_id.into(), size);
         if let Some(Ok(Some(handle))) = start.transaction_id.map(|id| self.transactions.work_in(&id, false)) {
-            broker.mark_txn(&self.session.txns, TxnMark::Failed(handle, Cause::OperationFailed));
+            self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
         let source = if limit as u64 == broker.env().config.max_message_bytes {
             "limits.max_message_bytes"

@@ -165,7 +165,7 @@ impl Connection {
 
     fn ask(&mut self, broker: &mut Broker<'_>, link: LinkRef, question: Question, request: TxnRequest) {
         let tag = self.transactions.questions.insert(question) as u64;
-        broker.transact(&mut self.session.txns, Asker { link, tag }, request);
+        self.session.txns.transact(broker, Asker { link, tag }, request);
     }
 
     fn begin(&mut self, broker: &mut Broker<'_>, name: Name) -> Result<(), Error> {
@@ -287,7 +287,7 @@ impl Connection {
             self.transactions.atomic_send.take_if(|send| matches!(send, AtomicSend::Ending(own) if *own == handle));
             return self.on_decided(broker, handle, committed, by);
         }
-        let (_, Some((Asker { link, tag }, response))) = broker.on_txn_answer(&mut self.session.txns, answer) else {
+        let (_, Some((Asker { link, tag }, response))) = self.session.txns.on_txn_answer(broker, answer) else {
             return;
         };
         match (self.transactions.questions.remove(tag as usize), response) {
@@ -347,7 +347,7 @@ impl Connection {
             && !self.producers.has_backlog()
         {
             // A full queue can withhold the answer to the commit, but not the outcome.
-            broker.mark_txn(&self.session.txns, TxnMark::Watched(handle));
+            self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
             self.transactions.atomic_send = Some(AtomicSend::Ending(handle));
             let request = TxnRequest::Discharge { handle, fail, token: None };
             self.ask(broker, self.links.origin(), Question::EndAtomicSend(tag), request);
