@@ -3,8 +3,6 @@
 //! Inputs and bytes in, effects and bytes out; no clock, no I/O, no threads. `shell/runtime` drives it in production,
 //! `testing/sim` under a seed; both call the same functions in the same order (`ARCHITECTURE.md`, "Shards").
 
-#![expect(dead_code, unused_imports, reason = "the front ends are being moved to the session layer")]
-
 mod admin;
 mod command;
 mod config;

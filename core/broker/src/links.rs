@@ -1,7 +1,7 @@
-//! The protocol-neutral link layer. [`Broker`] is all that a front end sees of the broker.
+//! The protocol-neutral link layer: producers, consumers and transaction work, on top of the broker's other owners.
 //!
-//! A front end stores a [`Producer`] or [`Consumer`] per link and one [`TxnWork`] per connection, and passes them to
-//! `Broker` methods. Results that are not known at once come back as an [`Event`].
+//! A connection has a [`Producer`] or [`Consumer`] per link and one [`TxnWork`]. They reach the rest of the shard through
+//! [`Broker`]. Results that are not known at once come back as an [`Event`].
 
 mod access;
 mod ack_modes;
@@ -181,7 +181,23 @@ pub(crate) struct Environment<'a> {
     pub(crate) javax_exceptions: bool,
 }
 
-/// The interface for front ends. It borrows the owners and has no state of its own.
+/// A connection's access to its shard during one call. It borrows the shard's owners and has no state of its own.
+///
+/// What belongs to one link or one connection is a method of its owner, which takes the `Broker` as an argument:
+/// [`Consumer`] has credit, deliveries and settlements, and [`TxnWork`] has transactions. The methods here are of five kinds:
+///
+/// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`], [`Broker::branches`] and
+///    [`Broker::large_budget`].
+/// 2. **Opening**: [`Broker::open_link`], which ends with an event or with [`Broker::cancel_open`].
+/// 3. **Publishing**, for each message in this order: [`Broker::address_message`] on a relay, [`Broker::write_large`] and
+///    [`Broker::finish_large`] if it is large, [`Broker::publish`], and [`Broker::renew_credit`]. After
+///    [`Broker::on_signal`], call [`Broker::publish_backlog`] until it returns `None`.
+/// 4. **Requests that need no link**, such as [`Broker::operate`], [`Broker::watch_directory`] and
+///    [`Broker::claim_client_id`].
+/// 5. **Inputs from the shard**: [`Broker::on_mail`] and [`Broker::set_access`].
+///
+/// A connection ends in this order: its links close, [`TxnWork::close_connection`] rolls its work back, and
+/// [`Broker::release_client_id`] lets a successor in.
 pub(crate) struct Broker<'a> {
     cx: &'a mut Context,
     topology: &'a mut Topology,
@@ -241,24 +257,12 @@ impl<'a> Broker<'a> {
         }
     }
 
-    pub(crate) fn id(&self) -> BrokerId {
-        self.cx.storage.broker_id()
-    }
-
     pub(crate) fn config(&self) -> &Config {
         &self.cx.config
     }
 
     pub(crate) fn mono_ms(&self) -> u64 {
         self.cx.now.mono_ms()
-    }
-
-    pub(crate) fn wall_ms(&self) -> i64 {
-        self.cx.now.wall_ms
-    }
-
-    pub(crate) fn broker_ms(&self) -> u64 {
-        self.cx.broker_ms()
     }
 
     /// Returns whether the store lags so far that connections with producers must not be read.

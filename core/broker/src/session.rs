@@ -38,7 +38,7 @@ pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnL
 
 use crate::error::Error;
 use crate::io::{Effect, Endpoint, Protocol, Security};
-use crate::links::{Broker, Destination, Event, Producer, TxnWork, XaMode};
+use crate::links::{Broker, Destination, Event, Producer, TxnWork};
 use crate::mail::{CloseReason, LinkRef, Principal};
 use admission::Admission;
 use heartbeats::Heartbeats;
@@ -62,7 +62,7 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Describes a link of this peer.
-    pub(crate) fn destination<'a>(&self, address: Option<&'a str>, link_name: String) -> Destination<'a> {
+    pub(crate) fn link_to<'a>(&self, address: Option<&'a str>, link_name: String) -> Destination<'a> {
         let (client_id, peer) = (self.client_id.clone(), self.address.clone());
         Destination { address, bare_is_topic: false, client_id, link_name: link_name.into(), peer }
     }
@@ -244,7 +244,7 @@ impl Session {
             Link::Consumer(pump) => pump.close(broker, &mut self.txns, reason),
             Link::Producer(producer) => {
                 let link = producer.link();
-                let kept = broker.close_producer(producer, &mut self.txns, reason);
+                let kept = broker.end_producer(producer, &mut self.txns, reason);
                 self.reading.remove_producer(link, self.uses_credit && kept.is_none());
                 return kept;
             }

@@ -80,7 +80,7 @@ impl Frontend {
         secret: u64,
     ) -> Frontend {
         let session = Session::new(broker, origin, &endpoint, &security, secret);
-        let output = |separates_frames| Output::new(broker.env().config.max_output_bytes, separates_frames);
+        let output = |separates_frames| Output::with_limit(broker.env().config.max_output_bytes, separates_frames);
         match security.protocol {
             Protocol::OpenWire => {
                 let connection = openwire::Connection::new(session, output(false), &endpoint, security.encrypted);
@@ -255,7 +255,7 @@ impl Frontend {
             #[cfg(test)]
             Frontend::Test(connection) => connection.report(),
         };
-        Report { transactions: own.transactions + self.session().txns.len(), ..own }
+        Report { transactions: own.transactions + self.session().txns.count_open(), ..own }
     }
 
     /// Frees the spare memory of an idle connection.
@@ -266,7 +266,10 @@ impl Frontend {
                 connection.output.buffer.free_spare();
                 connection.shrink();
             }
-            Frontend::Stomp(connection) => connection.shrink(),
+            Frontend::Stomp(connection) => {
+                connection.channel.free_spare();
+                connection.sender.shrink();
+            }
             #[cfg(test)]
             Frontend::Test(_) => {}
         }

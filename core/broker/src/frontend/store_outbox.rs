@@ -145,7 +145,7 @@ impl StoreOutbox {
         if let Some(error) = feed.end.take() {
             request(OutboxRequest::Close(error));
             match feed.producer.take() {
-                Some(producer) => drop(broker.close_producer(producer, &mut TxnWork::default(), CloseReason::Clean)),
+                Some(producer) => drop(broker.end_producer(producer, &mut TxnWork::default(), CloseReason::Clean)),
                 None => broker.cancel_open(link),
             }
             self.links.remove(&feed.address);

@@ -115,7 +115,7 @@ impl Connection {
 
     fn execute(&mut self, broker: &mut Broker<'_>, verb: &str, argument: &str) {
         let session = &mut self.session;
-        let (origin, node) = (session.peer.origin, session.peer.destination(Some(argument), "link".into()));
+        let (origin, node) = (session.peer.origin, session.peer.link_to(Some(argument), "link".into()));
         let asker = Asker { link: origin, tag: 0 };
         match verb {
             "login" => {

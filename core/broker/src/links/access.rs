@@ -29,7 +29,7 @@ impl TxnWork {
 }
 
 impl Addresses<'_> {
-    pub(crate) fn authorize(&self, user: &Principal, right: Right, queue: &QueueName) -> Result<(), Error> {
+    pub(super) fn authorize(&self, user: &Principal, right: Right, queue: &QueueName) -> Result<(), Error> {
         if self.cx.may_use_temporary(user, queue) {
             return Ok(());
         }

@@ -100,7 +100,7 @@ impl Consumer {
         self.queue
     }
 
-    /// The queue learns of it with the next [`Consumer::grant`].
+    /// The queue learns of it with the next [`Consumer::pass_credit`].
     pub(crate) fn set_bridge_window(&mut self, window: u32) {
         self.bridge_window = Some(window);
     }
@@ -110,12 +110,12 @@ impl Consumer {
         (self.pending.len() + self.unsettled.len()) as u64
     }
 
-    /// Returns whether this changed the state. The queue learns of it with the next [`Consumer::grant`].
+    /// Returns whether this changed the state. The queue learns of it with the next [`Consumer::pass_credit`].
     pub(crate) fn set_blocked(&mut self, blocked: bool) -> bool {
         std::mem::replace(&mut self.blocked, blocked) != blocked
     }
 
-    pub(crate) fn shrink_to_fit(&mut self) {
+    pub(crate) fn free_spare(&mut self) {
         self.pending.shrink_to_fit();
         if self.unsettled.len() == 0 {
             self.unsettled = Unsettled::default();
@@ -126,7 +126,7 @@ impl Consumer {
         self.halted
     }
 
-    /// Lets the next [`Consumer::grant`] reach the queue.
+    /// Lets the next [`Consumer::pass_credit`] reach the queue.
     pub(crate) fn end_halt(&mut self) {
         self.halted = false;
     }
@@ -175,7 +175,7 @@ impl Consumer {
     ///
     /// Returns its id unless it is pre-settled, and the transaction that it is acquired in.
     #[inline]
-    pub(crate) fn begin_delivery(
+    pub(crate) fn register_delivery(
         &mut self,
         txns: &mut TxnWork,
         deliver: &Deliver,
@@ -200,7 +200,7 @@ impl Consumer {
     }
 
     /// Passes the peer's credit to the queue, up to the read-ahead. A blocked link passes neither credit nor a drain.
-    pub(crate) fn grant(&mut self, broker: &mut Broker<'_>, window: Window) {
+    pub(crate) fn pass_credit(&mut self, broker: &mut Broker<'_>, window: Window) {
         if self.halted {
             return;
         }
@@ -219,11 +219,11 @@ impl Consumer {
 
     /// Passes more credit to the queue when half of the read-ahead is used. Call it after each delivery.
     #[inline]
-    pub(crate) fn regrant(&mut self, broker: &mut Broker<'_>, window: impl FnOnce() -> Window) {
+    pub(crate) fn top_up_credit(&mut self, broker: &mut Broker<'_>, window: impl FnOnce() -> Window) {
         if !self.blocked && self.granted.saturating_sub(self.received) <= self.read_ahead(broker.config()) / 2 {
             let window = window();
             if self.covered(window.credit) > self.granted {
-                self.grant(broker, window);
+                self.pass_credit(broker, window);
             }
         }
     }
@@ -235,7 +235,7 @@ impl Consumer {
         } else if limit >= self.covered(window.credit) || self.received < limit {
             self.drained = true;
         } else if !self.blocked {
-            self.grant(broker, window);
+            self.pass_credit(broker, window);
         }
     }
 
@@ -301,7 +301,7 @@ impl Consumer {
     pub(crate) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
         self.set_acquisition(txns, Acquisition::Suspended);
         self.return_pending(broker);
-        self.grant(broker, window);
+        self.pass_credit(broker, window);
     }
 
     /// Returns the deliveries that have not been sent to their queue.
@@ -328,7 +328,7 @@ impl Consumer {
     }
 
     /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get the link's name.
-    pub(crate) fn close_consumer(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
+    pub(crate) fn leave_queue(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
         self.set_acquisition(txns, Acquisition::Suspended);
         if reason == CloseReason::Shutdown {
             broker.request(self.queue, Request::Credit { consumer: self.id, limit: 0, further: 0, drain: false });

@@ -102,28 +102,6 @@ impl Addresses<'_> {
 }
 
 impl Broker<'_> {
-    /// Begins to open a producer. Fails at once if the address is unusable.
-    pub(crate) fn open_producer(
-        &mut self,
-        link: LinkRef,
-        user: &Principal,
-        to: Destination<'_>,
-        spec: ProducerSpec,
-    ) -> Result<(), Error> {
-        self.open_link(link, user, to, LinkSpec::Producer(spec))
-    }
-
-    /// Begins to open a consumer. Fails at once if the address is unusable.
-    pub(crate) fn open_consumer(
-        &mut self,
-        link: LinkRef,
-        user: &Principal,
-        from: Destination<'_>,
-        spec: ConsumerSpec,
-    ) -> Result<(), Error> {
-        self.open_link(link, user, from, LinkSpec::Consumer(spec))
-    }
-
     /// Closes a link that has not finished opening, also after `Answer::Ended`.
     pub(crate) fn cancel_open(&mut self, link: LinkRef) {
         if let Some(Opening { spec: LinkSpec::Consumer(_), .. }) = self.links.opening.remove(&link)
@@ -151,7 +129,7 @@ impl Broker<'_> {
         let Destination { address, bare_is_topic, client_id, link_name, peer } = destination;
         let (address, options) = address.map(|address| self.addresses().split_address(address, bare_is_topic)).unzip();
         // Applications often use one destination object for both sending and receiving.
-        let options = AddressOptions::parse(options.unwrap_or_default())?;
+        let options = AddressOptions::from_query(options.unwrap_or_default())?;
         if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
         }

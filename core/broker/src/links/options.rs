@@ -38,7 +38,7 @@ fn pairs(options: &str) -> impl Iterator<Item = (&str, &str)> {
 
 impl AddressOptions {
     /// Parses the second part of [`Addresses::split_address`].
-    pub(crate) fn parse(text: &str) -> Result<AddressOptions, Error> {
+    pub(crate) fn from_query(text: &str) -> Result<AddressOptions, Error> {
         let mut options = AddressOptions::default();
         for (key, value) in pairs(text) {
             let invalid =
@@ -82,7 +82,7 @@ impl AddressOptions {
 /// What an address means to this broker now.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AddressInfo<'a> {
-    /// To be passed to [`AddressOptions::parse`].
+    /// To be passed to [`AddressOptions::from_query`].
     pub(crate) options: &'a str,
     pub(crate) is_topic: bool,
     /// A topic has the name and no queue has, so it means the topic when the peer has named no kind.
@@ -91,7 +91,7 @@ pub(crate) struct AddressInfo<'a> {
 
 impl Addresses<'_> {
     /// Splits an address into its name and its options, unless a destination has the whole text as its name.
-    pub(crate) fn split_address<'a>(&self, address: &'a str, bare_is_topic: bool) -> (&'a str, &'a str) {
+    pub(super) fn split_address<'a>(&self, address: &'a str, bare_is_topic: bool) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);
         // No link has ever reached a name with one of these options.
         let is_literal = !options.is_empty()

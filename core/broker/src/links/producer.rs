@@ -156,11 +156,6 @@ impl Producer {
         self.backlog.front()?.message.txn
     }
 
-    /// Returns whether the producer is closed and has published its backlog, so that it can be dropped.
-    pub(crate) fn is_finished(&self) -> bool {
-        self.closed && self.backlog.is_empty()
-    }
-
     /// Returns whether the connection must not be read for this link, given whether that is so now.
     pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
         let buffered = self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.submitted - upload.written);
@@ -394,7 +389,7 @@ impl Broker<'_> {
     ///
     /// Returns the producer if it has a backlog to answer for. Keep it until it is finished, or close it as lost.
     #[must_use]
-    pub(crate) fn close_producer(
+    pub(crate) fn end_producer(
         &mut self,
         mut producer: Box<Producer>,
         txns: &mut TxnWork,

@@ -41,7 +41,7 @@ impl Addresses<'_> {
     pub(super) fn find_recipient(&self, user: &Principal, to: &str, bare_is_topic: bool) -> Result<Recipient, Error> {
         let (to, options) = self.split_address(to, bare_is_topic);
         if !options.is_empty() {
-            AddressOptions::parse(options)?;
+            AddressOptions::from_query(options)?;
         }
         let address = self.parse_address(to, bare_is_topic)?;
         check_not_service(address.name().as_str())?;

@@ -47,7 +47,7 @@ impl Consumer {
 
 impl TxnWork {
     /// Asks for `TxnAnswer::Decided`, which precedes the reply to whoever ends the transaction.
-    pub(crate) fn watch_outcome(&self, broker: &mut Broker<'_>, handle: TxnHandle) {
+    pub(super) fn watch_outcome(&self, broker: &mut Broker<'_>, handle: TxnHandle) {
         if let Some((txn, control)) = self.get(handle) {
             broker.transactions.watch(broker.cx, txn, control, handle);
         }

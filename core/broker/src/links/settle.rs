@@ -224,7 +224,7 @@ impl Consumer {
     /// Completes a delivery whose transaction has ended.
     ///
     /// Fails, and the link must end, if a rollback takes deliveries back while the link `is_sending` one in chunks.
-    pub(crate) fn complete(
+    pub(crate) fn complete_transacted(
         &mut self,
         broker: &mut Broker<'_>,
         delivery: TransactedDelivery,

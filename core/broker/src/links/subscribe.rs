@@ -44,13 +44,13 @@ impl Addresses<'_> {
         self.topology.directory().topic(name).is_some() && self.topology.directory().by_name(name).is_none()
     }
 
-    pub(crate) fn is_topic(&self, address: &str, bare_is_topic: bool) -> bool {
+    pub(super) fn is_topic(&self, address: &str, bare_is_topic: bool) -> bool {
         matches!(self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic), Ok(Address::Topic(_)))
     }
 }
 
 impl Broker<'_> {
-    pub(crate) fn durable_subscription(&self, key: &SubscriptionKey) -> Option<Arc<Binding>> {
+    pub(super) fn durable_subscription(&self, key: &SubscriptionKey) -> Option<Arc<Binding>> {
         self.topology.subscriptions().by_key(key).map(|(_, binding)| binding.clone())
     }
 }

@@ -46,7 +46,7 @@ impl Broker<'_> {
     /// If the open fails, even at once, call [`Broker::cancel_open`].
     pub(crate) fn name_temporary(&mut self, link: LinkRef, is_topic: bool) -> QueueName {
         let nonce = u128::from(self.cx.random()) << 64 | u128::from(self.cx.random());
-        let name = Temporary::name(is_topic, self.id(), nonce);
+        let name = Temporary::name(is_topic, self.cx.storage.broker_id(), nonce);
         self.links
             .temporaries
             .by_creator

@@ -95,7 +95,7 @@ pub(crate) enum TxnMark {
     Watched(TxnHandle),
 }
 
-/// The deliveries of a transaction that has ended. Each must be passed to [`Consumer::complete`].
+/// The deliveries of a transaction that has ended. Each must be passed to [`super::Consumer::complete_transacted`].
 #[derive(Debug, Default)]
 pub(crate) struct Ended {
     pub(crate) deliveries: Vec<TransactedDelivery>,
@@ -238,14 +238,14 @@ impl TxnWork {
     }
 
     /// Marks a transaction rollback-only, because one of its operations failed.
-    pub(crate) fn fail_txn(&self, broker: &mut Broker<'_>, handle: TxnHandle, cause: Cause) {
+    pub(super) fn fail_txn(&self, broker: &mut Broker<'_>, handle: TxnHandle, cause: Cause) {
         if let Some((txn, _)) = self.get(handle) {
             broker.transactions.submit(broker.cx, broker.queues, Input::Failed { txn, cause });
         }
     }
 
     /// Marks all active transactions rollback-only, because work of any of them may be dropped unseen.
-    pub(crate) fn fail_all_txns(&self, broker: &mut Broker<'_>, cause: Cause) {
+    pub(super) fn fail_all_txns(&self, broker: &mut Broker<'_>, cause: Cause) {
         self.active().for_each(|handle| self.fail_txn(broker, handle, cause));
     }
 
@@ -303,10 +303,10 @@ fn respond(txns: &mut TxnWork, question: Question, reply: Reply, ended: &mut End
         // The store has failed and the process is ending. Any answer would be mistaken for an outcome.
         (QuestionKind::Begin(None) | QuestionKind::Discharge { .. }, Reply::InDoubt) => return None,
         (QuestionKind::Begin(xid), Reply::Declared(txn) | Reply::Started(txn)) => {
-            TxnResponse::Begun(txn, txns.insert(txn, question.asker.link.control(), xid))
+            TxnResponse::Begun(txn, txns.associate(txn, question.asker.link.control(), xid))
         }
         (QuestionKind::Rejoin(xid), Reply::Started(txn)) => {
-            let handle = txns.insert(txn, question.asker.link.control(), Some(xid));
+            let handle = txns.associate(txn, question.asker.link.control(), Some(xid));
             // The branch may have consumed earlier or on another connection, which matters for deadlocks.
             txns.consume_in(handle);
             TxnResponse::Begun(txn, handle)

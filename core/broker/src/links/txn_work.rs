@@ -100,7 +100,7 @@ impl TxnWork {
         ClientSession(self.user.scope(session.0))
     }
 
-    pub(crate) fn insert(&mut self, txn: TxnId, control: Control, xid: Option<Xid>) -> TxnHandle {
+    pub(crate) fn associate(&mut self, txn: TxnId, control: Control, xid: Option<Xid>) -> TxnHandle {
         self.last_handle += 1;
         let association = Association {
             txn,
@@ -262,7 +262,7 @@ impl TxnWork {
     }
 
     /// Returns the number of associations and unanswered requests.
-    pub(crate) fn len(&self) -> usize {
+    pub(crate) fn count_open(&self) -> usize {
         self.associations.len() + self.questions.len()
     }
 }
@@ -277,9 +277,9 @@ mod tests {
         let txn = |number| TxnId { run: 3, number, home: ShardId(1) };
         let control = |number| Control { connection: ConnectionId(1), number, shard: ShardId(0) };
         let mut txns = TxnWork::default();
-        let mine = txns.insert(txn(5), control(1), None);
-        let ending = txns.insert(txn(6), control(1), None);
-        let other = txns.insert(txn(7), control(2), None);
+        let mine = txns.associate(txn(5), control(1), None);
+        let ending = txns.associate(txn(6), control(1), None);
+        let other = txns.associate(txn(7), control(2), None);
         txns.deactivate(ending);
         assert_eq!(txns.begun_by(control(1)).collect::<Vec<_>>(), [mine]);
         assert_eq!(txns.begun_by(control(2)).collect::<Vec<_>>(), [other]);

@@ -260,7 +260,7 @@ impl<E: Encoder> Channel<E> {
             return Err(Error::new(ErrorKind::Limit, text));
         }
         let name = format!("{}:{}", E::PROTOCOL.to_lowercase(), link.id());
-        broker.open_link(link, &peer.user, peer.destination(address, name), spec)
+        broker.open_link(link, &peer.user, peer.link_to(address, name), spec)
     }
 
     fn publish(&mut self, broker: &mut Broker<'_>, message: Message<'_>) -> Result<(), Error> {

@@ -41,7 +41,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn new(limit: usize, separates_frames: bool) -> Output {
+    pub(crate) fn with_limit(limit: usize, separates_frames: bool) -> Output {
         Output { bytes: Vec::new(), written: 0, limit, trailer: None, boundaries: separates_frames.then(VecDeque::new) }
     }
 

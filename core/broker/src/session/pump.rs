@@ -209,9 +209,9 @@ impl Pump {
         }
         let is_blocked = self.is_blocked(sink);
         if self.consumer.set_blocked(is_blocked) {
-            self.consumer.grant(broker, sink.window());
+            self.consumer.pass_credit(broker, sink.window());
         } else {
-            self.consumer.regrant(broker, || sink.window());
+            self.consumer.top_up_credit(broker, || sink.window());
         }
         Ok(is_blocked)
     }
@@ -227,7 +227,7 @@ impl Pump {
             Some(Answer::Drained { limit }) => {
                 self.consumer.on_drained(broker, limit, sink.window());
                 if self.finish_drain(sink) {
-                    self.consumer.grant(broker, sink.window());
+                    self.consumer.pass_credit(broker, sink.window());
                 }
                 return Ok(self.is_blocked(sink));
             }
@@ -247,7 +247,7 @@ impl Pump {
         self.finish_drain(sink);
         let is_blocked = self.is_blocked(sink);
         if self.consumer.set_blocked(is_blocked) || !is_blocked {
-            self.consumer.grant(broker, sink.window());
+            self.consumer.pass_credit(broker, sink.window());
         }
         Ok(is_blocked)
     }
@@ -281,7 +281,7 @@ impl Pump {
             let Some(is_whole) = self.convert(broker, &mut message) else { return Ok(()) };
             is_converted = !is_whole;
         }
-        let (id, txn) = self.consumer.begin_delivery(txns, &message);
+        let (id, txn) = self.consumer.register_delivery(txns, &message);
         let mut delivery = Delivery { id, txn, queue: self.consumer.queue(), message };
         let (Content::Body(place), false) = (delivery.message.content, is_converted) else {
             return self.announce(broker, txns, delivery, is_converted || target != Target::Amqp10, sink);
@@ -462,14 +462,14 @@ impl Pump {
         self.consumer.stop_acquiring(broker, txns, window);
     }
 
-    pub(super) fn complete(
+    pub(super) fn complete_transacted(
         &mut self,
         broker: &mut Broker<'_>,
         delivery: TransactedDelivery,
         committed: bool,
         is_sending: bool,
     ) -> Result<Settling, Error> {
-        self.consumer.complete(broker, delivery, committed, is_sending)
+        self.consumer.complete_transacted(broker, delivery, committed, is_sending)
     }
 
     /// Acknowledges the leading `deliveries` in a transaction with one request, and without confirms.
@@ -503,9 +503,9 @@ impl Pump {
             Control::Credit(txns, txn) => consumer.on_credit(txns, txn),
             Control::BridgeWindow(limit, window) => {
                 consumer.set_bridge_window(limit);
-                consumer.grant(broker, window);
+                consumer.pass_credit(broker, window);
             }
-            Control::RevokeCredit => consumer.grant(broker, Window::CLOSED),
+            Control::RevokeCredit => consumer.pass_credit(broker, Window::CLOSED),
             Control::ReturnPending => consumer.return_pending(broker),
             Control::Halt(answer_to) => consumer.halt(broker, answer_to),
             Control::TakeBack(was_seen) => {
@@ -521,7 +521,7 @@ impl Pump {
     }
 
     pub(crate) fn free_spare(&mut self) {
-        self.consumer.shrink_to_fit();
+        self.consumer.free_spare();
     }
 
     pub(super) fn describe(&self, broker: &Broker<'_>) -> LinkReport {
@@ -530,6 +530,6 @@ impl Pump {
 
     pub(super) fn close(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
         self.drop_streaming(broker);
-        self.consumer.close_consumer(broker, txns, reason);
+        self.consumer.leave_queue(broker, txns, reason);
     }
 }

@@ -122,7 +122,7 @@ impl Session {
             let link = delivery.link;
             let has_failed = concluded.failed.iter().any(|(failed, _)| *failed == link);
             let Some(end) = links.consumer_end(link).filter(|_| !has_failed) else { continue };
-            match end.pump.complete(broker, delivery, committed, end.is_sending) {
+            match end.pump.complete_transacted(broker, delivery, committed, end.is_sending) {
                 Ok(settling) => links.on_completed(link, settling),
                 Err(error) => concluded.failed.push((link, error)),
             }

@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn an_id_is_valid_only_while_its_association_is_active() {
         let mut txns = TxnWork::default();
-        let handle = txns.insert(TXN, control(1), None);
+        let handle = txns.associate(TXN, control(1), None);
         let first = encode(TXN, handle);
         assert!(first.len() <= 32, "the standard's limit");
         assert_eq!(resolve(&txns, &first).ok(), Some(handle));
@@ -59,7 +59,7 @@ mod tests {
         txns.deactivate(handle);
         assert_eq!(resolve(&txns, &first).ok(), None);
         assert!(txns.txn_state(handle).is_some_and(|state| !state.is_active));
-        let second = encode(TXN, txns.insert(TXN, control(1), None));
+        let second = encode(TXN, txns.associate(TXN, control(1), None));
         assert_eq!((resolve(&txns, &first).ok(), resolve(&txns, &second).ok()), (None, Some(TxnHandle(handle.0 + 1))));
     }
 }

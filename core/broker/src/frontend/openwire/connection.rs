@@ -98,7 +98,7 @@ impl Connection {
             Phase::Negotiating | Phase::LoggedOut | Phase::Refused => false,
             Phase::Open => {
                 self.links.is_opening()
-                    || self.producers.has_backlog()
+                    || self.producers.is_backlogged()
                     || self.transactions.stalls_input()
                     || self.input.awaits_frame && self.streams_to().is_some()
             }
@@ -227,7 +227,7 @@ impl Connection {
     /// Ends a connection whose socket is gone, unless commands that had arrived are about to run.
     fn finish_loss(&mut self, broker: &mut Broker<'_>) {
         let Some(why) = self.lost.clone().filter(|_| self.phase != Phase::Closed) else { return };
-        let awaits_disk = self.producers.has_backlog() && broker.pauses_connection(self.id);
+        let awaits_disk = self.producers.is_backlogged() && broker.pauses_connection(self.id);
         if self.phase != Phase::Open || !self.is_stalled() || awaits_disk {
             self.on_lost(broker, &why);
         }

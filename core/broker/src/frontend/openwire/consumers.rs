@@ -281,7 +281,9 @@ impl Connection {
             let Some(slot) = slots.get_mut(&key) else { continue };
             slot.is_due = false;
             slot.subscriber.serve(&mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns });
-            if slot.subscriber.has_pending() && self.output.is_full() && !std::mem::replace(&mut slot.is_blocked, true)
+            if slot.subscriber.awaits_output()
+                && self.output.is_full()
+                && !std::mem::replace(&mut slot.is_blocked, true)
             {
                 blocked.push_back(key);
             }

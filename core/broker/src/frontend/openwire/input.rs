@@ -120,7 +120,7 @@ impl Connection {
             return Ok(None);
         }
         self.replies.current = expects(frame.response_required, frame.command_id);
-        let result = self.run_command(broker, &frame.command);
+        let result = self.execute(broker, &frame.command);
         self.replies.end_command(broker, &mut self.output, result);
         Ok(Some(length))
     }
@@ -135,7 +135,7 @@ impl Connection {
         }
     }
 
-    fn run_command(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
+    fn execute(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
         match (command, self.phase) {
             (Command::WireFormatInfo(info), Phase::Negotiating) => self.negotiate(broker, info),
             (Command::WireFormatInfo(_), _) | (_, Phase::Negotiating) => {
@@ -152,14 +152,14 @@ impl Connection {
             (Command::BrokerInfo(info), _) => self.on_broker_info(broker, info),
             (Command::ConnectionInfo(info), Phase::LoggedOut) => self.log_in(broker, info)?,
             (Command::ConnectionControl(_) | Command::Response(_) | Command::ExceptionResponse(_), _) => {}
-            (_, Phase::Open) => self.run_client_command(broker, command)?,
+            (_, Phase::Open) => self.execute_for_client(broker, command)?,
             (Command::RemoveInfo(_), _) => {}
             _ => return Err(Error::new(ErrorKind::Unauthorized, "the connection has not logged in")),
         }
         Ok(())
     }
 
-    fn run_client_command(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
+    fn execute_for_client(&mut self, broker: &mut Broker<'_>, command: &Command<'_>) -> Result<(), Error> {
         match command {
             Command::Message(message) => self.on_message(broker, message)?,
             Command::MessageAck(ack) => self.on_ack(broker, ack)?,

@@ -39,7 +39,7 @@ impl Connection {
 
     fn link_part(&self, number: u32, owner: &Owner) -> Option<LinkPart<'_>> {
         let (key, end, credit) = match *owner {
-            Owner::Producer(key) => (key, LinkEnd::Producer(self.producers.link(key)?, 0), 0),
+            Owner::Producer(key) => (key, LinkEnd::Producer(self.producers.attached(key)?, 0), 0),
             Owner::Consumer(key) => {
                 let subscriber = self.consumers.get(key)?;
                 (key, LinkEnd::Consumer(&subscriber.sources.get(&number)?.pump), subscriber.credit())

@@ -103,13 +103,13 @@ impl Connection {
             peer: self.session.peer.address.clone(),
         };
         let begun = broker.open_link(link, &self.session.peer.user, node, spec);
-        begun.inspect_err(|_| self.cancel_open(broker, link.generation))?;
+        begun.inspect_err(|_| self.cancel_opening(broker, link.generation))?;
         let tag = for_command.then(|| self.replies.tag());
         self.links.opening.insert(link.generation, Opening { owner, member, tag });
         Ok(())
     }
 
-    fn cancel_open(&mut self, broker: &mut Broker<'_>, generation: u32) {
+    fn cancel_opening(&mut self, broker: &mut Broker<'_>, generation: u32) {
         self.session.close_link(broker, Link::Opening(LinkRef { generation, ..self.links.origin }), CloseReason::Clean);
     }
 
@@ -143,7 +143,7 @@ impl Connection {
 
     pub(super) fn on_link_ended(&mut self, broker: &mut Broker<'_>, link: u32, error: Error) {
         if let Some(Opening { owner, tag, .. }) = self.links.opening.remove(&link) {
-            self.cancel_open(broker, link);
+            self.cancel_opening(broker, link);
             match (owner, tag) {
                 (owner, Some(tag)) => {
                     self.replies.complete(broker, &mut self.output, tag, Err(error));
@@ -175,7 +175,7 @@ impl Connection {
     pub(super) fn cancel_openings(&mut self, broker: &mut Broker<'_>, consumer: Key) {
         let is_own = |_: &u32, link: &mut Opening| matches!(link.owner, Owner::Consumer(key) if key == consumer);
         for (generation, opening) in self.links.opening.extract_if(.., is_own).collect::<Vec<_>>() {
-            self.cancel_open(broker, generation);
+            self.cancel_opening(broker, generation);
             if let Some(tag) = opening.tag {
                 self.replies.complete(broker, &mut self.output, tag, Ok(()));
             }
@@ -208,7 +208,7 @@ impl Connection {
     pub(super) fn close_all_links(&mut self, broker: &mut Broker<'_>, departure: Departure) {
         for generation in std::mem::take(&mut self.links.opening).into_keys() {
             // The command gets no error, because a failover client repeats it on its next socket.
-            self.cancel_open(broker, generation);
+            self.cancel_opening(broker, generation);
         }
         self.links.sessions.clear();
         self.close_range(broker, .., departure);

@@ -39,7 +39,7 @@ impl Producers {
         self.senders.entry(key).or_default().link = Some(link);
     }
 
-    pub(super) fn link(&self, key: Key) -> Option<&Producer> {
+    pub(super) fn attached(&self, key: Key) -> Option<&Producer> {
         self.senders.get(&key)?.link.as_deref()
     }
 
@@ -55,7 +55,7 @@ impl Producers {
         self.buffer = Vec::new();
     }
 
-    pub(super) fn has_backlog(&self) -> bool {
+    pub(super) fn is_backlogged(&self) -> bool {
         self.backlogged.is_some()
     }
 }
@@ -139,8 +139,9 @@ impl Connection {
 
     fn route(&mut self, broker: &mut Broker<'_>, message: &Message<'_>, txn: Option<TxnHandle>) -> Result<(), Error> {
         let is_composite = members::is_composite(message.destination);
-        let can_carry =
-            |key: &Key| self.producers.link(*key).is_some_and(|link| link.producer_state().is_relay || !is_composite);
+        let can_carry = |key: &Key| {
+            self.producers.attached(*key).is_some_and(|link| link.producer_state().is_relay || !is_composite)
+        };
         let Some(via) = [message.producer_id.into(), FALLBACK].into_iter().find(can_carry) else {
             return self
                 .open_link(broker, Owner::Producer(FALLBACK), None, LinkSpec::PRODUCER, false)
@@ -261,11 +262,11 @@ impl Connection {
         for Resumed { confirm, result, .. } in self.session.on_signal(broker, link, signal, 0).0 {
             self.after_publish(broker, confirm, result);
         }
-        if self.producers.link(key).is_some_and(|link| link.producer_state().is_finished) {
+        if self.producers.attached(key).is_some_and(|link| link.producer_state().is_finished) {
             self.detach_producer(broker, key);
         }
         if self.producers.backlogged == Some(key)
-            && !self.producers.link(key).is_some_and(|link| link.producer_state().has_backlog)
+            && !self.producers.attached(key).is_some_and(|link| link.producer_state().has_backlog)
         {
             self.producers.backlogged = None;
             self.continue_atomic_send(broker);

@@ -175,7 +175,7 @@ impl Subscriber {
     }
 
     /// Returns whether a message waits for space in the output.
-    pub(super) fn has_pending(&self) -> bool {
+    pub(super) fn awaits_output(&self) -> bool {
         !self.ready.is_empty() || self.demand.loading.is_some_and(|loading| !loading.has_begun)
     }
 

@@ -344,7 +344,7 @@ impl Connection {
 
     pub(super) fn continue_atomic_send(&mut self, broker: &mut Broker<'_>) {
         if let Some(AtomicSend::Sent { handle, fail, tag }) = self.transactions.atomic_send
-            && !self.producers.has_backlog()
+            && !self.producers.is_backlogged()
         {
             // A full queue can withhold the answer to the commit, but not the outcome.
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));

@@ -29,7 +29,7 @@ pub(crate) struct Connection {
     pub(super) input: Input,
     /// The frame that is arriving or running.
     pub(super) frame: Frame,
-    pub(super) sender: Sender,
+    pub(crate) sender: Sender,
 }
 
 impl Connection {
@@ -113,11 +113,5 @@ impl Connection {
 
     pub(crate) fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
         self.channel.finish_turn(broker, self.input.has_unread(), self.sender.buffered())
-    }
-
-    /// Frees the buffers of an idle connection.
-    pub(crate) fn shrink(&mut self) {
-        self.channel.free_spare();
-        self.sender.shrink();
     }
 }

@@ -14,7 +14,7 @@ use std::fmt::Write;
 
 /// The message that is arriving.
 #[derive(Default)]
-pub(super) struct Sender {
+pub(crate) struct Sender {
     /// Set while a body streams into its file.
     streaming: Option<Arrival>,
     /// Reused buffers.
@@ -33,7 +33,7 @@ impl Sender {
         (self.streaming, self.body) = (None, Vec::new());
     }
 
-    pub(super) fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.body.shrink_to_fit();
         self.content = Vec::new();
     }

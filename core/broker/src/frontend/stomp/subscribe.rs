@@ -60,7 +60,7 @@ impl Connection {
             return Err(invalid(format!("only a queue can be browsed, got \"{target}\"")));
         }
         let prefetch = frame.value("activemq.prefetchSize", "a number of messages")?;
-        let prefetch = prefetch.or(AddressOptions::parse(options)?.prefetch);
+        let prefetch = prefetch.or(AddressOptions::from_query(options)?.prefetch);
         let destination = frame.required("destination")?;
         let window_bytes: Option<i64> = frame.value("consumer-window-size", "a number of bytes, or -1")?;
         let is_limited = ack != AckMode::Auto && !browses;
