@@ -13,9 +13,11 @@ mod lanes;
 mod lookup;
 mod pages;
 mod queue;
+mod replay;
 mod scrub;
 mod transactions;
 
+use crate::bytes_io::Malformed;
 use crate::lanes::Lanes;
 use crate::line::Item;
 use crate::page::Paged;
@@ -31,8 +33,7 @@ use packhorse_model::{
 };
 use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs};
 use pages::Pager;
-use queue::Contents;
-pub(crate) use queue::QueueIndex;
+pub(crate) use queue::{Contents, QueueIndex};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -52,6 +53,26 @@ impl Place {
     /// Whether `place` lies before this one.
     pub(crate) fn covers(self, place: Place) -> bool {
         place < self
+    }
+}
+
+/// Tracks where the content of the current batch lies while the records of a block are read.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchSpan {
+    pub(crate) start: Place,
+    pub(crate) end: u32,
+}
+
+impl BatchSpan {
+    /// Begins before the first batch of a block whose content begins at `content`.
+    pub(crate) fn new(content: Place) -> BatchSpan {
+        BatchSpan { start: content, end: content.offset }
+    }
+
+    /// Moves to the next batch, which has `length` bytes of content.
+    pub(crate) fn advance(&mut self, length: u32) -> Result<(), Malformed> {
+        (self.start.offset, self.end) = (self.end, self.end.checked_add(length).ok_or(Malformed)?);
+        Ok(())
     }
 }
 
@@ -86,8 +107,8 @@ pub(crate) struct Entry {
 /// Operations of transactions that are done at once, see [`Index::catch_up`]: less than a millisecond's work.
 pub(crate) const SLICE_OPERATIONS: usize = 1024;
 
-/// Segment 0 never exists: a removed entry.
-const DEAD: u32 = 0;
+/// This segment never exists: a removed entry.
+const DEAD: u32 = u32::MAX - 1;
 /// Nor does this one: the content is a file, named in the entry's note.
 const LARGE: u32 = u32::MAX;
 /// In an entry's length: no start recovers it. (A batch holds less than 2 GiB.)
@@ -146,6 +167,11 @@ pub(crate) struct Note {
 }
 
 impl Note {
+    /// Returns whether the entry would be the same without this note.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Note { deliveries: 0, attempts: 0, overlay: None, large: None, suspect: None })
+    }
+
     pub(crate) fn redeliver(&mut self, back: Redelivery) {
         (self.deliveries, self.attempts, self.suspect) = (back.deliveries, back.attempts, None);
         if back.overlay.is_some() {
@@ -250,7 +276,7 @@ pub(crate) struct Index {
     references: BTreeMap<LargeId, u32>,
     /// Entries, volatile ones too, and messages that transactions add, whose bodies lie in a segment.
     live: Tally,
-    transactions: Transactions,
+    pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
     pub(crate) values: Values,
     behind: Behind,
@@ -258,6 +284,11 @@ pub(crate) struct Index {
     slice: usize,
     /// While a checkpoint is being taken: what entries that moved were before, for the replay of their move.
     moved: Option<Vec<(EntryKey, Stored)>>,
+    /// Replay only: the content of entries that later records relocate. It takes precedence over the queue, where the
+    /// checkpoint may lack the entry or hold a later one that was reinserted under the same key.
+    recorded_sources: BTreeMap<EntryKey, Stored>,
+    /// See [`Index::for_replay`].
+    is_replay: bool,
     young_marks: YoungMarks,
     pub(crate) pager: Pager,
     /// No entry may move between memory and pages, because something other than a checkpoint walks them.
@@ -296,6 +327,8 @@ impl Index {
             references: BTreeMap::new(),
             live: Tally::default(),
             moved: None,
+            recorded_sources: BTreeMap::new(),
+            is_replay: false,
             young_marks: YoungMarks::default(),
             pager: Pager::new(),
             frozen: false,
@@ -306,135 +339,144 @@ impl Index {
     /// appended to `unlinks`.
     pub(crate) fn apply(&mut self, meta: &[u8], content: Place, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
         let mut records = Records::new(meta);
-        let (mut here, mut next) = (content.offset, content.offset);
-        let mut slice = self.slice;
+        let (mut batch, mut slice) = (BatchSpan::new(content), self.slice);
         while let Some(record) = records.next()? {
-            match record {
-                Record::Batch { content } => {
-                    here = next;
-                    next += content;
-                }
-                Record::Enqueue { queue: id, sequence, head, content: body, volatile } => {
-                    // As the fold has it: what comes after the queue's end is lost with it.
-                    let Some(queue) = self.queues.get_mut(&id) else {
-                        if let Where::Large { id, .. } = body {
-                            refer(&mut self.references, id);
-                            release(&mut self.references, id, unlinks);
-                        }
-                        continue;
-                    };
-                    if !volatile {
-                        queue.facts.reserved = queue.facts.reserved.max(sequence.saturating_add(1));
-                    }
-                    let flag = if volatile { VOLATILE } else { 0 };
-                    let entry = match body {
-                        Where::Body { offset, length, crc } => {
-                            self.live.add_sized(content.segment, 1, length.into());
-                            let place = Place { segment: content.segment, offset: here + offset };
-                            Entry { sequence, place, length: length | flag, crc, head }
-                        }
-                        Where::Large { id, length } => {
-                            let note = Note { large: Some((id, length)), ..Note::default() };
-                            queue.notes.insert(sequence, Box::new(note));
-                            refer(&mut self.references, id);
-                            Entry { sequence, place: Place { segment: LARGE, offset: 0 }, length: flag, crc: 0, head }
-                        }
-                    };
-                    self.pager.insert(id, queue, entry);
-                }
-                Record::Acknowledge { queue, ranges } => {
-                    if self.is_behind() {
-                        self.before(queue, ranges.clone(), unlinks)?;
-                    }
-                    if !planted(Planted::ResurrectAcknowledged) {
-                        self.acknowledge(queue, ranges, unlinks);
-                    }
-                }
-                Record::Redeliver { entry, deliveries, attempts, overlay } => {
-                    self.before(entry.queue, one(entry.sequence), unlinks)?;
-                    self.redeliver(entry.queue, entry.sequence, Redelivery { deliveries, attempts, overlay });
-                }
-                Record::Relocate { from, to, head, deliveries, attempts, overlay } => {
-                    self.before(from.queue, one(from.sequence), unlinks)?;
-                    let note = Note { deliveries, attempts, overlay: Some(overlay), ..Note::default() };
-                    self.relocate(from, to, head, note, unlinks);
-                }
-                Record::DispatchMark { queue, first, count } => {
-                    if let Some(queue) = self.queues.get_mut(&queue) {
-                        queue.facts.marks.add(first, u64::from(count));
-                        if queue.facts.marks.untidy() {
-                            queue.tidy_marks();
-                        }
-                    }
-                }
-                Record::ClearMarks { queue } => {
-                    if let Some(queue) = self.queues.get_mut(&queue) {
-                        queue.facts.marks = Marks::default();
-                    }
-                }
-                Record::ExactMark { queue, first, last, at_ms } => {
-                    self.young_marks.add(at_ms & !PASSED);
-                    let contents = self.queues.get_mut(&queue).and_then(|queue| queue.contents());
-                    let notes = contents.map(|contents| contents.notes.range_mut(first..=last));
-                    for suspect in notes.into_iter().flatten().filter_map(|(_, note)| note.suspect.as_mut()) {
-                        suspect.marked_ms = Some(at_ms);
-                    }
-                }
-                Record::QueueCreate { id, name, settings, reserved } => {
-                    if !id.is_transient() {
-                        self.next_queue = self.next_queue.max(id.serial() + 1);
-                    }
-                    self.restore_queue(
-                        id,
-                        Facts { name, settings: settings.into(), next: 0, reserved, marks: Marks::default() },
-                        Runs::default(),
-                    );
-                }
-                Record::QueueChange { id, settings } => {
-                    if let Some(queue) = self.queues.get_mut(&id) {
-                        queue.facts.settings = settings.into();
-                    }
-                }
-                Record::QueueDelete { id } => {
-                    self.before_number(unlinks)?;
-                    self.ids.remove(&id);
-                    self.lanes.on_queue_deleted(id);
-                    let gone = self.transactions.queue_gone(id);
-                    self.give_up(gone);
-                    self.acknowledge(id, std::iter::once((0, Sequence::MAX)), unlinks);
-                    self.queues.remove(&id);
-                }
-                Record::Reserve { queue, up_to } => {
-                    if let Some(queue) = self.queues.get_mut(&queue) {
-                        queue.facts.reserved = queue.facts.reserved.max(up_to);
-                    }
-                }
-                // A start's own, taken in by the fold before there is an index; and what the next start looks for.
-                Record::Start { .. } | Record::Stop => {}
-                // The log has added it already.
-                Record::Page { .. } => {}
-                Record::Producer(told) => {
-                    self.before_number(unlinks)?;
-                    let exists = self.queues.contains_key(&told.key.0);
-                    self.transactions.numbered(told, exists);
-                }
-                Record::DuplicateId { key, at_ms } => {
-                    self.before_number(unlinks)?;
-                    let exists = self.queues.contains_key(&key.0);
-                    self.transactions.identified(key, at_ms, exists);
-                }
-                Record::Reinsert { entry, head, content: body } => {
-                    self.reinsert(entry, head, body.at(Place { segment: content.segment, offset: here })?, unlinks)?;
-                }
-                Record::Lane(op) => self.apply_lane(op.0, op.1),
-                Record::Value(meta) => self.values.apply(*meta),
-                Record::Transaction(record) => {
-                    self.transaction(*record, Place { segment: content.segment, offset: here }, unlinks)?;
-                    slice = self.catch_up(slice, unlinks)?;
-                }
-            }
+            self.apply_record(record, &mut batch, &mut slice, unlinks)?;
         }
         self.pager.sources.clear();
+        Ok(())
+    }
+
+    /// Applies one record. This is the only definition of what a record does: the running log, recovery and repair all
+    /// call it. At most `slice` operations of transactions are applied at once; [`Index::catch_up`] applies the rest.
+    #[inline(always)]
+    pub(crate) fn apply_record(
+        &mut self,
+        record: Record<'_>,
+        batch: &mut BatchSpan,
+        slice: &mut usize,
+        unlinks: &mut Vec<LargeId>,
+    ) -> Result<(), Refused> {
+        match record {
+            Record::Batch { content } => batch.advance(content)?,
+            Record::Enqueue { queue: id, sequence, head, content, volatile } => {
+                // A message that arrives after its queue was deleted is dropped.
+                let Some(queue) = self.queues.get_mut(&id) else {
+                    if let Where::Large { id, .. } = content {
+                        refer(&mut self.references, id);
+                        release(&mut self.references, id, unlinks);
+                    }
+                    return Ok(());
+                };
+                if !volatile {
+                    queue.facts.reserved = queue.facts.reserved.max(sequence.saturating_add(1));
+                }
+                let flag = if volatile { VOLATILE } else { 0 };
+                let stored = content.at(batch.start)?;
+                let (place, length, crc) = match stored {
+                    Stored::Body { place, length, crc } => {
+                        self.live.add_sized(place.segment, 1, length.into());
+                        (place, length, crc)
+                    }
+                    Stored::Large { .. } => (Place { segment: LARGE, offset: 0 }, 0, 0),
+                };
+                self.pager.insert(id, queue, Entry { sequence, place, length: length | flag, crc, head });
+                if let Stored::Large { id, length } = stored {
+                    queue.notes.insert(sequence, Box::new(Note { large: Some((id, length)), ..Note::default() }));
+                    refer(&mut self.references, id);
+                }
+            }
+            Record::Acknowledge { queue, ranges } => {
+                if self.is_behind() {
+                    self.before(queue, ranges.clone(), unlinks)?;
+                }
+                if !planted(Planted::ResurrectAcknowledged) || self.is_replay {
+                    self.acknowledge(queue, ranges, unlinks);
+                }
+            }
+            Record::Redeliver { entry, deliveries, attempts, overlay } => {
+                self.before(entry.queue, one(entry.sequence), unlinks)?;
+                self.redeliver(entry.queue, entry.sequence, Redelivery { deliveries, attempts, overlay });
+            }
+            Record::Relocate { from, to, head, deliveries, attempts, overlay } => {
+                self.before(from.queue, one(from.sequence), unlinks)?;
+                let note = Note { deliveries, attempts, overlay: Some(overlay), ..Note::default() };
+                self.relocate(from, to, head, note, unlinks);
+            }
+            Record::DispatchMark { queue, first, count } => {
+                if let Some(queue) = self.queues.get_mut(&queue) {
+                    queue.facts.marks.add(first, u64::from(count));
+                    // A replay may still add entries below the lowest one that its checkpoint holds.
+                    if queue.facts.marks.untidy() && !self.is_replay {
+                        queue.tidy_marks();
+                    }
+                }
+            }
+            Record::ClearMarks { queue } => {
+                if let Some(queue) = self.queues.get_mut(&queue) {
+                    queue.facts.marks = Marks::default();
+                }
+            }
+            Record::ExactMark { queue, first, last, at_ms } => {
+                self.young_marks.add(at_ms & !PASSED);
+                let contents = self.queues.get_mut(&queue).and_then(|queue| queue.contents());
+                let notes = contents.filter(|_| first <= last).map(|contents| contents.notes.range_mut(first..=last));
+                for suspect in notes.into_iter().flatten().filter_map(|(_, note)| note.suspect.as_mut()) {
+                    suspect.marked_ms = Some(at_ms);
+                }
+            }
+            Record::QueueCreate { id, name, settings, reserved } => {
+                if !id.is_transient() {
+                    self.next_queue = self.next_queue.max(id.serial() + 1);
+                }
+                self.restore_queue(
+                    id,
+                    Facts { name, settings: settings.into(), next: 0, reserved, marks: Marks::default() },
+                    Runs::default(),
+                );
+            }
+            Record::QueueChange { id, settings } => {
+                if let Some(queue) = self.queues.get_mut(&id) {
+                    queue.facts.settings = settings.into();
+                }
+            }
+            Record::QueueDelete { id } => {
+                self.before_number(unlinks)?;
+                self.lanes.on_queue_deleted(id);
+                let gone = self.transactions.queue_gone(id);
+                self.give_up(gone);
+                self.acknowledge(id, std::iter::once((0, Sequence::MAX)), unlinks);
+                self.take_queue(id);
+            }
+            Record::Reserve { queue, up_to } => {
+                if let Some(queue) = self.queues.get_mut(&queue) {
+                    queue.facts.reserved = queue.facts.reserved.max(up_to);
+                }
+            }
+            // Only recovery acts on these: see `Fold::restart` and `Scan`.
+            Record::Start { .. } | Record::Stop => {}
+            // The log has added it already.
+            Record::Page { .. } => {}
+            Record::Producer(told) => {
+                self.before_number(unlinks)?;
+                let exists = self.queues.contains_key(&told.key.0);
+                self.transactions.numbered(told, exists);
+            }
+            Record::DuplicateId { key, at_ms } => {
+                self.before_number(unlinks)?;
+                let exists = self.queues.contains_key(&key.0);
+                self.transactions.identified(key, at_ms, exists);
+            }
+            Record::Reinsert { entry, head, content: body } => {
+                self.reinsert(entry, head, body.at(batch.start)?, unlinks)?;
+            }
+            Record::Lane(op) => self.apply_lane(op.0, op.1),
+            Record::Value(meta) => self.values.apply(*meta),
+            Record::Transaction(record) => {
+                self.transaction(*record, batch.start, unlinks)?;
+                *slice = self.catch_up(*slice, unlinks)?;
+            }
+        }
         Ok(())
     }
 
@@ -487,7 +529,7 @@ impl Index {
     /// An entry has come back from a delivery.
     fn redeliver(&mut self, id: QueueId, sequence: Sequence, back: Redelivery) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        if queue.find(sequence).is_some() {
+        if queue.is_resident(sequence) {
             queue.notes.entry(sequence).or_default().redeliver(back);
         } else if let Some(key) = queue.pages.redeliver(sequence, back) {
             self.pager.on_stale(id, key);
@@ -495,9 +537,9 @@ impl Index {
     }
 
     /// Takes an entry out of its queue. Its body stays counted.
-    fn take(&mut self, key: EntryKey) -> Option<(Entry, Option<Box<Note>>)> {
+    fn take(&mut self, key: EntryKey) -> Option<Paged> {
         let queue = self.queues.get_mut(&key.queue)?;
-        queue.origins.remove(key.sequence..key.sequence.saturating_add(1));
+        queue.contents()?.origins.remove(key.sequence..key.sequence.saturating_add(1));
         if let Some(taken) = queue.take(key.sequence) {
             self.pager.resident -= 1;
             self.pager.spares.reclaim(queue);
@@ -507,11 +549,12 @@ impl Index {
         let entry = self.pager.sources.remove(&key).expect("sources are resolved before their block is built");
         self.live.add_sized(entry.place.segment, 1, entry.plain().length.into());
         self.pager.remove(key.queue, queue, (key.sequence, key.sequence), &mut self.live);
-        Some((entry, None))
+        Some(Paged { entry, note: None })
     }
 
     fn relocate(&mut self, from: EntryKey, to: EntryKey, head: Head, mut note: Note, unlinks: &mut Vec<LargeId>) {
-        let Some((entry, before)) = self.take(from) else { return };
+        let recorded = self.recorded_sources.remove(&from).map(|stored| Paged::new(from.sequence, head, stored, None));
+        let Some(Paged { entry, note: before }) = recorded.or(self.take(from)) else { return };
         note.large = before.and_then(|note| note.large);
         if let Some(moved) = &mut self.moved
             && !entry.volatile()
@@ -532,14 +575,24 @@ impl Index {
         queue.notes.insert(to.sequence, Box::new(note));
     }
 
+    /// Removes a queue with its entries. Its lanes and transactions stay.
+    pub(crate) fn take_queue(&mut self, id: QueueId) -> Option<Box<QueueIndex>> {
+        self.ids.remove(&id);
+        self.queues.remove(&id)
+    }
+
+    pub(crate) fn insert_queue(&mut self, id: QueueId, queue: Box<QueueIndex>) {
+        self.ids.insert(id);
+        self.queues.insert(id, queue);
+    }
+
     /// Puts a queue in.
     pub(crate) fn restore_queue(&mut self, id: QueueId, mut facts: Facts, origins: Runs<Bytes>) {
         if facts.settings == self.recent_settings {
             facts.settings = self.recent_settings.clone();
         }
         self.recent_settings = facts.settings.clone();
-        self.ids.insert(id);
-        self.queues.insert(id, Box::new(QueueIndex::new(facts, origins)));
+        self.insert_queue(id, Box::new(QueueIndex::new(facts, origins)));
     }
 
     /// Puts a recovered entry of a queue that was put in before back.

@@ -31,11 +31,6 @@ impl<T> Default for Line<T> {
 }
 
 impl<T: Item> Line<T> {
-    /// Makes room for so many more.
-    pub(crate) fn reserve(&mut self, more: usize) {
-        self.items.reserve(more);
-    }
-
     /// The number of live items.
     pub(crate) fn len(&self) -> usize {
         self.items.len() - self.dead
@@ -124,21 +119,13 @@ impl<T: Item> Line<T> {
         self.items.get_mut(at).filter(|item| item.sequence() == sequence && item.live())
     }
 
-    /// Calls `change` for each live item from `first` to `last`, ascending.
-    pub(crate) fn change(&mut self, first: Sequence, last: Sequence, change: impl FnMut(&mut T)) {
-        let at = self.position(first);
-        let items = self.items.range_mut(at..).take_while(|item| item.sequence() <= last);
-        items.filter(|item| item.live()).for_each(change);
+    pub(crate) fn contains(&self, sequence: Sequence) -> bool {
+        self.items.get(self.position(sequence)).is_some_and(|item| item.sequence() == sequence && item.live())
     }
 
     /// The live items from `sequence` on.
     pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &T> {
         self.items.range(self.position(sequence)..).filter(|item| item.live())
-    }
-
-    /// All live items.
-    pub(crate) fn into_live(self) -> impl Iterator<Item = T> {
-        self.items.into_iter().filter(Item::live)
     }
 }
 

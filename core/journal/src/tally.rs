@@ -8,16 +8,22 @@ pub(crate) struct Tally {
     first: u32,
     /// Bodies and their bytes.
     counts: VecDeque<(u64, u64)>,
+    is_disabled: bool,
 }
 
 impl Tally {
+    /// Returns a tally that ignores all changes.
+    pub(crate) fn disabled() -> Tally {
+        Tally { is_disabled: true, ..Tally::default() }
+    }
+
     pub(crate) fn add(&mut self, segment: u32, n: u64) {
         self.add_sized(segment, n, 0);
     }
 
     #[inline]
     pub(crate) fn add_sized(&mut self, segment: u32, n: u64, bytes: u64) {
-        if n == 0 {
+        if n == 0 || self.is_disabled {
             return;
         }
         if self.counts.is_empty() {
@@ -37,6 +43,9 @@ impl Tally {
 
     /// Takes back what was added before.
     pub(crate) fn take(&mut self, segment: u32, n: u64, bytes: u64) {
+        if self.is_disabled {
+            return;
+        }
         let count = segment.checked_sub(self.first).and_then(|at| self.counts.get_mut(at as usize));
         let count = count.unwrap_or_else(|| panic!("segment {segment} was never counted"));
         *count = (count.0 - n, count.1 - bytes);

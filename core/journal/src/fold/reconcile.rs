@@ -1,9 +1,9 @@
 //! Makes a fold of a damaged store consistent, so that a broker can serve it.
 
 use super::tolerant::{Tolerance, substitute_name};
-use super::{Fold, Folded, ReadPage};
+use super::{Fold, ReadPage};
 use crate::index::{Place, Stored};
-use crate::page::{Page, PageKey};
+use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
 use crate::transactions::Kept;
 use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueKind, Sequence, TxnId};
@@ -16,13 +16,11 @@ const SKIPPED_QUEUE_IDS: u64 = 1 << 16;
 /// A fold that rebuilds pages drops other entries once it has this many.
 const MAX_HISTORY_ENTRIES: u64 = 1 << 19;
 
-impl Folded {
-    /// An entry whose location is lost. Later records treat it like any other, and its body never passes a check.
-    fn unlocated(sequence: Sequence) -> Folded {
-        let (flags, format) = (HeadFlags::PERSISTENT, ContentFormat::Amqp10);
-        let head = Head { arrived_ms: 0, ttl_ms: 0, message_format: 0, priority: 4, flags, format };
-        Folded::new(sequence, head, Stored::Body { place: Place::default(), length: 0, crc: 1 })
-    }
+/// An entry whose location is lost. Later records treat it like any other, and its body never passes a check.
+fn unlocated(sequence: Sequence) -> Paged {
+    let (flags, format) = (HeadFlags::PERSISTENT, ContentFormat::default());
+    let head = Head { arrived_ms: 0, ttl_ms: 0, message_format: 0, priority: 4, flags, format };
+    Paged::new(sequence, head, Stored::Body { place: Place::default(), length: 0, crc: 1 }, None)
 }
 
 fn sequences(page: &Page) -> impl Iterator<Item = Sequence> {
@@ -33,11 +31,12 @@ impl Fold {
     /// Removes and returns the pages that cannot be read.
     pub(crate) fn take_damaged_pages(&mut self, read: ReadPage<'_>) -> Vec<(QueueId, Page)> {
         let mut damaged = Vec::new();
-        for (id, queue) in &mut self.queues {
+        for id in self.index.queue_ids() {
+            let Some(queue) = self.index.queue(id) else { continue };
             let mut is_intact = |page: &Page| read(page.extent).is_some_and(|bytes| page.extent.matches(&bytes));
             let keys: Vec<PageKey> =
                 queue.pages.iter_after(None).filter(|(_, p)| !is_intact(p)).map(|(key, _)| key).collect();
-            damaged.extend(keys.into_iter().filter_map(|key| Some((*id, queue.pages.take(key)?))));
+            damaged.extend(keys.into_iter().filter_map(|key| Some((id, queue.pages.take(key)?))));
         }
         damaged
     }
@@ -47,36 +46,36 @@ impl Fold {
         if self.message_count() < MAX_HISTORY_ENTRIES {
             return;
         }
-        for (id, queue) in &mut self.queues {
-            let mut all = std::mem::take(&mut queue.entries);
-            for sequence in pages.iter().filter(|(owner, _)| owner == id).flat_map(|(_, page)| sequences(page)) {
-                if let Some(entry) = all.get_mut(sequence) {
-                    queue.entries.insert(std::mem::replace(entry, Folded::unlocated(sequence)));
-                }
+        for id in self.index.queue_ids() {
+            let Some(queue) = self.index.queue(id) else { continue };
+            let wanted = pages.iter().filter(|(owner, _)| *owner == id).flat_map(|(_, page)| sequences(page));
+            let kept: Vec<Paged> = wanted.filter_map(|sequence| queue.take(sequence)).collect();
+            if let Some(contents) = queue.contents() {
+                (contents.levels, contents.notes) = Default::default();
             }
+            kept.into_iter().for_each(|paged| self.index.restore(id, paged));
         }
     }
 
     /// Adds the entries of damaged pages as `history` has them. They count as delivered, because the pages' counts are lost.
     pub(crate) fn replace_pages(&mut self, pages: &[(QueueId, Page)], history: &mut Fold) {
         for (id, page) in pages {
-            let Some(queue) = self.queues.get_mut(id) else { continue };
             for sequence in sequences(page) {
-                let mut entry = Folded::unlocated(sequence);
-                if let Some(found) = history.queues.get_mut(id).and_then(|queue| queue.entries.get_mut(sequence)) {
-                    std::mem::swap(&mut entry, found);
-                }
-                queue.entries.insert(Folded { deliveries: entry.deliveries.max(1), suspect: None, ..entry });
+                let found = history.index.queue(*id).and_then(|queue| queue.take(sequence));
+                let mut paged = found.unwrap_or_else(|| unlocated(sequence));
+                let note = paged.note.get_or_insert_default();
+                (note.deliveries, note.suspect) = (note.deliveries.max(1), None);
+                self.index.restore(*id, paged);
             }
         }
     }
 
     /// Adds the entries that a checkpoint lists and [`Fold::fill`] has not found.
     pub(crate) fn add_unlocated_listed(&mut self) {
-        for queue in self.queues.values_mut() {
-            for sequence in std::mem::take(&mut queue.listed).into_iter().flat_map(|(first, last)| first..=last) {
-                if !queue.contains(sequence) {
-                    queue.entries.insert(Folded::unlocated(sequence));
+        for (id, ranges) in std::mem::take(&mut self.listed.ranges) {
+            for sequence in ranges.into_iter().flat_map(|(first, last)| first..=last) {
+                if !self.index.contains(id, sequence) {
+                    self.index.restore(id, unlocated(sequence));
                 }
             }
         }
@@ -84,10 +83,13 @@ impl Fold {
 
     /// Resolves the contradictions that gaps leave. Returns the new id of each queue that has one.
     pub(crate) fn reconcile(&mut self, tolerance: &mut Tolerance) -> BTreeMap<QueueId, QueueId> {
-        self.next_queue += SKIPPED_QUEUE_IDS;
-        self.queues.values_mut().for_each(|queue| queue.facts.reserved = queue.facts.reserved.saturating_add(RESERVE));
+        self.index.restore_next_queue(self.index.next_queue() + SKIPPED_QUEUE_IDS);
+        for id in self.index.queue_ids() {
+            let facts = &mut self.index.queue(id).expect("it was just listed").facts;
+            facts.reserved = facts.reserved.saturating_add(RESERVE);
+        }
         self.drop_repeated_removals();
-        let keys: BTreeSet<_> = self.values.iter_after(None).map(|value| value.key.clone()).collect();
+        let keys: BTreeSet<_> = self.index.values.iter_after(None).map(|value| value.key.clone()).collect();
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(id.serial()));
         let (mut names, mut renamed) = (BTreeSet::new(), BTreeMap::new());
@@ -116,35 +118,36 @@ impl Fold {
 
     /// Replaces a queue by an ordinary one with its messages and a substitute name, or drops it if nothing uses it.
     fn substitute(&mut self, id: QueueId) -> Option<QueueId> {
-        let (mut queue, new) = (self.queues.remove(&id)?, QueueId(id.serial()));
-        let txns: Vec<TxnId> = self.transactions.branches.iter().map(|(txn, _)| *txn).collect();
+        let (mut queue, new) = (self.index.take_queue(id)?, QueueId(id.serial()));
+        let txns: Vec<TxnId> = self.index.transactions.branches.iter().map(|(txn, _)| *txn).collect();
         let mut parts = Vec::new();
         for txn in txns {
-            parts.extend(self.transactions.branches.get_mut(&txn).and_then(|b| Some((txn, b.parts.remove(&id)?))));
+            parts
+                .extend(self.index.transactions.branches.get_mut(&txn).and_then(|b| Some((txn, b.parts.remove(&id)?))));
         }
-        self.transactions.queue_gone(id);
-        self.lanes.on_queue_deleted(id);
-        let values = self.values.iter_after(None).filter(|value| value.key[..] == id.0.to_be_bytes());
+        self.index.transactions.queue_gone(id);
+        self.index.lanes.on_queue_deleted(id);
+        let values = self.index.values.iter_after(None).filter(|value| value.key[..] == id.0.to_be_bytes());
         for value in values.cloned().collect::<Vec<_>>() {
-            self.values.apply(Meta { value: None, ..value });
+            self.index.values.apply(Meta { value: None, ..value });
         }
-        if parts.is_empty() && queue.entries.len() == 0 && queue.pages.is_empty() {
+        if parts.is_empty() && queue.resident() == 0 && queue.pages.is_empty() {
             return None;
         }
         for (txn, part) in parts {
-            self.transactions.branches.get_mut(&txn)?.parts.insert(new, part);
+            self.index.transactions.branches.get_mut(&txn)?.parts.insert(new, part);
         }
         queue.facts.name = substitute_name(id);
-        self.queues.insert(new, queue);
+        self.index.insert_queue(new, queue);
         Some(new)
     }
 
     /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the later one keeps it.
     fn drop_repeated_removals(&mut self) {
-        let txns: Vec<TxnId> = self.transactions.branches.iter().map(|(txn, _)| *txn).collect();
+        let txns: Vec<TxnId> = self.index.transactions.branches.iter().map(|(txn, _)| *txn).collect();
         let mut held = BTreeSet::new();
         for txn in txns.iter().rev() {
-            for (queue, part) in self.transactions.branches.get_mut(txn).into_iter().flat_map(|b| &mut b.parts) {
+            for (queue, part) in self.index.transactions.branches.get_mut(txn).into_iter().flat_map(|b| &mut b.parts) {
                 let mut is_first =
                     |work: &Kept| !matches!(work, Work::Remove { sequence, .. } if !held.insert((*queue, *sequence)));
                 part.lists.iter_mut().for_each(|list| Arc::make_mut(list).retain(&mut is_first));
@@ -154,21 +157,23 @@ impl Fold {
 
     /// Removes the entries of an inclusive range.
     pub(crate) fn remove_entries(&mut self, id: QueueId, first: Sequence, last: Sequence) {
-        self.queues.get_mut(&id).into_iter().for_each(|queue| queue.remove(first, last));
+        self.index.remove_entries(id, first, last);
     }
 
     /// Ends the handovers of entries that are gone, held by a branch, or handed over again later.
     pub(crate) fn release_stale_handovers(&mut self) {
         let mut moving = BTreeSet::new();
-        for lane in self.lanes.iter_after(None).collect::<Vec<_>>() {
-            let queue = self.queues.get(&lane.id.queue);
+        for lane in self.index.lanes.iter_after(None).collect::<Vec<_>>() {
             for open in lane.open.iter().rev() {
                 for run in open.handovers.iter().rev().filter(|run| run.tag == Handover::Moving) {
                     for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
-                        let is_free =
-                            queue.is_some_and(|queue| queue.contains(sequence) && !queue.held.contains(&sequence));
+                        let is_free = self
+                            .index
+                            .get(lane.id.queue)
+                            .is_some_and(|queue| queue.contains(sequence) && !queue.held.contains(&sequence));
                         if !is_free || !moving.insert((lane.id.queue, sequence)) {
-                            self.lanes
+                            self.index
+                                .lanes
                                 .apply(lane.id, LaneOp::Release { epoch: open.epoch, numbers: number..number + 1 });
                         }
                     }

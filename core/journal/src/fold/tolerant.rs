@@ -1,8 +1,8 @@
 //! Applies records whose predecessors may be missing from the log.
 
 use super::{Fold, ReadPage};
-use crate::bytes_io::Malformed;
-use crate::index::Place;
+use crate::index::{BatchSpan, Place};
+use crate::page::Paged;
 use crate::record::transactions::{Part, Transactional};
 use crate::record::{Record, Records};
 use crate::transactions::Refused;
@@ -30,11 +30,11 @@ pub(crate) struct Tolerance {
 impl Tolerance {
     /// `fold` holds the checkpoint, or nothing.
     pub(crate) fn new(fold: &Fold) -> Tolerance {
-        let checkpointed = fold.queues.iter().filter_map(|(id, queue)| {
+        let checkpointed = fold.index.queues().filter_map(|(id, queue)| {
             let paged = queue.pages.iter().map(|page| page.members.last());
-            Some((*id, paged.chain(queue.entries.from(0).map(|entry| entry.sequence)).max()?))
+            Some((id, paged.chain(queue.entries_from(0, None).map(|entry| entry.sequence)).max()?))
         });
-        let latest = fold.queues.iter().map(|(id, queue)| (*id, (queue.facts.next, 0))).collect();
+        let latest = fold.index.queues().map(|(id, queue)| (id, (queue.facts.next, 0))).collect();
         Tolerance { latest, checkpointed: checkpointed.collect(), ..Tolerance::default() }
     }
 
@@ -93,14 +93,11 @@ impl Fold {
         tolerance: &mut Tolerance,
     ) -> Result<(), Refused> {
         let mut records = Records::new(meta);
-        let (mut batch, mut next) = (content, content.offset);
+        let mut batch = BatchSpan::new(content);
         while let Some(mut record) = records.next()? {
             let one = |first| Some(Numbers { first, count: 1 });
             let committed = if tolerance.gaps > 0 { committed_sequences(&record) } else { Vec::new() };
             match &mut record {
-                Record::Batch { content } => {
-                    (batch.offset, next) = (next, next.checked_add(*content).ok_or(Malformed)?)
-                }
                 Record::Enqueue { queue, sequence, .. } => self.admit(*queue, one(*sequence), tolerance)?,
                 Record::Relocate { to, .. } => self.admit(to.queue, one(to.sequence), tolerance)?,
                 Record::Reinsert { entry, .. } => self.admit(entry.queue, None, tolerance)?,
@@ -112,12 +109,12 @@ impl Fold {
                 Record::Transaction(record) => self.admit_transaction(record, tolerance)?,
                 _ => {}
             }
-            match self.take(record, batch, read) {
+            match self.replay(record, &mut batch, read) {
                 Err(Refused::Missing(what)) => tolerance.problems.push(format!("a record cannot be applied: {what}")),
                 result => result?,
             }
             for (id, Numbers { first, count }) in committed {
-                let is_missing = |sequence| self.queues.get(&id).is_some_and(|queue| !queue.contains(sequence));
+                let is_missing = |sequence| self.index.get(id).is_some_and(|queue| !queue.contains(sequence));
                 let mut missing = (first..first.saturating_add(count.into())).filter(|sequence| is_missing(*sequence));
                 if let Some(first) = missing.next() {
                     tolerance.skipped.push((id, first, Some(missing.next_back().unwrap_or(first))));
@@ -138,9 +135,12 @@ impl Fold {
         while let Some(record) = records.next()? {
             let Record::Enqueue { queue, sequence, content: body, volatile: false, .. } = record else { continue };
             self.define_if_missing(queue, tolerance)?;
-            match self.queues.get_mut(&queue).and_then(|queue| queue.entries.get_mut(sequence)) {
-                Some(entry) => entry.stored = body.at(content)?,
-                None => self.take(record, content, &mut |_| None)?,
+            match self.index.queue(queue).and_then(|queue| queue.take(sequence)) {
+                Some(Paged { entry, mut note }) => {
+                    note.iter_mut().for_each(|note| note.large = None);
+                    self.index.restore(queue, Paged::new(sequence, entry.head, body.at(content)?, note));
+                }
+                None => self.replay(record, &mut BatchSpan::new(content), &mut |_| None)?,
             }
         }
         Ok(())
@@ -150,7 +150,8 @@ impl Fold {
         if !id.is_transient() && !self.has_queue(id) && !tolerance.deleted.contains(&id) {
             tolerance.undefined.insert(id);
             let (name, settings) = (substitute_name(id), QueueSettings::default());
-            self.take(Record::QueueCreate { id, name, settings, reserved: 0 }, Place::default(), &mut |_| None)?;
+            let create = Record::QueueCreate { id, name, settings, reserved: 0 };
+            self.replay(create, &mut BatchSpan::new(Place::default()), &mut |_| None)?;
         }
         Ok(())
     }
@@ -169,7 +170,7 @@ impl Fold {
             Transactional::TxOps(ops) => {
                 // The record that discarded the earlier operations may be lost.
                 if ops.record == 0 && tolerance.gaps > 0 {
-                    self.transactions.drop_open(&(ops.txn, ops.queue));
+                    self.index.transactions.drop_open(&(ops.txn, ops.queue));
                 }
                 return self.admit(ops.queue, None, tolerance);
             }
@@ -197,9 +198,10 @@ impl Fold {
     fn accept_what_is_left(&mut self, txn: TxnId, part: &mut Part) -> bool {
         if part.ahead.records == 0 {
             // Whatever went ahead was discarded in a gap.
-            self.transactions.drop_open(&(txn, part.queue));
+            self.index.transactions.drop_open(&(txn, part.queue));
         }
-        let found = self.transactions.open.get(&(txn, part.queue)).map_or((0, 0), |open| (open.records, open.ops));
+        let found =
+            self.index.transactions.open.get(&(txn, part.queue)).map_or((0, 0), |open| (open.records, open.ops));
         let differs = found != (part.ahead.records, part.ahead.ops);
         (part.ahead.records, part.ahead.ops) = found;
         differs

@@ -73,7 +73,7 @@ impl Index {
     }
 
     /// Does what is left, `limit` operations at most; answers how many more it may have been. Files that no entry refers to any more
-    /// are appended to `unlinks`.
+    /// are appended to `unlinks`. An error discards the remaining operations.
     #[cold]
     pub(crate) fn catch_up(&mut self, mut limit: usize, unlinks: &mut Vec<LargeId>) -> Result<usize, Refused> {
         while limit > 0
@@ -99,7 +99,7 @@ impl Index {
             if !task.lists.is_empty() {
                 self.behind.tasks.push_front(task);
             }
-            done?;
+            done.inspect_err(|_| self.behind.tasks.clear())?;
         }
         Ok(limit)
     }

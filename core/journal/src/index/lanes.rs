@@ -8,7 +8,7 @@ use packhorse_store::LaneOp;
 
 impl Index {
     #[inline(never)]
-    pub(super) fn apply_lane(&mut self, id: LaneId, op: LaneOp) {
+    pub(crate) fn apply_lane(&mut self, id: LaneId, op: LaneOp) {
         let origins = self.lanes.apply(id, op);
         if let Some(queue) = self.queues.get_mut(&id.queue) {
             queue.origins.extend(origins);

@@ -111,7 +111,7 @@ impl Index {
     }
 
     /// Returns whether a queue has this entry.
-    pub(crate) fn contains(&mut self, id: QueueId, sequence: Sequence) -> bool {
-        self.queues.get_mut(&id).is_some_and(|q| q.pages.find(sequence).is_some() || q.find(sequence).is_some())
+    pub(crate) fn contains(&self, id: QueueId, sequence: Sequence) -> bool {
+        self.queues.get(&id).is_some_and(|queue| queue.contains(sequence))
     }
 }

@@ -67,11 +67,14 @@ impl Pager {
         }
     }
 
-    /// Adds an entry to a queue's memory.
+    /// Adds an entry to a queue's memory. It replaces an entry with the same sequence, and that entry's note, because a
+    /// replay adds entries again that its checkpoint already holds.
     #[inline]
     pub(super) fn insert(&mut self, id: QueueId, queue: &mut QueueIndex, entry: Entry) {
+        if entry.sequence > queue.highest || queue.take(entry.sequence).is_none() {
+            self.resident += 1;
+        }
         queue.insert(entry, &mut self.spares);
-        self.resident += 1;
         if queue.until_candidate == 1 {
             self.candidates.push_back(id);
         }
@@ -145,7 +148,7 @@ impl Note {
 }
 
 impl QueueIndex {
-    pub(super) fn resident(&self) -> usize {
+    pub(crate) fn resident(&self) -> usize {
         self.levels.iter().map(|(_, line)| line.len()).sum()
     }
 

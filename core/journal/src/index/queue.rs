@@ -2,7 +2,7 @@
 
 use super::{DEAD, Entry, Facts, Note};
 use crate::line::Line;
-use crate::page::Pages;
+use crate::page::{Paged, Pages};
 use bytes::Bytes;
 use packhorse_model::Sequence;
 use packhorse_store::Runs;
@@ -31,7 +31,7 @@ pub(crate) struct Contents {
     /// Origins of the entries that arrived over a lane.
     pub(crate) origins: Runs<Bytes>,
     /// Entries that branches in doubt remove: live until these are decided, and not loaded.
-    pub(super) held: BTreeSet<Sequence>,
+    pub(crate) held: BTreeSet<Sequence>,
 }
 
 static NO_CONTENTS: Contents = Contents {
@@ -93,7 +93,7 @@ impl QueueIndex {
 
     /// Returns the contents without allocating them.
     #[inline]
-    pub(super) fn contents(&mut self) -> Option<&mut Contents> {
+    pub(crate) fn contents(&mut self) -> Option<&mut Contents> {
         self.contents.as_deref_mut()
     }
 
@@ -124,9 +124,13 @@ impl QueueIndex {
         self.notes.get(&sequence).map(Box::as_ref)
     }
 
-    /// The entry of this number, if it is in memory.
-    pub(crate) fn find(&mut self, sequence: Sequence) -> Option<Entry> {
-        self.contents()?.levels.iter_mut().find_map(|(_, line)| line.get_mut(sequence).copied())
+    pub(super) fn is_resident(&self, sequence: Sequence) -> bool {
+        self.levels.iter().any(|(_, line)| line.contains(sequence))
+    }
+
+    /// Returns whether the entry is in memory or in a page.
+    pub(crate) fn contains(&self, sequence: Sequence) -> bool {
+        self.is_resident(sequence) || self.pages.find(sequence).is_some()
     }
 
     /// No entry lives below it. One that is reinserted there later brings its own mark.
@@ -136,12 +140,14 @@ impl QueueIndex {
         self.levels.iter().filter_map(first).chain(paged).min().unwrap_or(self.highest)
     }
 
-    pub(super) fn take(&mut self, sequence: Sequence) -> Option<(Entry, Option<Box<Note>>)> {
+    /// Removes an entry from memory. The caller updates the counts.
+    #[inline(never)]
+    pub(crate) fn take(&mut self, sequence: Sequence) -> Option<Paged> {
         let Contents { levels, notes, .. } = self.contents()?;
         for (_, line) in levels {
             if let Some(entry) = line.get_mut(sequence).copied() {
                 line.remove(sequence, sequence, |e| e.place.segment = DEAD);
-                return Some((entry, notes.remove(&sequence)));
+                return Some(Paged { entry, note: notes.remove(&sequence) });
             }
         }
         None

@@ -124,8 +124,8 @@ impl Index {
             let Work::Add { index, head, content } = *work else { continue };
             let sequence = number(id, numbers, index)?;
             let Paged { entry, note } = Paged::new(sequence, head, content, None);
-            queue.notes.extend(note.map(|note| (sequence, note)));
             self.pager.insert(id, queue, entry);
+            queue.notes.extend(note.map(|note| (sequence, note)));
         }
         Ok(())
     }
@@ -139,14 +139,17 @@ impl Index {
 
     /// Puts back what a start has found of transactions, once all queues and entries are there.
     pub(crate) fn restore_transactions(&mut self, transactions: Transactions) {
-        for (id, part, in_doubt) in transactions.parts() {
-            for list in &part.lists {
-                self.count(list);
-            }
+        transactions.parts().flat_map(|(_, part, _)| &part.lists).for_each(|list| self.count(list));
+        self.transactions = transactions;
+        self.hold_prepared();
+    }
+
+    /// Holds the entries that restored branches remove.
+    pub(crate) fn hold_prepared(&mut self) {
+        for (id, part, in_doubt) in self.transactions.parts() {
             if in_doubt && let Some(queue) = self.queues.get_mut(&id) {
                 part.lists.iter().for_each(|list| queue.hold(list));
             }
         }
-        self.transactions = transactions;
     }
 }

@@ -1,0 +1,115 @@
+//! Applies the start of a run: counts a delivery for the entries that the previous run may have dispatched, and after a
+//! crash makes them suspects.
+
+use super::pages::damage;
+use super::{Fold, ReadPage};
+use crate::index::{Contents, Note, QueueIndex};
+use crate::page::{PageKey, Paged};
+use crate::record::End;
+use crate::transactions::Refused;
+use packhorse_model::Sequence;
+use std::collections::BTreeSet;
+
+/// Sorted, disjoint, inclusive ranges of sequences that may have been dispatched.
+type MarkedRanges = [(Sequence, Sequence)];
+
+fn overlapping(marks: &MarkedRanges, first: Sequence, last: Sequence) -> &MarkedRanges {
+    &marks[marks.partition_point(|mark| mark.1 < first)..marks.partition_point(|mark| mark.0 <= last)]
+}
+
+impl Fold {
+    /// Ends the previous run, and reserves `jump` sequences in each queue for the next.
+    pub(super) fn restart(&mut self, end: End, jump: u64, read: ReadPage<'_>) -> Result<(), Refused> {
+        self.index.end_transactions();
+        for id in self.index.queue_ids() {
+            let moving = self.index.lanes.moving(id);
+            let queue = self.index.queue(id).expect("it was just listed");
+            queue.facts.next = queue.facts.reserved;
+            queue.facts.reserved = queue.facts.reserved.saturating_add(jump);
+            // Marks take effect once. The next run uses higher sequences, and marks older entries again.
+            let mut marks = std::mem::take(&mut queue.facts.marks);
+            marks.tidy(0);
+            for paged in restart_pages(queue, end, &marks.ranges, &moving, read)? {
+                self.index.restore(id, paged);
+            }
+            if let Some(contents) = self.index.queue(id).and_then(QueueIndex::contents) {
+                restart_entries(contents, end, &marks.ranges, &moving);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes the entries that need individual treatment out of their pages and returns them. Counts a delivery for the other
+/// marked entries. Afterwards no page is stale.
+fn restart_pages(
+    queue: &mut QueueIndex,
+    end: End,
+    marks: &MarkedRanges,
+    moving: &BTreeSet<Sequence>,
+    read: ReadPage<'_>,
+) -> Result<Vec<Paged>, Refused> {
+    let (name, mut unpaged) = (queue.facts.name.clone(), Vec::new());
+    let Some(Contents { pages, held, .. }) = queue.contents() else { return Ok(unpaged) };
+    let suspected = if end == End::Stop { &[] } else { marks };
+    let is_special = |first, last| {
+        [&*held, moving].iter().any(|set| set.range(first..=last).next().is_some())
+            || !overlapping(suspected, first, last).is_empty()
+    };
+    let due = pages.iter_after(None).filter(|(_, p)| p.stale || is_special(p.members.first(), p.members.last()));
+    for key in due.map(|(key, _)| key).collect::<Vec<PageKey>>() {
+        let page = pages.take(key).expect("it was just found");
+        let refreshed = read(page.extent).and_then(|bytes| page.refresh(&bytes, |n| is_special(n, n)).ok());
+        let (rest, extracted) = refreshed.ok_or_else(|| damage(&page, &name))?;
+        unpaged.extend(extracted);
+        if let Some(page) = rest {
+            pages.insert(page);
+        }
+    }
+    for page in pages.iter_mut() {
+        for &(first, last) in overlapping(marks, page.members.first(), page.members.last()) {
+            if page.members.intersects(first, last) {
+                page.count_delivery(first, last);
+            }
+        }
+    }
+    Ok(unpaged)
+}
+
+/// Updates the entries in memory. An entry that is unmarked and has no note does not change.
+fn restart_entries(contents: &mut Contents, end: End, marks: &MarkedRanges, moving: &BTreeSet<Sequence>) {
+    let Contents { levels, notes, held, .. } = contents;
+    for (_, line) in levels.iter() {
+        for &(first, last) in marks {
+            for entry in line.from(first).take_while(|entry| entry.sequence <= last) {
+                notes.entry(entry.sequence).or_default();
+            }
+        }
+    }
+    notes.retain(|&sequence, note| {
+        // No consumer gets an entry that is moving over a lane, held by a branch, or leaving for a dead-letter queue.
+        // The consumer of a held entry has answered, so no crash is blamed on that entry.
+        if moving.contains(&sequence) || held.contains(&sequence) {
+            note.suspect = None;
+        } else if !note.overlay.as_ref().is_some_and(|overlay| overlay.leaves()) {
+            restart_entry(note, !overlapping(marks, sequence, sequence).is_empty(), end);
+        }
+        !note.is_empty()
+    });
+}
+
+fn restart_entry(note: &mut Note, is_marked: bool, end: End) {
+    // A suspect is dispatched only under an exact mark, never under the mark of a range.
+    if note.suspect.as_ref().map_or(is_marked, |suspect| suspect.marked_ms.is_some()) {
+        note.deliveries = packhorse_store::after_interruption(note.deliveries, note.attempts);
+    }
+    match (end, &mut note.suspect) {
+        // No message can have caused a graceful shutdown.
+        (End::Stop, suspect) => *suspect = None,
+        (End::Crash(_), None) if !is_marked => {}
+        (End::Crash(_), suspect @ None) => *suspect = Some(Box::default()),
+        (End::Crash(at_ms), Some(suspect)) => {
+            suspect.blame = suspect.blame.after_crash(suspect.marked_ms.take(), at_ms);
+        }
+    }
+}
