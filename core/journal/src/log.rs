@@ -1,65 +1,74 @@
-//! The log: batches in, disk operations out, events back. One for the process, shared by all shards behind a lock that the
-//! shell holds for microseconds.
+//! The running journal: [`Log`] takes batches, hands out disk operations and releases events.
 //!
-//! Any failed write, flush, rename or sync ends the log for good: nothing is tried again.
+//! This file routes calls and I/O results between the owners in `log/`, and decides whose turn it is on each lane.
 //!
-//! Must not know: files' handles, clocks, queues' rules.
+//! Must not know: file handles, clocks, the rules of queues.
 
 mod blocks;
 mod compaction;
 mod loads;
 mod pages;
+mod reads;
 mod reclaim;
-mod scrub;
+mod segments;
+mod shards;
 mod snapshot;
 mod space;
 
-use crate::block;
-use crate::checkpoint::Moment;
+use crate::block::{self, UNIT};
 use crate::checkpointer::{Checkpointer, Checkpoints, Kept};
+use crate::compaction::Compaction;
 use crate::head::LogHead;
-use crate::index::{Index, Place, Request, SLICE_OPERATIONS};
-use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject};
+use crate::index::{Index, Lookup, Request, SLICE_OPERATIONS};
+use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume};
 use crate::large::{self, Done, LargeFiles};
-use crate::load::LoadJob;
 use crate::page::{Extent, Page};
 use crate::record::Encoded;
-use crate::space::SpaceMonitor;
+use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
+use crate::snapshot::Snapshot;
+use crate::space::{Space, SpaceMonitor};
 use crate::supply::{Part, Segment, Supply};
-use blocks::OVERLAP_AGE;
-use compaction::Compactor;
-use packhorse_model::{BrokerClock, LargeId, Now, Planted, QueueId, ShardId, planted};
-use packhorse_store::{Event, Failure, LargeOp, Load, LoadLarge, Recovered, Remember, StoreStatus, Ticket};
-use pages::PageReads;
+use blocks::Writer;
+use bytes::Bytes;
+use compaction::{CompactionContext, Compactor, Progress};
+use loads::{LoadContext, Loads};
+use packhorse_model::{BrokerClock, LargeId, Now, Planted, QueueId, ShardId, TxnId, planted};
+use packhorse_store::{
+    Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Recovered, Remember, StoreStatus, Ticket,
+};
+use pages::{PageBatch, Refresher, check_unneeded};
+use reads::{Purpose, Read, Reads, Waiter};
 use reclaim::Reclaimer;
-use std::collections::{BTreeMap, VecDeque};
+use segments::Segments;
+use shards::Shards;
+use snapshot::Retention;
+use space::{Allocation, DiskSpace};
+use std::collections::BTreeMap;
 
-/// Unflushed bytes from which a shard may be holding back its producers, unless the capacity is smaller.
+/// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
-/// After so long without work an empty block follows, which proves the last one confirmed.
-const IDLE_US: u64 = 1_000_000;
 
-/// What a log is opened with.
+/// The settings that a log is opened with.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Shards that use it.
+    /// The number of shards that use the log.
     pub shards: u16,
-    /// Bytes of a segment, a multiple of 4096, less than 4 GiB. A small volume gets smaller segments.
+    /// The size of a segment: a multiple of 4096, less than 4 GiB. A small volume gets smaller segments.
     pub segment_bytes: u64,
-    /// Pre-written segments kept in reserve.
+    /// The number of pre-written segments kept in reserve.
     pub spare_segments: u32,
-    /// Source of salts and of a new store's identity; from the system's randomness, fixed in simulations.
+    /// Seeds the salts and a new store's identity. Random in production, fixed in simulations.
     pub seed: u64,
     /// When checkpoints are taken.
     pub checkpoints: Checkpoints,
-    /// How much is remembered of transactions that are completed.
+    /// How long and how many outcomes of completed transactions are kept.
     pub remember: Remember,
-    /// Operations of transactions that are taken in at once, see [`Log::catch_up`].
+    /// Maximum operations of transactions that are applied to the index at once; see [`Log::catch_up`].
     pub slice_operations: usize,
 }
 
 impl Options {
-    /// The defaults for this many shards.
+    /// Returns the defaults for this many shards.
     pub fn new(shards: u16, seed: u64) -> Options {
         let (checkpoints, remember) = (Checkpoints::default(), Remember::default());
         let slice_operations = SLICE_OPERATIONS;
@@ -67,67 +76,23 @@ impl Options {
     }
 }
 
+/// Who gets the result of a disk operation.
 #[derive(Debug)]
-struct Waiting {
-    shard: u16,
-    ticket: Ticket,
-    batch: Encoded,
-    at_us: u64,
-}
-
-#[derive(Debug)]
-struct Flight {
-    io: IoId,
-    number: u64,
-    /// As counted in `unflushed`.
-    bytes: u64,
-    started_us: u64,
-    done: bool,
-    /// The last ticket of each shard in it.
-    tickets: Vec<(u16, Ticket)>,
-    unlinks: Vec<LargeId>,
-    end: Place,
-}
-
-#[derive(Debug, Default)]
-struct Shard {
-    submitted: Ticket,
-    durable: Ticket,
-    told: Ticket,
-    events: Vec<Event>,
-    recovered: VecDeque<Recovered>,
-    /// Recovered pages, which take less memory in this form.
-    pages: VecDeque<(QueueId, Page)>,
-    woken: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
 enum Work {
-    Block,
+    Block {
+        number: u64,
+    },
     Supply(Part),
     Checkpoint,
     Compaction,
     Large(LargeId, Done),
+    /// The deletion of a large message's file.
     Remove,
     Measure,
-    /// `again`: it failed before.
-    Read {
-        job: u64,
-        read: usize,
-        again: bool,
-    },
-    Page {
-        queue: QueueId,
-        extent: Extent,
-        again: bool,
-    },
-    LargeRead {
-        shard: u16,
-        load: LoadLarge,
-        again: bool,
-    },
+    Read(Read),
 }
 
+/// A disk operation that was handed out. `verb` and `subject` describe it if it fails.
 #[derive(Debug)]
 struct Running {
     work: Work,
@@ -135,7 +100,7 @@ struct Running {
     subject: Subject,
 }
 
-/// Where a log begins: what a start has found and made.
+/// The state that recovery hands to a new log.
 pub(crate) struct Beginning {
     pub(crate) store: [u8; 16],
     pub(crate) run: u32,
@@ -156,613 +121,831 @@ pub(crate) struct Beginning {
     pub(crate) pages: Option<Vec<(QueueId, Page)>>,
 }
 
-/// See the file's head.
+/// The running journal, as a state machine that performs no I/O and reads no clock.
+///
+/// A process has one log, which all shards share behind a lock that is held for microseconds. Its methods are of four kinds:
+///
+/// 1. **Requests of shards:** [`submit`](Log::submit), [`large`](Log::large) and the loads. The answers arrive through
+///    [`poll`](Log::poll). Batches become durable in the order of their submission.
+/// 2. **Driving the disk:** for each [`Lane`], take an operation from [`next_io`](Log::next_io), run it outside the lock
+///    and pass the result to [`on_io`](Log::on_io). Then call [`catch_up`](Log::catch_up) while the log
+///    [`is_behind`](Log::is_behind), and wake the shards from [`take_wakes`](Log::take_wakes). A lane without work sleeps
+///    until [`next_deadline`](Log::next_deadline), or until [`flush_due`](Log::flush_due), [`side_due`](Log::side_due) or
+///    [`read_due`](Log::read_due) holds.
+/// 3. **Administration:** snapshots, the scrub and [`close`](Log::close).
+/// 4. **Queries,** which change nothing.
+///
+/// A failed write, flush, rename or sync ends the log: nothing is retried, and every shard gets [`Event::Failed`].
 pub struct Log {
-    store: [u8; 16],
-    run: u32,
-    clock: BrokerClock,
-    shards: Vec<Shard>,
-    wakes: Vec<ShardId>,
+    shards: Shards,
+    index: Index,
 
-    waiting: VecDeque<Waiting>,
-    waiting_bytes: u64,
-    waiting_urgent: usize,
-    unflushed: u64,
-    flights: VecDeque<Flight>,
-    closing: bool,
-
-    next_block: u64,
-    chain: u32,
-    durable: u64,
-    durable_end: Place,
-    /// The last block holds nothing: there is nothing left to prove.
-    proved: bool,
-    /// The last block ends the run in order.
-    stopped: bool,
-    /// The block to come needs a segment with this much room, and none is ready.
-    blocked: Option<u64>,
-    /// The file system was full when it was last asked for room: for the next segment, for a large message. Shards know it.
-    full: (bool, bool),
-    /// The side lane may have work.
-    side: bool,
-    quiet_since_us: u64,
-    usual_flush_us: u64,
-    active: Segment,
+    // Writing.
+    writer: Writer,
+    segments: Segments,
     supply: Supply,
-    /// `None` on a disk that does not report its free space.
-    monitor: Option<SpaceMonitor>,
-    /// Files of large messages that no entry refers to. They are deleted when space is low.
-    attic: Vec<FileName>,
-    /// All segments in use, the active one among them.
-    segments: BTreeMap<u32, Kept>,
+    large: LargeFiles,
+
+    // Reading.
+    reads: Reads,
+    loads: Loads,
+    refresher: Refresher,
+
+    // Returning disk space.
+    space: DiskSpace,
     checkpoints: Checkpointer,
-    /// The side lane's next step is a checkpoint's, if it has one: turn and turn about.
-    checkpoint_next: bool,
     compactor: Compactor,
     reclaimer: Reclaimer,
-
-    index: Index,
-    large: LargeFiles,
-    removals: VecDeque<LargeId>,
-    jobs: BTreeMap<u64, LoadJob>,
-    next_job: u64,
-    reads: VecDeque<(Work, DiskOp)>,
-    /// Loads that wait until all blocks up to the number are durable.
-    parked: VecDeque<(u64, u16, Request)>,
-    pages: PageReads,
-    paged: bool,
-    /// The files that a backup still has to read.
-    pins: Option<snapshot::Pins>,
+    retention: Retention,
 
     running: BTreeMap<IoId, Running>,
-    next_io: u64,
+    last_io: u64,
+    /// The side lane may have work, or a new deadline.
+    side_due: bool,
+    /// Checkpoints alternate with the side lane's other work.
+    is_checkpoint_turn: bool,
     failed: Option<Failure>,
-    status: StoreStatus,
 }
 
+/// Requests of shards.
 impl Log {
     pub(crate) fn new(begin: Beginning) -> Log {
-        let mut shards: Vec<Shard> =
-            begin.recovered.into_iter().map(|r| Shard { recovered: r.into(), ..Shard::default() }).collect();
-        let (paged, count) = (begin.pages.is_some(), shards.len() as u16);
-        for (queue, page) in begin.pages.into_iter().flatten() {
-            shards[usize::from(queue.owner(count).0)].pages.push_back((queue, page));
-        }
-        let status = StoreStatus {
-            segments: begin.segments.len() as u64,
-            segment_bytes: begin.segments.values().map(|kept| kept.size).sum(),
-            ..StoreStatus::default()
-        };
-        let compactor = Compactor::new(begin.compaction_allowance, begin.supply.segment_bytes());
+        let segment_bytes = begin.supply.segment_bytes();
         Log {
-            store: begin.store,
-            run: begin.run,
-            clock: BrokerClock::new(begin.started_at_ms, begin.now.mono_us),
-            shards,
-            wakes: Vec::new(),
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            waiting_urgent: 0,
-            unflushed: 0,
-            flights: VecDeque::new(),
-            closing: false,
-            next_block: begin.next_block,
-            chain: begin.chain,
-            durable: begin.next_block - 1,
-            durable_end: Place { segment: begin.active.id, offset: begin.active.offset as u32 },
-            proved: false,
-            stopped: false,
-            blocked: None,
-            full: (false, false),
-            side: true,
-            quiet_since_us: begin.now.mono_us,
-            usual_flush_us: 500,
-            active: begin.active,
-            supply: begin.supply,
-            monitor: begin.monitor,
-            attic: begin.attic,
-            segments: begin.segments,
-            checkpoints: begin.checkpoints,
-            checkpoint_next: false,
-            compactor,
-            reclaimer: Reclaimer::new(begin.now.mono_us),
+            writer: Writer::new(&begin),
+            shards: Shards::new(begin.recovered, begin.pages),
             index: begin.index,
+            segments: Segments::new(begin.active, begin.segments),
+            supply: begin.supply,
             large: LargeFiles::default(),
-            removals: VecDeque::new(),
-            jobs: BTreeMap::new(),
-            next_job: 0,
-            reads: VecDeque::new(),
-            parked: VecDeque::new(),
-            pages: PageReads::default(),
-            paged,
-            pins: None,
+            reads: Reads::default(),
+            loads: Loads::default(),
+            refresher: Refresher::default(),
+            space: DiskSpace::new(begin.monitor, begin.attic),
+            compactor: Compactor::new(begin.compaction_allowance, segment_bytes),
+            reclaimer: Reclaimer::new(&begin.checkpoints, segment_bytes, begin.now.mono_us),
+            checkpoints: begin.checkpoints,
+            retention: Retention::default(),
             running: BTreeMap::new(),
-            next_io: 0,
+            last_io: 0,
+            side_due: true,
+            is_checkpoint_turn: false,
             failed: None,
-            status,
         }
     }
 
-    /// The number of this start of the store.
-    pub fn run(&self) -> u64 {
-        u64::from(self.run)
+    /// Appends at most `limit` recovered items for a shard. Returns whether more remain.
+    pub fn recover(&mut self, shard: ShardId, limit: usize, out: &mut Vec<Recovered>) -> bool {
+        self.shards.recover(shard, limit, out)
     }
 
-    /// Returns whether the log was opened with [`crate::Safeguards::paged`].
-    pub fn is_paged(&self) -> bool {
-        self.paged
-    }
-
-    /// The store's identity, drawn when it was made.
-    pub fn store(&self) -> [u8; 16] {
-        self.store
-    }
-
-    /// Broker time at this start, ms.
-    pub fn started_at_ms(&self) -> u64 {
-        self.clock.started_at_ms()
-    }
-
-    /// Returns the clock that blocks are stamped with.
-    pub fn clock(&self) -> BrokerClock {
-        self.clock
-    }
-
-    /// The ticket of a shard's next batch.
-    pub fn next_ticket(&self, shard: ShardId) -> Ticket {
-        self.shards[usize::from(shard.0)].submitted.next()
-    }
-
-    /// Takes a shard's batch. It becomes durable in the order of all submissions.
+    /// Queues a shard's batch. Batches become durable in the order of all submissions.
     ///
     /// # Panics
-    /// When it refers to a large message that is still being written: what it confirms could be lost.
-    pub fn submit(&mut self, shard: ShardId, mut batch: Encoded, now: Now) -> Ticket {
-        let state = &mut self.shards[usize::from(shard.0)];
-        let ticket = state.submitted.next();
-        state.submitted = ticket;
-        if self.failed.is_some() {
-            return ticket;
+    /// If the batch refers to a large message that is still being written, because a confirmed message could be lost.
+    pub fn submit(&mut self, shard: ShardId, batch: Encoded, now: Now) -> Ticket {
+        let ticket = self.shards.issue_ticket(shard);
+        if self.failed.is_none() {
+            for id in &batch.large {
+                assert!(
+                    !self.large.under_way(*id),
+                    "an Enqueue refers to large message {:x} before it is synced",
+                    id.0
+                );
+            }
+            let bytes = self.writer.submit(shard.0, ticket, batch, now.mono_us);
+            self.side_due |= self.space.consume(bytes, &mut self.shards);
         }
-        for id in &batch.large {
-            assert!(!self.large.under_way(*id), "an Enqueue refers to large message {:x} before it is synced", id.0);
-        }
-        batch.stamp(shard.0, ticket.0);
-        let bytes = batch.bytes() as u64;
-        self.status.content_bytes += u64::from(batch.content);
-        self.waiting_bytes += bytes;
-        self.unflushed += bytes;
-        self.waiting_urgent += usize::from(batch.urgent);
-        self.waiting.push_back(Waiting { shard: shard.0, ticket, batch, at_us: now.mono_us });
-        self.consume_space(bytes);
         ticket
     }
 
-    /// Takes a step in the life of a large message's file.
+    /// Queues an operation on the file of a large message.
     pub fn large(&mut self, shard: ShardId, op: LargeOp) {
         if self.failed.is_none() {
             if let LargeOp::Chunk { bytes, .. } = &op {
-                self.consume_space(bytes.len() as u64);
+                self.space.consume(bytes.len() as u64, &mut self.shards);
             }
             self.large.step(shard.0, op);
-            self.side = true;
+            self.side_due = true;
         }
     }
 
-    /// Takes a request for bodies.
+    /// Requests bodies.
     pub fn load(&mut self, shard: ShardId, load: Load) {
         if self.failed.is_none() {
-            self.plan_load(shard.0, Request::Bodies(load));
+            self.with_loads(|loads, cx| loads.search(shard.0, Lookup::new(Request::Bodies(load)), cx));
         }
     }
 
-    /// Takes a request for a part of a large message.
+    /// Requests entries.
+    pub fn load_entries(&mut self, shard: ShardId, load: LoadEntries) {
+        if self.failed.is_none() {
+            self.with_loads(|loads, cx| loads.search(shard.0, Lookup::new(Request::Entries(load)), cx));
+        }
+    }
+
+    /// Requests a part of a large message.
     pub fn load_large(&mut self, shard: ShardId, load: LoadLarge) {
         if self.failed.is_none() {
-            self.read_large(shard.0, load, false);
+            self.reads.push(Purpose::Large { shard: shard.0, load }, large::read_op(load.id, load.offset, load.length));
         }
     }
 
-    /// Appends what has happened for a shard since the last call.
-    pub fn poll(&mut self, shard: ShardId, out: &mut Vec<Event>) {
-        let state = &mut self.shards[usize::from(shard.0)];
-        state.woken = false;
-        if state.durable > state.told {
-            state.told = state.durable;
-            out.push(Event::Durable { up_to: state.durable });
-        }
-        out.append(&mut state.events);
-    }
-
-    /// Appends at most `limit` things recovered for a shard; false when there is nothing more.
-    pub fn recover(&mut self, shard: ShardId, limit: usize, out: &mut Vec<Recovered>) -> bool {
-        let Shard { recovered, pages, .. } = &mut self.shards[usize::from(shard.0)];
-        let next = || {
-            let queue =
-                recovered.pop_front_if(|next| matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_)));
-            let page = || pages.pop_front().map(|(queue, page)| Recovered::Page(Box::new(page.recovered(queue))));
-            queue.or_else(page).or_else(|| recovered.pop_front())
-        };
-        out.extend(std::iter::from_fn(next).take(limit));
-        let is_done = recovered.is_empty() && pages.is_empty();
-        if is_done {
-            (*recovered, *pages) = Default::default();
-        }
-        !is_done
-    }
-
-    /// Shards that have got something to poll since the last call; to be woken outside the lock.
-    pub fn take_wakes(&mut self, out: &mut Vec<ShardId>) {
-        out.append(&mut self.wakes);
-    }
-
-    /// Bytes submitted and not yet durable.
-    pub fn unflushed_bytes(&self) -> u64 {
-        self.unflushed
-    }
-
-    /// Figures for operators.
-    pub fn status(&self) -> StoreStatus {
-        StoreStatus { durable_block: self.durable, ..self.status }
-    }
-
-    /// The durable end of the log. The driver records it with [`LogHead::write`] after each flush, before it wakes the shards.
-    pub fn head(&self) -> LogHead {
-        // A skipped flush must reach the harnesses as lost messages, not as a refused start.
-        let block = if planted(Planted::SkipFlush) { 0 } else { self.durable };
-        LogHead { store: self.store, block, segment: self.durable_end.segment }
-    }
-
-    /// Why the log has ended, if it has.
-    pub fn failed(&self) -> Option<&Failure> {
-        self.failed.as_ref()
-    }
-
-    /// An orderly stop: nothing waits for company any more, a block that says so follows the last one, and a checkpoint that.
-    pub fn close(&mut self) {
-        self.closing = true;
-        self.proved = false;
-        self.side = true;
-    }
-
-    /// Whether all that was submitted is durable (after [`Log::close`]: and proved, and in a checkpoint), or never will be.
-    pub fn settled(&self) -> bool {
-        let idle = self.waiting.is_empty() && self.flights.is_empty();
-        let closed = !self.closing || (self.proved && !self.checkpoints.keeps_stop());
-        (idle && closed) || self.failed.is_some()
-    }
-
-    /// Whether a stop in order has nothing left to do but its checkpoint.
-    fn stopping(&self) -> bool {
-        self.closing && self.proved && self.waiting.is_empty() && self.flights.is_empty()
-    }
-
-    /// Whether nothing waits and nothing is being flushed.
-    pub fn idle(&self) -> bool {
-        self.waiting.is_empty() && self.flights.iter().all(|f| f.done)
-    }
-
-    /// Whether everything that shards asked for is done and told: batches, loads, large messages.
-    pub fn quiet(&self) -> bool {
-        let nothing = self.idle() && self.jobs.is_empty() && self.reads.is_empty() && self.parked.is_empty();
-        let large = self.large.quiet() && self.removals.is_empty();
-        let large = large && !self.index.is_behind();
-        let running = self.running.values().all(|r| {
-            matches!(r.work, Work::Supply(_) | Work::Checkpoint | Work::Compaction | Work::Block | Work::Measure)
+    /// Like [`Log::load`], for all priority levels and including entries that a branch holds. With `txn`, it loads the
+    /// messages that this prepared branch adds to the queue, numbered by their index. No batch may be in flight.
+    pub fn export(&mut self, shard: ShardId, load: Load, txn: Option<TxnId>) {
+        self.with_loads(|loads, cx| match txn {
+            Some(txn) => loads.read_bodies(shard.0, load, cx.index.export(&load, txn), cx),
+            None => loads.search(shard.0, Lookup::new(Request::Export(load)), cx),
         });
-        (nothing && large && running) || self.failed.is_some()
     }
 
-    /// Whether blocks handed out have left something for [`Log::catch_up`].
-    pub fn is_behind(&self) -> bool {
-        self.failed.is_none() && self.index.is_behind()
+    /// Appends a shard's events since the last call.
+    pub fn poll(&mut self, shard: ShardId, out: &mut Vec<Event>) {
+        self.shards.poll(shard, out);
     }
 
-    /// Takes in more of what transactions did that blocks have decided, [`Options::slice_operations`] at most; to be called, with the
-    /// lock given back in between, as long as [`Log::is_behind`], for no further block is built before.
-    pub fn catch_up(&mut self) {
-        if !self.is_behind() {
-            return;
-        }
-        let mut unlinks = Vec::new();
-        self.index.catch_up(self.index.slice(), &mut unlinks).expect("what was just encoded can be read");
-        match self.flights.back_mut() {
-            // It is the last block that has decided; files go when that is safe.
-            Some(flight) => flight.unlinks.extend(unlinks),
-            None => {
-                self.side |= !unlinks.is_empty();
-                self.removals.extend(unlinks);
-            }
-        }
-        if !self.index.is_behind() {
-            self.side = true;
-            self.unpark();
-        }
+    fn with_loads(&mut self, call: impl FnOnce(&mut Loads, &mut LoadContext<'_>)) {
+        let Log { loads, index, writer, segments, reads, shards, .. } = self;
+        call(loads, &mut LoadContext { index, writer, segments, reads, shards });
     }
+}
 
-    /// The next operation of a lane, if there is one.
+/// Driving the disk.
+impl Log {
+    /// Returns the next operation of a lane, if there is one.
     pub fn next_io(&mut self, lane: Lane, now: Now) -> Option<(IoId, DiskOp)> {
         if self.failed.is_some() {
             return None;
         }
         let (work, op) = match lane {
-            Lane::Flush => (Work::Block, self.next_block_io(now)?),
+            Lane::Flush => self.next_block_io(now)?,
             Lane::Side => {
                 let next = self.next_side_io(now);
-                self.side = next.is_some();
+                self.side_due = next.is_some();
                 next?
             }
-            Lane::Read => self.reads.pop_front()?,
+            Lane::Read => {
+                let read = self.reads.pop()?;
+                let op = read.op.clone();
+                (Work::Read(read), op)
+            }
         };
-        self.next_io += 1;
-        let id = IoId(self.next_io);
-        if let Work::Block = work {
-            self.flights.back_mut().expect("a block was just begun").io = id;
-        }
+        self.last_io += 1;
+        let id = IoId(self.last_io);
         self.running.insert(id, Running { work, verb: op.verb(), subject: op.subject() });
         Some((id, op))
     }
 
-    /// Whether the side lane may have got work since it last had none.
-    pub fn side_due(&self) -> bool {
-        self.side && self.failed.is_none()
+    /// Takes the result of an operation.
+    pub fn on_io(&mut self, id: IoId, result: IoResult, now: Now) {
+        let Some(Running { work, verb, subject }) = self.running.remove(&id) else { return };
+        if self.failed.is_some() {
+            return;
+        }
+        self.side_due |= !matches!(work, Work::Block { .. } | Work::Read(_));
+        if is_no_space(&result) {
+            self.space.measure_soon();
+        }
+        let now_us = now.mono_us;
+        let outcome = match work {
+            Work::Block { number } => result.map(|_| self.on_flushed(number, now_us)),
+            Work::Supply(part) => self.on_supply_io(part, result, now_us),
+            Work::Checkpoint => self.on_checkpoint_io(result, now_us),
+            Work::Compaction => self
+                .with_compactor(|compactor, cx| compactor.on_io(result, cx, now_us))
+                .map(|progress| drop(self.on_compaction(progress, now_us))),
+            Work::Large(file, done) => self.on_large_io(file, done, result, now_us),
+            Work::Remove => result.map(drop),
+            Work::Measure => result.map(|done| self.on_measured(done.volume(), now_us)),
+            Work::Read(read) => self.on_read(read, result, now_us),
+        };
+        if let Err(error) = outcome {
+            self.fail(Failure { what: format!("the disk failed to {verb} {subject}: {}", error.text) });
+        }
     }
 
-    /// Whether there is something to read.
+    /// Appends the shards that have new events. Wake them outside the lock.
+    pub fn take_wakes(&mut self, out: &mut Vec<ShardId>) {
+        self.shards.take_wakes(out);
+    }
+
+    /// Returns whether the flush lane has work now.
+    pub fn flush_due(&self, now: Now) -> bool {
+        if self.failed.is_some() || self.segments.is_blocked() || self.index.is_behind() || self.reads.is_blocking() {
+            return false;
+        }
+        self.writer.is_due(now.mono_us, self.space.lazy_us(), || {
+            self.pages_due() || self.is_roll_due(UNIT) || self.acquittal_us().is_some_and(|at_us| at_us <= now.mono_us)
+        })
+    }
+
+    /// Returns whether the side lane may have got work since it last had none.
+    pub fn side_due(&self) -> bool {
+        self.side_due && self.failed.is_none()
+    }
+
+    /// Returns whether the read lane has work.
     pub fn read_due(&self) -> bool {
         !self.reads.is_empty()
     }
 
-    /// When a lane will have something to do that it has not now, in monotonic µs.
+    /// Returns the monotonic time in µs at which a lane gets work if nothing else happens.
     pub fn next_deadline(&self, lane: Lane) -> Option<u64> {
         if self.failed.is_some() {
             return None;
         }
         match lane {
             Lane::Side => {
-                let checkpoint = self.checkpoints.next_deadline().filter(|_| !self.pages_due());
-                let parts = [
+                let deadlines = [
                     self.supply.next_deadline(),
                     self.large.next_deadline(),
-                    checkpoint,
-                    self.pages.next_round_us,
+                    self.checkpoints.next_deadline().filter(|_| !self.pages_due()),
+                    self.refresher.next_deadline(),
                     self.next_review_us(),
                     self.compactor.next_deadline(),
+                    self.space.next_deadline(),
                 ];
-                parts.into_iter().flatten().chain(self.monitor.as_ref().and_then(SpaceMonitor::next_deadline)).min()
+                deadlines.into_iter().flatten().min()
             }
             Lane::Read => None,
-            Lane::Flush if self.blocked.is_some() || self.pages.is_blocking() => None,
+            Lane::Flush if self.segments.is_blocked() || self.reads.is_blocking() => None,
             Lane::Flush => {
-                let mut under_way = self.flights.iter().filter(|f| !f.done);
-                match (under_way.next(), self.waiting.front()) {
-                    (None, Some(first)) => Some(first.at_us + self.lazy_us()),
-                    (None, None) => {
-                        let proof = (!self.proved).then_some(self.quiet_since_us + IDLE_US);
-                        [proof, self.acquittal_us()].into_iter().flatten().min()
-                    }
-                    (Some(flight), Some(_)) if self.waiting_urgent > 0 && under_way.next().is_none() => {
-                        Some(flight.started_us + OVERLAP_AGE * self.usual_flush_us)
-                    }
-                    _ => None,
-                }
+                let acquittal = self.acquittal_us().filter(|_| self.writer.is_drained());
+                self.writer.next_deadline(self.space.lazy_us()).into_iter().chain(acquittal).min()
             }
         }
     }
 
+    /// Returns whether the index has not yet applied all transactions of the last block; see [`Log::catch_up`].
+    pub fn is_behind(&self) -> bool {
+        self.failed.is_none() && self.index.is_behind()
+    }
+
+    /// Applies up to [`Options::slice_operations`] more operations of decided transactions to the index. Call it while the
+    /// log [`is_behind`](Log::is_behind), releasing the lock between calls. No further block is built until then.
+    pub fn catch_up(&mut self) {
+        if !self.is_behind() {
+            return;
+        }
+        let mut unlinks = Vec::new();
+        self.index.catch_up(self.index.slice(), &mut unlinks).expect("what was just encoded can be read");
+        self.remove_when_durable(unlinks);
+        if !self.index.is_behind() {
+            self.side_due = true;
+            self.with_loads(Loads::unpark);
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.index.watch(false);
+        self.writer.discard_waiting();
+        self.reads.clear();
+        self.loads = Loads::default();
+        self.shards.broadcast(|| Event::Failed(failure.clone()));
+        self.failed = Some(failure);
+    }
+}
+
+/// The flush lane.
+impl Log {
+    /// Builds the next block if one is due, and applies it to the index.
+    fn next_block_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
+        if !self.flush_due(now) {
+            return None;
+        }
+        // Use the rest of the active segment: on a small volume, skipping it could waste half of the space.
+        let rest = self.space.is_monitored().then(|| self.segments.active().free_bytes());
+        let plan = self.writer.plan(self.supply.room(), rest);
+        if !self.reads.resolve_sources(&plan.relocated, &mut self.index)
+            || !self.roll_if_due(block::padded(plan.length), now.mono_us)
+        {
+            return None;
+        }
+        let pages = if self.may_write_pages() {
+            PageBatch::draft(&mut self.index, &plan, self.segments.active().free_bytes(), self.supply.room())
+        } else {
+            PageBatch::default()
+        };
+        let block = self.writer.build(&plan, &pages, self.segments.active(), now);
+        let offset = self.segments.append(block.header.padded());
+
+        self.index.place_pages(pages.drafts, block.pages);
+        // Some of the entries may have been paged just now.
+        self.reads.resolve_sources(&plan.relocated, &mut self.index);
+        let mut unlinks = Vec::new();
+        self.index.apply(block.meta(), block.content, &mut unlinks).expect("what was just encoded can be read");
+        self.index.acquit(block.header.broker_ms);
+        self.remove_when_durable(unlinks);
+
+        self.side_due |= self.space.consume(block.overhead_bytes, &mut self.shards);
+        self.checkpoints.block(block.header.padded(), block.header.count > 0);
+        self.maintain_pages(now.mono_us);
+        if plan.batches > 0 {
+            self.reclaimer.on_batch(now.mono_us);
+            self.review_soon(now.mono_us);
+        }
+        let active = self.segments.active();
+        self.side_due |= (active.half_full() && self.supply.idle()) || self.checkpoints.due(now.mono_us, false);
+        let write = DiskOp::Write { name: FileName::Segment(active.id), offset, pieces: block.pieces, sync: true };
+        Some((Work::Block { number: block.header.number }, write))
+    }
+
+    fn on_flushed(&mut self, number: u64, now_us: u64) {
+        // The backlog throttles all shards, including those that have no batch in it.
+        if self.writer.unflushed_bytes() >= BACKLOG_BYTES.min(self.capacity().unflushed_bytes / 2) {
+            self.shards.wake_all();
+        }
+        let unlinks = self.writer.on_flushed(number, now_us, &mut self.shards);
+        self.side_due |= self.retention.remove(unlinks) || self.checkpoints.busy() || self.writer.is_closed();
+        self.with_loads(Loads::unpark);
+    }
+
+    /// Deletes files of large messages once the block that released them, which is the last one, is durable.
+    fn remove_when_durable(&mut self, unlinks: Vec<LargeId>) {
+        self.side_due |= self.retention.remove(self.writer.defer_unlinks(unlinks));
+    }
+
+    /// Returns whether a block of `bytes` should begin the next segment although the active one has space.
+    fn is_roll_due(&self, bytes: u64) -> bool {
+        self.segments.wants_roll()
+            && !self.writer.is_closing()
+            && self.supply.ready_room().is_some_and(|free| free >= bytes)
+    }
+
+    /// Moves to the next segment if a block of `bytes` must or should begin it. Returns false if the block has to wait.
+    fn roll_if_due(&mut self, bytes: u64, now_us: u64) -> bool {
+        if bytes <= self.segments.active().free_bytes() && !self.is_roll_due(bytes) {
+            return true;
+        }
+        let was_requested = self.segments.wants_roll();
+        if !self.segments.roll(self.writer.last_block() + 1, bytes, &mut self.supply) {
+            self.side_due = true;
+            return false;
+        }
+        if was_requested {
+            self.space.measure_soon();
+            self.side_due = true;
+        }
+        self.review_soon(now_us);
+        true
+    }
+
+    /// When an idle log writes a block only to record the time, in monotonic µs. Recovery takes the time of a crash from
+    /// the last block, and does not blame a suspect for a crash that comes this long after its exact mark.
+    fn acquittal_us(&self) -> Option<u64> {
+        Some(self.writer.clock().mono_us(self.index.acquittal_ms()?)).filter(|at_us| *at_us < u64::MAX)
+    }
+
+    fn may_write_pages(&self) -> bool {
+        !self.writer.is_closing() && !self.segments.is_blocked() && self.capacity().body_bytes > 0
+    }
+
+    /// Returns whether pages need a block even if no batch waits, as after an upgrade or a large commit.
+    fn pages_due(&self) -> bool {
+        self.index.is_overfull() && self.may_write_pages()
+    }
+
+    /// Trims the page cache, and schedules the refresh and the checkpoint that changes to pages call for.
+    fn maintain_pages(&mut self, now_us: u64) {
+        self.index.pager.trim_cache(self.writer.durable_end());
+        self.side_due |= self.refresher.schedule(&self.index, now_us);
+        if self.index.pager.wants_checkpoint(self.checkpoints.every_entries()) {
+            self.checkpoints.make_due();
+        }
+    }
+}
+
+/// The read lane.
+impl Log {
+    fn on_read(&mut self, read: Read, result: IoResult, now_us: u64) -> Result<(), IoError> {
+        if let Purpose::Page { .. } = read.purpose {
+            self.review_soon(now_us);
+        }
+        // An I/O error may be transient, so the read is repeated once. A wrong checksum would only repeat.
+        if result.is_err() && !read.is_retry {
+            self.reads.retry(read);
+            return Ok(());
+        }
+        let bytes = |result| if let Ok(IoDone::Read(bytes)) = result { Some(bytes) } else { None };
+        match read.purpose {
+            Purpose::Bodies { job, read } => self.loads.on_read(job, read, bytes(result), &mut self.shards),
+            Purpose::Page { queue, extent } => self.on_page_read(queue, extent, result)?,
+            Purpose::Large { shard, load } => {
+                let bytes = bytes(result).and_then(|bytes| large::extract(load.id, load.offset, load.length, bytes));
+                self.shards.send(shard, Event::LargeLoaded { token: load.token, bytes });
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues what waited for a page. An error ends the log, which cannot tell what the page's entries were.
+    fn on_page_read(&mut self, queue: QueueId, extent: Extent, result: IoResult) -> Result<(), IoError> {
+        let bytes = match result {
+            Ok(IoDone::Read(bytes)) if extent.matches(&bytes) => {
+                self.index.pager.cache(extent.place, bytes.clone());
+                bytes
+            }
+            other => {
+                let cause = other.as_ref().err().map_or("wrong checksum", |error| &error.text);
+                check_unneeded(&self.index, queue, extent, cause)?;
+                Bytes::new()
+            }
+        };
+        for waiter in self.reads.take_waiters(extent.place) {
+            match waiter {
+                Waiter::Lookup(shard, mut lookup) => {
+                    lookup.pages.push((extent.place, bytes.clone()));
+                    self.with_loads(|loads, cx| loads.search(shard, lookup, cx));
+                }
+                Waiter::Relocation(keys) => _ = self.reads.resolve_sources(&keys, &mut self.index),
+                Waiter::Refresh(key) => {
+                    self.side_due = true;
+                    if !self.writer.is_closing() && self.refresher.on_read(queue, key, extent, &self.index) {
+                        // Only a checkpoint frees the segments that the page releases.
+                        self.checkpoints.block(0, true);
+                        let refreshed = self.index.refresh_page(queue, key, &bytes);
+                        refreshed.or_else(|_| check_unneeded(&self.index, queue, extent, "wrong content"))?;
+                    }
+                }
+            }
+        }
+        self.index.pager.trim_cache(self.writer.durable_end());
+        Ok(())
+    }
+}
+
+/// The side lane: everything that is neither a block nor a read for a shard.
+impl Log {
     fn next_side_io(&mut self, now: Now) -> Option<(Work, DiskOp)> {
-        self.refresh_pages(now.mono_us);
-        self.review_segments(now.mono_us);
-        if self.monitor.as_mut().is_some_and(|monitor| monitor.begin_measurement(now.mono_us)) {
+        let now_us = now.mono_us;
+        self.refresher.begin_round_if_due(&mut self.index, now_us);
+        if !self.writer.is_closing()
+            && self.refresher.read_next(&mut self.index, self.writer.durable_end(), &mut self.reads)
+        {
+            self.maintain_pages(now_us);
+        }
+        if self.reclaimer.begin_review(now_us) && !self.writer.is_closing() {
+            self.review_segments(now_us);
+        }
+        if self.space.begin_measurement(now_us) {
             return Some((Work::Measure, DiskOp::Measure));
         }
-        let is_early = self.reclaimer.wants_roll || self.compactor.wants_segment;
-        let wants_segment = self.active.half_full() || is_early || self.supply.full();
-        if let Some(room) = self.blocked.or(wants_segment.then_some(block::UNIT))
-            && !self.must_reclaim_first(now.mono_us)
+        if let Some(bytes) = self.segments.wanted_bytes(self.compactor.wants_segment() || self.supply.full())
+            && !self.must_reclaim_first(now_us)
         {
-            self.supply.want(room, self.next_block, now.mono_us);
+            self.supply.want(bytes, self.writer.last_block() + 1, now_us);
         }
-        // What flushes wait for comes first; then checkpoints and all else, turn and turn about.
-        if self.blocked.is_none()
-            && std::mem::take(&mut self.checkpoint_next)
+        // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all other work.
+        if !self.segments.is_blocked()
+            && std::mem::take(&mut self.is_checkpoint_turn)
             && let Some(op) = self.next_checkpoint_io(now)
         {
             return Some((Work::Checkpoint, op));
         }
-        self.checkpoint_next = true;
+        self.is_checkpoint_turn = true;
         // A stream of large messages must not keep the reserve from being refilled.
-        if self.monitor.is_some()
-            && let Some((part, op)) = self.supply.next_urgent_io(now.mono_us)
+        if self.space.is_monitored()
+            && let Some((part, op)) = self.supply.next_urgent_io(now_us)
         {
             return Some((Work::Supply(part), op));
         }
-        if let Some((id, op)) = self.large.next_io(&self.store, now.mono_us) {
+        if let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) {
             return Some((Work::Large(id, Done::of(&op)), op));
         }
-        if let Some(id) = self.next_removal() {
+        if let Some(id) = self.retention.next_removal(self.space.stops_producers()) {
             return Some((Work::Remove, DiskOp::Unlink { name: FileName::Large(id.0) }));
         }
-        if let Some((part, op)) = self.supply.next_io(now.mono_us) {
+        if let Some((part, op)) = self.supply.next_io(now_us) {
             return Some((Work::Supply(part), op));
         }
-        if let Some(op) = self.next_compaction_io(now.mono_us) {
+        let progress = self.with_compactor(|compactor, cx| compactor.advance(cx, now_us));
+        if let Some(op) = self.on_compaction(progress, now_us) {
             return Some((Work::Compaction, op));
         }
         self.next_checkpoint_io(now).map(|op| (Work::Checkpoint, op))
     }
 
+    fn on_supply_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), IoError> {
+        let outcome = self.supply.on_io(part, result, now_us);
+        if part == Part::Back {
+            self.review_soon(now_us);
+        }
+        if self.supply.ready() {
+            self.segments.unblock();
+        }
+        // An attempt that is still running says nothing about the disk.
+        if self.supply.full() || self.supply.ready() {
+            // A segment that only compaction wants is no reason to stop producers.
+            let is_needed = self.segments.is_blocked() || self.segments.active().half_full();
+            self.space.set_full(Allocation::Segment, self.supply.full() && is_needed, &mut self.shards);
+        }
+        outcome
+    }
+
+    fn on_large_io(&mut self, file: LargeId, done: Done, result: IoResult, now_us: u64) -> Result<(), IoError> {
+        let no_space = is_no_space(&result);
+        let event = self.large.on_io(file, done, result, now_us)?;
+        if no_space {
+            self.supply.release_for_large_files(now_us);
+        }
+        // With a monitor, a waiting file means low space, because the log itself can continue. Otherwise only a
+        // successful write or an abort ends the shortage.
+        let ends_wait = done == Done::Unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
+        if !self.space.is_monitored() && (self.large.full() || ends_wait) {
+            self.space.set_full(Allocation::LargeFile, self.large.full(), &mut self.shards);
+        }
+        if let Some((shard, event)) = event {
+            self.shards.send(shard, event);
+        }
+        Ok(())
+    }
+
     fn next_checkpoint_io(&mut self, now: Now) -> Option<DiskOp> {
-        let pressed = self.blocked.is_some() && self.supply.full();
-        let due = self.checkpoints.due(now.mono_us, self.stopping())
-            || (pressed && self.checkpoints.pressed(now.mono_us, &self.segments));
-        // It stands for whole blocks, and would have to copy the entries that are about to be paged.
-        if due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
-            let moment = Moment {
-                store: self.store,
-                run: self.run,
-                block: self.next_block - 1,
-                chain: self.chain,
-                place: Place { segment: self.active.id, offset: self.active.offset as u32 },
-                broker_ms: self.broker_ms(now),
-                wall_ms: now.wall_ms,
-                stopped: self.stopped,
-            };
+        let needs_space = self.segments.is_blocked() && self.supply.full();
+        let is_due = self.checkpoints.due(now.mono_us, self.writer.is_closed())
+            || (needs_space && self.checkpoints.pressed(now.mono_us, self.segments.all()));
+        // A checkpoint covers whole blocks, and would have to copy the entries that are about to be paged.
+        if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
+            let moment = self.writer.moment(self.segments.active().end(), now);
             self.checkpoints.begin(moment, &mut self.index, now.mono_us);
         }
-        self.checkpoints.next_io(&mut self.index, &self.segments, self.next_block, self.durable)
+        let (next_block, durable) = (self.writer.last_block() + 1, self.writer.durable_block());
+        self.checkpoints.next_io(&mut self.index, self.segments.all(), next_block, durable)
     }
 
-    fn broker_ms(&self, now: Now) -> u64 {
-        self.clock.broker_ms(now.mono_us)
+    fn on_checkpoint_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
+        let no_space = is_no_space(&result);
+        if let Some(older) = self.checkpoints.on_io(result, &mut self.index, now_us)? {
+            self.reclaimer.on_checkpoint(older);
+            self.free_segments();
+            self.request_early_checkpoint(now_us);
+        }
+        if no_space && self.supply.release_spare(now_us) {
+            self.checkpoints.retry();
+        }
+        if !self.checkpoints.busy() {
+            self.space.measure_soon();
+            self.review_soon(now_us);
+        }
+        Ok(())
     }
 
-    /// An operation has ended.
-    pub fn on_io(&mut self, id: IoId, result: IoResult, now: Now) {
-        let Some(Running { work, verb, subject }) = self.running.remove(&id) else { return };
-        if self.failed.is_some() {
+    fn with_compactor<T>(&mut self, call: impl FnOnce(&mut Compactor, &mut CompactionContext<'_>) -> T) -> T {
+        let Log { compactor, index, segments, supply, writer, space, .. } = self;
+        call(compactor, &mut CompactionContext { index, segments, supply, writer, space })
+    }
+
+    /// Reacts to the compactor's progress. Returns the operation that it asks for, if any.
+    fn on_compaction(&mut self, progress: Progress, now_us: u64) -> Option<DiskOp> {
+        match progress {
+            Progress::None => {}
+            Progress::Io(op) => return Some(op),
+            Progress::Moved => {
+                self.checkpoints.block(0, true);
+                self.compactor.pause(&self.reclaimer, self.space.is_tight(), now_us);
+            }
+            Progress::Ended => self.review_soon(now_us),
+        }
+        None
+    }
+
+    /// Takes a measurement of the volume.
+    pub(crate) fn on_measured(&mut self, volume: Option<Volume>, now_us: u64) {
+        if !self.space.is_monitored() {
             return;
         }
-        self.side |= !matches!(work, Work::Block | Work::Read { .. } | Work::Page { .. } | Work::LargeRead { .. });
-        let no_space = result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NoSpace);
-        if no_space {
-            self.measure_soon();
-        }
-        let failed = match work {
-            Work::Measure => result.map(|done| self.on_measured(done.volume(), now.mono_us)).err(),
-            Work::Block => match result {
-                Ok(_) => {
-                    self.block_done(id, now);
-                    None
-                }
-                Err(error) => Some(error),
-            },
-            Work::Supply(part) => {
-                let failed = self.supply.on_io(part, result, now.mono_us).err();
-                if part == Part::Back {
-                    self.review_soon(now.mono_us);
-                }
-                if self.supply.ready() {
-                    self.blocked = None;
-                }
-                // An attempt under way says nothing yet.
-                if self.supply.full() || self.supply.ready() {
-                    // A segment that only compaction wants is no reason to stop producers.
-                    let is_needed = self.blocked.is_some() || self.active.half_full();
-                    self.space((self.supply.full() && is_needed, self.full.1));
-                }
-                failed
-            }
-            Work::Checkpoint => match self.checkpoints.on_io(result, &mut self.index, now.mono_us) {
-                Ok(before) => {
-                    if let Some(before) = before {
-                        self.on_checkpoint(before, now.mono_us);
-                    }
-                    if no_space && self.supply.release_spare(now.mono_us) {
-                        self.checkpoints.retry();
-                    }
-                    if !self.checkpoints.busy() {
-                        self.measure_soon();
-                        self.review_soon(now.mono_us);
-                    }
-                    None
-                }
-                Err(error) => Some(error),
-            },
-            Work::Compaction => self.compaction_done(result, now.mono_us).err(),
-            Work::Large(file, done) => match self.large.on_io(file, done, result, now.mono_us) {
-                Ok(event) => {
-                    if no_space {
-                        self.supply.release_for_large_files(now.mono_us);
-                    }
-                    // With a monitor, a waiting file means low space, because the log itself can go on. Otherwise only a write
-                    // that found room, or an abort, ends the shortage.
-                    let ends_wait = done == Done::Unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
-                    if self.monitor.is_none() && (self.large.full() || ends_wait) {
-                        self.space((self.full.0, self.large.full()));
-                    }
-                    if let Some((shard, event)) = event {
-                        self.tell(shard, event);
-                    }
-                    None
-                }
-                Err(error) => Some(error),
-            },
-            Work::Page { queue, extent, again } => {
-                self.review_soon(now.mono_us);
-                self.page_done(queue, extent, again, result).err()
-            }
-            Work::Remove => result.err(),
-            // What fails once is asked for once more: the cable, not the platter. What comes and is wrong would come again.
-            Work::Read { job, read, again: false } if result.is_err() => {
-                let op = self.jobs[&job].op(read);
-                self.reads.push_back((Work::Read { job, read, again: true }, op));
-                None
-            }
-            Work::Read { job, read, .. } => {
-                self.read_done(job, read, result);
-                None
-            }
-            Work::LargeRead { shard, load, again: false } if result.is_err() => {
-                self.read_large(shard, load, true);
-                None
-            }
-            Work::LargeRead { shard, load, .. } => {
-                let bytes = match result {
-                    Ok(IoDone::Read(bytes)) => large::extract(load.id, load.offset, load.length, bytes),
-                    _ => None,
-                };
-                self.tell(shard, Event::LargeLoaded { token: load.token, bytes });
-                None
-            }
-        };
-        if let Some(error) = failed {
-            self.fail(verb, subject, &error);
+        let available = volume.map(|volume| {
+            self.supply.set_free_bytes(volume.free_bytes);
+            let free = self.supply.bytes_beyond_reserve() + self.segments.active().free_bytes();
+            let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
+            // A quota can refuse writes while the volume shows free space.
+            if self.large.full() { 0 } else { free.saturating_sub(unwritten) }
+        });
+        self.space.on_measured(available, now_us, &mut self.supply, &mut self.shards);
+        // With less than the empty segments hold, producers could reach the watermark before two checkpoints free them.
+        let is_scarce = |available| available < self.empty_segments().iter().map(|(_, size)| size).sum();
+        if self.space.is_tight() || available.is_some_and(is_scarce) {
+            self.reclaim_segments(now_us);
         }
     }
 
-    /// Goes on with loads whose blocks are durable and taken in.
-    fn unpark(&mut self) {
-        while !self.index.is_behind() && self.parked.front().is_some_and(|(block, ..)| *block <= self.durable) {
-            let (_, shard, load) = self.parked.pop_front().expect("there is a front");
-            self.plan_load(shard, load);
-        }
+    pub(crate) fn next_review_us(&self) -> Option<u64> {
+        self.reclaimer.next_deadline()
     }
 
-    /// What is known of the room in the file system; shards hear when it changes.
-    fn space(&mut self, full: (bool, bool)) {
-        let (before, now) = (self.full.0 || self.full.1, full.0 || full.1);
-        self.full = full;
-        if before != now {
-            for shard in 0..self.shards.len() as u16 {
-                self.tell(shard, Event::Space { full: now });
+    /// Schedules a review, because something has changed that it should see.
+    fn review_soon(&mut self, now_us: u64) {
+        self.side_due |= self.reclaimer.schedule(now_us + self.reclaimer.review_us());
+    }
+
+    fn review_segments(&mut self, now_us: u64) {
+        let is_idle = now_us >= self.reclaimer.idle_from_us();
+        if is_idle || self.space.is_tight() {
+            self.compactor.close_empty_cold_segment(&self.index);
+        }
+        self.free_segments();
+        if is_idle {
+            let active = self.segments.active();
+            // After a half-full segment the next one is ready. Moving on to it frees one of the two.
+            let has_next = active.half_full() || (self.supply.ready() && !self.compactor.wants_segment());
+            // The smallest segment is half full with the block that began it.
+            let is_used = active.offset > 2 * UNIT;
+            if has_next && is_used && self.index.live_in(active.id) == 0 {
+                self.segments.request_roll();
             }
+            self.supply.release_surplus();
+        } else {
+            self.side_due |= self.reclaimer.schedule(self.reclaimer.idle_from_us());
+        }
+        let slice_entries = self.checkpoints.slice_entries() / 4;
+        if self.with_compactor(|compactor, cx| compactor.plan(cx, slice_entries, now_us)) {
+            self.review_soon(now_us);
+        }
+        self.request_early_checkpoint(now_us);
+    }
+
+    /// The id and size of each segment before the active one that the index does not refer to and never will.
+    fn empty_segments(&self) -> Vec<(u32, u64)> {
+        let full = self.segments.all().range(..self.segments.active().id).map(|(id, kept)| (*id, kept.size));
+        full.filter(|(id, _)| self.index.live_in(*id) == 0 && !self.compactor.pins(*id)).collect()
+    }
+
+    /// Frees the empty segments that no checkpoint, load or snapshot needs.
+    fn free_segments(&mut self) {
+        let Some(covered) = self.reclaimer.covered_block(&self.checkpoints) else { return };
+        let free = self.empty_segments().into_iter().map(|(id, _)| id).filter(|&id| {
+            !self.reclaimer.is_checkpointed(id, &self.checkpoints)
+                && !self.loads.reads_from(id)
+                && !self.retention.must_keep(FileName::Segment(id), self.space.stops_producers())
+        });
+        self.segments.free(&free.collect::<Vec<_>>(), covered, &mut self.supply);
+    }
+
+    fn request_early_checkpoint(&mut self, now_us: u64) {
+        if !self.writer.is_closing()
+            && self.reclaimer.wants_checkpoint(&self.empty_segments(), &self.checkpoints, now_us)
+        {
+            self.checkpoints.request(now_us);
         }
     }
 
-    fn tell(&mut self, shard: u16, event: Event) {
-        self.shards[usize::from(shard)].events.push(event);
-        self.wake(shard);
+    /// Asks for a checkpoint if a segment is empty. Returns whether that segment will be freed.
+    fn reclaim_segments(&mut self, now_us: u64) -> bool {
+        !self.empty_segments().is_empty() && self.checkpoints.request(now_us)
     }
 
-    fn wake(&mut self, shard: u16) {
-        let state = &mut self.shards[usize::from(shard)];
-        if !state.woken {
-            state.woken = true;
-            self.wakes.push(ShardId(shard));
-        }
+    /// Returns whether the next segment must wait for one that is being freed. Otherwise fast acknowledgements could outrun
+    /// the checkpoints and use up the reserve.
+    fn must_reclaim_first(&mut self, now_us: u64) -> bool {
+        self.supply.idle()
+            && self.supply.is_nearly_exhausted()
+            && (self.supply.is_reclaiming() || self.reclaim_segments(now_us))
+    }
+}
+
+/// Administration.
+impl Log {
+    /// Begins a graceful shutdown. Waiting batches are flushed without delay, followed by a block that records the shutdown,
+    /// and by a checkpoint.
+    pub fn close(&mut self) {
+        self.writer.close();
+        self.side_due = true;
     }
 
-    fn fail(&mut self, verb: &str, subject: Subject, error: &IoError) {
-        let failure = Failure { what: format!("the disk failed to {verb} {subject}: {}", error.text) };
-        self.failed = Some(failure.clone());
-        self.index.watch(false);
-        self.waiting.clear();
-        self.reads.clear();
-        self.parked.clear();
-        self.jobs.clear();
-        for shard in 0..self.shards.len() as u16 {
-            self.tell(shard, Event::Failed(failure.clone()));
+    /// Pins everything that is durable now, until [`Log::end_snapshot`]. Returns `None` if a snapshot exists already.
+    pub fn begin_snapshot(&mut self) -> Option<Snapshot> {
+        self.retention.begin_snapshot(self.head(), self.writer.durable_end(), self.checkpoints.newest(), &self.segments)
+    }
+
+    /// Releases a file that was copied, in the order of [`Snapshot::files`]. Returns false if the snapshot was revoked because
+    /// space ran low. What was read of the file must then be discarded.
+    pub fn release_snapshot_file(&mut self, name: FileName) -> bool {
+        let is_valid = self.retention.release(name);
+        self.side_due |= is_valid && matches!(name, FileName::Segment(_));
+        is_valid
+    }
+
+    /// Releases all files of the snapshot.
+    pub fn end_snapshot(&mut self) {
+        self.retention.end_snapshot();
+        // Only a checkpoint frees the segments that were kept.
+        self.checkpoints.block(0, true);
+        self.side_due = true;
+    }
+
+    /// Returns the next messages to check, or `None` at the end of the pass.
+    pub fn next_scrub_step(&mut self, cursor: &mut ScrubCursor) -> Option<ScrubStep> {
+        let durable_end = self.writer.durable_end();
+        let work = self.index.scrub(&mut cursor.0, durable_end)?;
+        let work = work.and_then(|(id, subject)| Some((id, self.index.queue(id)?.facts.name.clone(), subject)));
+        Some(ScrubStep { store: self.store(), durable_end, work })
+    }
+
+    /// Returns whether the log still needs what failed its check.
+    pub fn is_still_stored(&mut self, damage: &ScrubDamage) -> bool {
+        if matches!(damage.file, FileName::Segment(id) if !self.segments.all().contains_key(&id)) {
+            return false;
+        }
+        match (damage.page, damage.branch) {
+            (Some(extent), _) => self.index.describe_damage(damage.id, extent).is_some(),
+            (None, Some(txn)) => self.index.has_part(txn, damage.id),
+            (None, None) => self.index.contains(damage.id, damage.sequences.0),
         }
     }
+}
+
+/// Queries.
+impl Log {
+    /// Returns the store's identity, which was drawn when the store was created.
+    pub fn store(&self) -> [u8; 16] {
+        self.writer.store()
+    }
+
+    /// Returns the number of this run. Each start of the store begins a new run.
+    pub fn run(&self) -> u64 {
+        self.writer.run().into()
+    }
+
+    /// Returns whether the log was opened with [`crate::Safeguards::paged`].
+    pub fn is_paged(&self) -> bool {
+        self.shards.is_paged()
+    }
+
+    /// Returns the broker time at the start of this run, in ms.
+    pub fn started_at_ms(&self) -> u64 {
+        self.clock().started_at_ms()
+    }
+
+    /// Returns the clock that blocks are stamped with.
+    pub fn clock(&self) -> BrokerClock {
+        self.writer.clock()
+    }
+
+    /// Returns the ticket of a shard's next batch.
+    pub fn next_ticket(&self, shard: ShardId) -> Ticket {
+        self.shards.next_ticket(shard)
+    }
+
+    /// Returns the bytes that are submitted and not yet durable.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.writer.unflushed_bytes()
+    }
+
+    /// Returns how much more the log can take.
+    pub fn capacity(&self) -> Capacity {
+        self.space.capacity()
+    }
+
+    /// Returns the free space, if the disk reports it.
+    pub fn disk_space(&self) -> Option<Space> {
+        self.space.report(&self.supply)
+    }
+
+    /// Returns statistics for operators.
+    pub fn status(&self) -> StoreStatus {
+        let (segments, segment_bytes) = (self.segments.all().len() as u64, self.segments.total_bytes());
+        StoreStatus { segments, segment_bytes, ..self.writer.status() }
+    }
+
+    /// Returns what compaction has done since the start.
+    pub fn compaction(&self) -> Compaction {
+        self.compactor.statistics()
+    }
+
+    /// The durable end of the log. The driver records it with [`LogHead::write`] after each flush, before it wakes the shards.
+    pub fn head(&self) -> LogHead {
+        // A skipped flush must reach the harnesses as lost messages, not as a refused start.
+        let block = if planted(Planted::SkipFlush) { 0 } else { self.writer.durable_block() };
+        LogHead { store: self.store(), block, segment: self.writer.durable_end().segment }
+    }
+
+    /// Returns the failure that ended the log, if one has.
+    pub fn failed(&self) -> Option<&Failure> {
+        self.failed.as_ref()
+    }
+
+    /// Returns whether no batch waits and no block is being flushed.
+    pub fn idle(&self) -> bool {
+        self.writer.is_drained()
+    }
+
+    /// Returns whether all batches are durable, or the log has failed. After [`Log::close`], the last block and the
+    /// checkpoint must be written too.
+    pub fn settled(&self) -> bool {
+        let is_closed = self.writer.is_closed() && !self.checkpoints.keeps_stop();
+        is_closed || (!self.writer.is_closing() && self.writer.is_drained()) || self.failed.is_some()
+    }
+
+    /// Returns whether all batches, loads and operations on large messages are complete, or the log has failed.
+    pub fn quiet(&self) -> bool {
+        let is_request = |running: &Running| matches!(running.work, Work::Large(..) | Work::Remove | Work::Read(_));
+        let is_reading = !self.loads.is_empty() || !self.reads.is_empty();
+        let is_writing = !self.idle() || self.index.is_behind() || !self.large.quiet() || self.retention.has_removals();
+        !(is_reading || is_writing || self.running.values().any(is_request)) || self.failed.is_some()
+    }
+}
+
+fn is_no_space(result: &IoResult) -> bool {
+    result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NoSpace)
 }

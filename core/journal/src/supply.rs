@@ -7,6 +7,7 @@ mod reserve;
 
 use crate::block::UNIT;
 use crate::bytes_io::{Draw, ZEROS, zeros};
+use crate::index::Place;
 use crate::io::{Dir, DiskOp, FileName, IoErrorKind, IoResult};
 use crate::segment::SegmentHeader;
 use bytes::Bytes;
@@ -37,6 +38,15 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
+    /// The place after its last block.
+    pub(crate) fn end(&self) -> Place {
+        Place { segment: self.id, offset: self.offset as u32 }
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.size - self.offset
+    }
+
     /// Time to make the next one ready.
     pub(crate) fn half_full(&self) -> bool {
         self.offset * 2 >= self.size
@@ -247,7 +257,7 @@ impl Supply {
     /// one is then made.
     pub(crate) fn take(&mut self, bytes: u64) -> Option<Segment> {
         match self.next {
-            Next::Ready(segment) if segment.size - segment.offset >= bytes => {
+            Next::Ready(segment) if segment.free_bytes() >= bytes => {
                 self.next = Next::Idle;
                 Some(segment)
             }
@@ -269,7 +279,7 @@ impl Supply {
     /// Bytes for blocks in the segment that is ready, if one is.
     pub(crate) fn ready_room(&self) -> Option<u64> {
         match self.next {
-            Next::Ready(segment) => Some(segment.size - segment.offset),
+            Next::Ready(segment) => Some(segment.free_bytes()),
             _ => None,
         }
     }

@@ -39,7 +39,7 @@ impl ColdSegment {
 
     /// Bytes left for blocks.
     pub(super) fn room(&self) -> u64 {
-        self.segment.size - self.segment.offset
+        self.segment.free_bytes()
     }
 
     /// Where the content of the next block begins, if it has `meta` bytes of metadata.

@@ -1,126 +1,296 @@
-//! Group commit: a block takes all that waits, up to 1 MiB. A second block is begun while one is being flushed only when
-//! much waits or the first is slow, because splitting what waits makes two half-empty flushes. `Durable` is released in the
-//! order of blocks.
+//! Group commit: collects batches into blocks, and tracks each block until it is durable.
+//!
+//! A block takes all waiting batches, up to 1 MiB. A second block begins during a flush only if much is waiting or the
+//! flush is slow, because splitting the waiting batches makes two half-empty flushes. Blocks become durable in order.
 
-use super::{BACKLOG_BYTES, Flight, IDLE_US, Log};
+use super::Beginning;
+use super::pages::PageBatch;
+use super::shards::Shards;
 use crate::block::{self, BlockHeader, HEADER};
-use crate::checkpointer::Kept;
+use crate::checkpoint::Moment;
 use crate::index::Place;
-use crate::io::{DiskOp, FileName, IoId};
-use crate::record::stop_meta;
+use crate::record::{Encoded, Record, Records, stop_meta};
 use crate::supply::Segment;
 use bytes::Bytes;
-use packhorse_model::Now;
-use packhorse_store::Ticket;
+use packhorse_model::{BrokerClock, EntryKey, LargeId, Now, QueueId, Sequence};
+use packhorse_store::{StoreStatus, Ticket};
+use std::collections::VecDeque;
 
-/// A block takes what waits up to this; a larger batch is a block of its own. The disk's bandwidth is saturated there.
+/// Maximum size of a block, which saturates the disk's bandwidth. A larger batch is a block of its own.
 const BLOCK_BYTES: u64 = 1 << 20;
-/// A second flush is begun beside a running one when this much waits …
+/// A second flush begins beside a running one if this many bytes are waiting.
 const OVERLAP_BYTES: u64 = 256 * 1024;
-/// … or when the running one takes this many times the usual time: it starves or stalls.
-pub(super) const OVERLAP_AGE: u64 = 4;
+/// It also begins if the running flush has taken this many times the usual time, and so is starved or stalled.
+const OVERLAP_AGE: u64 = 4;
+/// After this long without work an empty block follows, which proves to recovery that the last block was confirmed.
+const IDLE_US: u64 = 1_000_000;
 
-impl Log {
-    /// Whether a flusher would get work now.
-    pub fn flush_due(&self, now: Now) -> bool {
-        if self.failed.is_some() || self.blocked.is_some() || self.index.is_behind() || self.pages.is_blocking() {
-            return false;
-        }
-        let us = now.mono_us;
-        let mut under_way = self.flights.iter().filter(|f| !f.done);
-        match (under_way.next(), under_way.next()) {
-            (None, _) => match self.waiting.front() {
-                Some(first) => {
-                    self.waiting_urgent > 0
-                        || self.closing
-                        || self.waiting_bytes >= BLOCK_BYTES
-                        || first.at_us + self.lazy_us() <= us
-                }
-                None => {
-                    let proof = !self.proved && (self.closing || self.quiet_since_us + IDLE_US <= us);
-                    proof
-                        || self.pages_due()
-                        || self.is_roll_due(block::UNIT)
-                        || self.acquittal_us().is_some_and(|at| at <= us)
-                }
-            },
-            (Some(first), None) => {
-                self.waiting_bytes >= OVERLAP_BYTES
-                    || (self.waiting_urgent > 0 && first.started_us + OVERLAP_AGE * self.usual_flush_us <= us)
-            }
-            _ => false,
+/// A batch that is in no block yet.
+#[derive(Debug)]
+struct Waiting {
+    shard: u16,
+    ticket: Ticket,
+    batch: Encoded,
+    at_us: u64,
+}
+
+/// A block that is being flushed, or that waits for an earlier one to be flushed.
+#[derive(Debug)]
+struct InFlight {
+    number: u64,
+    /// The bytes of its batches, as counted in `unflushed_bytes`.
+    bytes: u64,
+    started_us: u64,
+    is_flushed: bool,
+    /// The last ticket of each shard in it.
+    tickets: Vec<(u16, Ticket)>,
+    /// Files of large messages that may be deleted once it is durable.
+    unlinks: Vec<LargeId>,
+    end: Place,
+}
+
+/// The size and batches of the next block, before pages are added.
+pub(super) struct BlockPlan {
+    pub(super) batches: usize,
+    pub(super) meta_bytes: usize,
+    /// Header, metadata and content, without padding.
+    pub(super) length: u64,
+    /// The entries that its batches relocate.
+    pub(super) relocated: Vec<EntryKey>,
+    batch_bytes: u64,
+    is_stop: bool,
+}
+
+/// An encoded block.
+pub(super) struct Block {
+    pub(super) header: BlockHeader,
+    /// The header with the metadata, then content and padding.
+    pub(super) pieces: Vec<Bytes>,
+    /// Where its content begins, and where its pages do.
+    pub(super) content: Place,
+    pub(super) pages: Place,
+    /// Its size on disk beyond the bytes of its batches.
+    pub(super) overhead_bytes: u64,
+}
+
+impl Block {
+    pub(super) fn meta(&self) -> &[u8] {
+        &self.pieces[0][HEADER..]
+    }
+}
+
+/// The end of the chain of blocks, and the batches that are not durable yet.
+pub(super) struct Writer {
+    store: [u8; 16],
+    run: u32,
+    clock: BrokerClock,
+
+    waiting: VecDeque<Waiting>,
+    waiting_bytes: u64,
+    /// Waiting batches that a client waits for.
+    waiting_urgent: usize,
+    in_flight: VecDeque<InFlight>,
+    unflushed_bytes: u64,
+
+    /// The number and the header checksum of the last block that was built.
+    last_block: u64,
+    chain: u32,
+    durable_block: u64,
+    durable_end: Place,
+    /// The last block holds no batch, so it proves that all batches were confirmed.
+    is_proved: bool,
+    /// The last block records a graceful shutdown.
+    is_stopped: bool,
+    is_closing: bool,
+
+    last_flush_us: u64,
+    /// A moving average of the time that a flush takes.
+    usual_flush_us: u64,
+    status: StoreStatus,
+}
+
+impl Writer {
+    pub(super) fn new(begin: &Beginning) -> Writer {
+        Writer {
+            store: begin.store,
+            run: begin.run,
+            clock: BrokerClock::new(begin.started_at_ms, begin.now.mono_us),
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            waiting_urgent: 0,
+            in_flight: VecDeque::new(),
+            unflushed_bytes: 0,
+            last_block: begin.next_block - 1,
+            chain: begin.chain,
+            durable_block: begin.next_block - 1,
+            durable_end: begin.active.end(),
+            is_proved: false,
+            is_stopped: false,
+            is_closing: false,
+            last_flush_us: begin.now.mono_us,
+            usual_flush_us: 500,
+            status: StoreStatus::default(),
         }
     }
 
-    /// When an otherwise idle log writes a block for the sake of its time, monotonic µs: a start knows the time of a crash from
-    /// the last block alone, and so long after an exact mark a crash is not blamed on what was marked.
-    pub(super) fn acquittal_us(&self) -> Option<u64> {
-        Some(self.clock.mono_us(self.index.acquittal_ms()?)).filter(|at_us| *at_us < u64::MAX)
+    pub(super) fn store(&self) -> [u8; 16] {
+        self.store
     }
 
-    /// Builds the block that a flusher may write now.
-    pub(super) fn next_block_io(&mut self, now: Now) -> Option<DiskOp> {
-        if !self.flush_due(now) {
-            return None;
-        }
-        let (mut count, mut meta, mut length) = (0usize, 0usize, HEADER as u64);
-        let mut limit = BLOCK_BYTES.min(self.supply.room());
-        // Use the rest of the active segment: on a small volume, skipping it could waste half of the space.
-        let rest = self.active.size - self.active.offset;
-        if self.monitor.is_some() && self.waiting.front().is_some_and(|w| length + w.batch.bytes() as u64 <= rest) {
-            limit = limit.min(rest);
-        }
+    pub(super) fn run(&self) -> u32 {
+        self.run
+    }
+
+    pub(super) fn clock(&self) -> BrokerClock {
+        self.clock
+    }
+
+    pub(super) fn last_block(&self) -> u64 {
+        self.last_block
+    }
+
+    pub(super) fn durable_block(&self) -> u64 {
+        self.durable_block
+    }
+
+    /// Everything before this place can be read.
+    pub(super) fn durable_end(&self) -> Place {
+        self.durable_end
+    }
+
+    pub(super) fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes
+    }
+
+    pub(super) fn unflushed_bytes(&self) -> u64 {
+        self.unflushed_bytes
+    }
+
+    pub(super) fn status(&self) -> StoreStatus {
+        StoreStatus { durable_block: self.durable_block, ..self.status }
+    }
+
+    /// Describes the log up to the last block, which ends at `place`, for a checkpoint.
+    pub(super) fn moment(&self, place: Place, now: Now) -> Moment {
+        let Writer { store, run, last_block: block, chain, is_stopped: stopped, .. } = *self;
+        let (broker_ms, wall_ms) = (self.clock.broker_ms(now.mono_us), now.wall_ms);
+        Moment { store, run, block, chain, place, broker_ms, wall_ms, stopped }
+    }
+
+    /// Returns whether all batches and blocks are durable.
+    pub(super) fn is_drained(&self) -> bool {
+        self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Returns whether the last block of a graceful shutdown is durable.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closing && self.is_proved && self.is_drained()
+    }
+
+    pub(super) fn close(&mut self) {
+        (self.is_closing, self.is_proved) = (true, false);
+    }
+
+    pub(super) fn discard_waiting(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// Queues a batch. Returns its size.
+    pub(super) fn submit(&mut self, shard: u16, ticket: Ticket, mut batch: Encoded, now_us: u64) -> u64 {
+        batch.stamp(shard, ticket.0);
+        let bytes = batch.bytes() as u64;
+        self.status.content_bytes += u64::from(batch.content);
+        self.waiting_bytes += bytes;
+        self.unflushed_bytes += bytes;
+        self.waiting_urgent += usize::from(batch.urgent);
+        self.waiting.push_back(Waiting { shard, ticket, batch, at_us: now_us });
+        bytes
+    }
+
+    /// The inclusive ranges of a queue that waiting batches acknowledge. The index does not reflect them yet.
+    pub(super) fn waiting_acknowledgements(&self, queue: QueueId) -> Vec<(Sequence, Sequence)> {
+        let mut gone = Vec::new();
         for waiting in &self.waiting {
-            let bytes = waiting.batch.bytes() as u64;
-            if count > 0 && length + bytes > limit {
+            let mut records = Records::new(&waiting.batch.meta);
+            while let Ok(Some(record)) = records.next() {
+                match record {
+                    Record::Acknowledge { queue: q, ranges } if q == queue => gone.extend(ranges),
+                    Record::Transaction(record) => {
+                        gone.extend(record.removed(queue).map(|sequence| (sequence, sequence)))
+                    }
+                    _ => {}
+                }
+            }
+        }
+        gone
+    }
+
+    /// The oldest running flush, and whether a second one is running.
+    fn running_flush(&self) -> Option<(&InFlight, bool)> {
+        let mut running = self.in_flight.iter().filter(|block| !block.is_flushed);
+        Some((running.next()?, running.next().is_some()))
+    }
+
+    /// Returns whether a block should be built now. A batch that is not urgent may wait for `lazy_us`.
+    /// `wants_empty_block` is asked only if there is nothing else to do.
+    pub(super) fn is_due(&self, now_us: u64, lazy_us: u64, wants_empty_block: impl FnOnce() -> bool) -> bool {
+        let is_due_at_once = match (self.running_flush(), self.waiting.is_empty()) {
+            (None, false) => self.waiting_urgent > 0 || self.is_closing || self.waiting_bytes >= BLOCK_BYTES,
+            (None, true) => (self.is_closing && !self.is_proved) || wants_empty_block(),
+            (Some((_, has_second)), _) => !has_second && self.waiting_bytes >= OVERLAP_BYTES,
+        };
+        is_due_at_once || self.next_deadline(lazy_us).is_some_and(|at_us| at_us <= now_us)
+    }
+
+    /// When a block becomes due if nothing else happens.
+    pub(super) fn next_deadline(&self, lazy_us: u64) -> Option<u64> {
+        match (self.running_flush(), self.waiting.front()) {
+            (None, Some(first)) => Some(first.at_us + lazy_us),
+            (None, None) => (!self.is_proved).then_some(self.last_flush_us + IDLE_US),
+            (Some((flush, false)), Some(_)) if self.waiting_urgent > 0 => {
+                Some(flush.started_us + OVERLAP_AGE * self.usual_flush_us)
+            }
+            _ => None,
+        }
+    }
+
+    /// Chooses the batches of the next block: at least one if any waits, and more up to `max_bytes`. If the first one fits
+    /// in `preferred_bytes`, so does the block.
+    pub(super) fn plan(&self, max_bytes: u64, preferred_bytes: Option<u64>) -> BlockPlan {
+        let (mut batches, mut meta_bytes, mut length) = (0, 0, HEADER as u64);
+        let fits =
+            |bytes: &u64| self.waiting.front().is_some_and(|first| length + first.batch.bytes() as u64 <= *bytes);
+        let limit = BLOCK_BYTES.min(max_bytes).min(preferred_bytes.filter(fits).unwrap_or(u64::MAX));
+        for Waiting { batch, .. } in &self.waiting {
+            let bytes = batch.bytes() as u64;
+            if batches > 0 && length + bytes > limit {
                 break;
             }
-            count += 1;
-            meta += waiting.batch.meta.len();
-            length += bytes;
+            (batches, meta_bytes, length) = (batches + 1, meta_bytes + batch.meta.len(), length + bytes);
         }
-        let relocated: Vec<_> = self.waiting.range(..count).flat_map(|w| &w.batch.relocated).copied().collect();
-        if !self.resolve_sources(&relocated) {
-            return None;
+        let relocated = self.waiting.range(..batches).flat_map(|w| &w.batch.relocated).copied().collect();
+        let (batch_bytes, is_stop) = (length - HEADER as u64, batches == 0 && self.is_closing);
+        if is_stop {
+            meta_bytes = stop_meta().len();
+            length += meta_bytes as u64;
         }
-        let bytes = length - HEADER as u64;
-        let stop = count == 0 && self.closing;
-        let stop_record = if stop { stop_meta() } else { Vec::new() };
-        meta += stop_record.len();
-        length += stop_record.len() as u64;
-        let room = block::padded(length);
-        if self.active.offset + room > self.active.size || self.is_roll_due(room) {
-            match self.supply.take(room) {
-                Some(segment) => {
-                    let Segment { size, salt, .. } = segment;
-                    if let Some(before) = self.segments.get_mut(&self.active.id) {
-                        before.end = self.next_block;
-                    }
-                    self.add_segment(segment.id, Kept { size, salt, end: u64::MAX });
-                    self.active = segment;
-                    if std::mem::take(&mut self.reclaimer.wants_roll) {
-                        self.measure_soon();
-                        self.side = true;
-                    }
-                    self.review_soon(now.mono_us);
-                }
-                None => {
-                    self.blocked = Some(room);
-                    self.side = true;
-                    return None;
-                }
-            }
-        }
-        let pages = self.draft_pages(meta, length);
-        meta += pages.meta.len();
-        length += pages.meta.len() as u64 + pages.content;
-        let (room, batches) = (block::padded(length), count + usize::from(!pages.drafts.is_empty()));
-        let mut head = Vec::with_capacity(HEADER + meta);
+        BlockPlan { batches, meta_bytes, length, relocated, batch_bytes, is_stop }
+    }
+
+    /// Encodes the planned block for the end of `segment`, and counts it as being flushed.
+    pub(super) fn build(&mut self, plan: &BlockPlan, pages: &PageBatch, segment: &Segment, now: Now) -> Block {
+        let meta_bytes = plan.meta_bytes + pages.meta.len();
+        let length = plan.length + pages.meta.len() as u64 + pages.content;
+        let mut head = Vec::with_capacity(HEADER + meta_bytes);
         head.resize(HEADER, 0);
-        let mut pieces = Vec::with_capacity(2 + count);
+        let mut pieces = Vec::with_capacity(2 + plan.batches);
         pieces.push(Bytes::new());
         let mut tickets: Vec<(u16, Ticket)> = Vec::new();
-        for waiting in self.waiting.drain(..count) {
+        for waiting in self.waiting.drain(..plan.batches) {
             head.extend_from_slice(&waiting.batch.meta);
             pieces.extend(waiting.batch.pieces.into_iter().filter(|p| !p.is_empty()));
             self.waiting_urgent -= usize::from(waiting.batch.urgent);
@@ -129,86 +299,69 @@ impl Log {
                 None => tickets.push((waiting.shard, waiting.ticket)),
             }
         }
+        self.waiting_bytes -= plan.batch_bytes;
         head.extend_from_slice(&pages.meta);
         pieces.extend(pages.drafts.iter().map(|draft| draft.bytes.clone()));
-        head.extend_from_slice(&stop_record);
-        self.waiting_bytes -= bytes;
-        let number = self.next_block;
-        let broker_ms = self.broker_ms(now);
+        if plan.is_stop {
+            head.extend(stop_meta());
+        }
+        self.last_block += 1;
         let header = BlockHeader {
             run: self.run,
-            number,
-            durable: self.durable,
-            broker_ms,
+            number: self.last_block,
+            durable: self.durable_block,
+            broker_ms: self.clock.broker_ms(now.mono_us),
             wall_ms: now.wall_ms,
             length: u32::try_from(length).expect("a batch is limited to 2 GiB"),
-            meta: meta as u32,
-            count: batches as u32,
+            meta: meta_bytes as u32,
+            count: (plan.batches + usize::from(!pages.drafts.is_empty())) as u32,
             previous: self.chain,
         };
-        self.chain = block::finish(&mut head, &header, self.active.salt);
-        let offset = self.active.offset;
-        let content = Place { segment: self.active.id, offset: (offset + (HEADER + meta) as u64) as u32 };
-        self.index.place_pages(pages.drafts, Place { offset: (offset + length - pages.content) as u32, ..content });
-        // Some may have been paged just now.
-        self.resolve_sources(&relocated);
-        let mut unlinks = Vec::new();
-        self.index.apply(&head[HEADER..], content, &mut unlinks).expect("what was just encoded can be read");
+        self.chain = block::finish(&mut head, &header, segment.salt);
         pieces[0] = Bytes::from(head);
         pieces.extend(block::padding(length));
-        self.active.offset += room;
-        self.consume_space(room - bytes);
-        self.checkpoints.block(room, batches > 0);
-        self.tend_pages(now.mono_us);
-        if count > 0 {
-            self.reclaimer.last_batch_us = now.mono_us;
-            self.review_soon(now.mono_us);
-        }
-        self.side |= (self.active.half_full() && self.supply.idle()) || self.checkpoints.due(now.mono_us, false);
-        self.next_block += 1;
-        self.proved = count == 0;
-        self.stopped = stop;
-        self.index.acquit(broker_ms);
-        self.status.written_bytes += room;
-        self.flights.push_back(Flight {
-            io: IoId(0),
-            number,
-            bytes,
+        (self.is_proved, self.is_stopped) = (plan.batches == 0, plan.is_stop);
+        self.status.written_bytes += header.padded();
+        let place = |offset: u64| Place { segment: segment.id, offset: (segment.offset + offset) as u32 };
+        self.in_flight.push_back(InFlight {
+            number: header.number,
+            bytes: plan.batch_bytes,
             started_us: now.mono_us,
-            done: false,
+            is_flushed: false,
             tickets,
-            unlinks,
-            end: Place { segment: self.active.id, offset: self.active.offset as u32 },
+            unlinks: Vec::new(),
+            end: place(header.padded()),
         });
-        Some(DiskOp::Write { name: FileName::Segment(self.active.id), offset, pieces, sync: true })
+        let (content, pages) = (place((HEADER + meta_bytes) as u64), place(length - pages.content));
+        Block { header, pieces, content, pages, overhead_bytes: header.padded() - plan.batch_bytes }
     }
 
-    pub(super) fn block_done(&mut self, id: IoId, now: Now) {
-        let flight = self.flights.iter_mut().find(|f| f.io == id).expect("a running block has its flight");
-        flight.done = true;
-        let took = now.mono_us.saturating_sub(flight.started_us);
+    /// Keeps files of large messages until the last block is durable. Returns them if it is durable already.
+    pub(super) fn defer_unlinks(&mut self, mut unlinks: Vec<LargeId>) -> Vec<LargeId> {
+        if let Some(last) = self.in_flight.back_mut() {
+            last.unlinks.append(&mut unlinks);
+        }
+        unlinks
+    }
+
+    /// Ends the flush of a block, and confirms the tickets of all blocks that are durable now. Returns the files of large
+    /// messages that these blocks release.
+    pub(super) fn on_flushed(&mut self, number: u64, now_us: u64, shards: &mut Shards) -> Vec<LargeId> {
+        let block = self.in_flight.iter_mut().find(|block| block.number == number).expect("the block is in flight");
+        block.is_flushed = true;
+        let took = now_us.saturating_sub(block.started_us);
         self.status.flushes += 1;
         self.status.flush_us_total += took;
         self.status.flush_us_max = self.status.flush_us_max.max(took);
         self.usual_flush_us = (self.usual_flush_us * 7 + took) / 8;
-        self.quiet_since_us = now.mono_us;
-        // The backlog throttles all shards, including those that have no batch in it.
-        if self.unflushed >= BACKLOG_BYTES.min(self.capacity().unflushed_bytes / 2) {
-            (0..self.shards.len() as u16).for_each(|shard| self.wake(shard));
+        self.last_flush_us = now_us;
+        let mut unlinks = Vec::new();
+        while let Some(block) = self.in_flight.pop_front_if(|block| block.is_flushed) {
+            (self.durable_block, self.durable_end) = (block.number, block.end);
+            self.unflushed_bytes -= block.bytes;
+            unlinks.extend(block.unlinks);
+            block.tickets.into_iter().for_each(|(shard, ticket)| shards.set_durable(shard, ticket));
         }
-        while self.flights.front().is_some_and(|f| f.done) {
-            let flight = self.flights.pop_front().expect("there is a front");
-            self.durable = flight.number;
-            self.durable_end = flight.end;
-            self.unflushed -= flight.bytes;
-            self.side |= !flight.unlinks.is_empty();
-            self.removals.extend(flight.unlinks);
-            for (shard, ticket) in flight.tickets {
-                self.shards[usize::from(shard)].durable = ticket;
-                self.wake(shard);
-            }
-        }
-        self.side |= self.checkpoints.busy() || self.stopping();
-        self.unpark();
+        unlinks
     }
 }

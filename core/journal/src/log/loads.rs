@@ -1,114 +1,102 @@
-//! Plans the reads that load message bodies, and completes the loads.
+//! Answers the shards' requests for entries and bodies.
 
-use super::pages::Waiter;
-use super::{Log, Work};
-use crate::index::{Entry, Lookup, Request};
-use crate::io::{IoDone, IoResult};
-use crate::large;
+use super::blocks::Writer;
+use super::reads::{Purpose, Reads, Waiter};
+use super::segments::Segments;
+use super::shards::Shards;
+use crate::index::{Entry, Index, Lookup, Request};
 use crate::load::LoadJob;
-use crate::record::{Record, Records};
-use packhorse_model::{QueueId, Sequence, ShardId, TxnId};
-use packhorse_store::{Event, Load, LoadEntries, LoadLarge, LoadedEntries, RecoveredEntry};
+use bytes::Bytes;
+use packhorse_store::{Event, Load, LoadedEntries, RecoveredEntry};
+use std::collections::{BTreeMap, VecDeque};
 
-impl Log {
-    pub(super) fn read_large(&mut self, shard: u16, load: LoadLarge, again: bool) {
-        let op = large::read_op(load.id, load.offset, load.length);
-        self.reads.push_back((Work::LargeRead { shard, load, again }, op));
+/// What a load looks at, and where its reads and its answer go.
+pub(super) struct LoadContext<'a> {
+    pub(super) index: &'a Index,
+    pub(super) writer: &'a Writer,
+    pub(super) segments: &'a Segments,
+    pub(super) reads: &'a mut Reads,
+    pub(super) shards: &'a mut Shards,
+}
+
+/// Loads that wait for their bodies to be read, or for blocks to become durable.
+#[derive(Debug, Default)]
+pub(super) struct Loads {
+    jobs: BTreeMap<u64, LoadJob>,
+    next_job: u64,
+    /// Each with its shard, and the block that must be durable and applied before it is tried again.
+    parked: VecDeque<(u64, u16, Request)>,
+}
+
+impl Loads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty() && self.parked.is_empty()
     }
 
-    /// Takes a request for entries.
-    pub fn load_entries(&mut self, shard: ShardId, load: LoadEntries) {
-        if self.failed.is_none() {
-            self.plan_load(shard.0, Request::Entries(load));
-        }
+    pub(super) fn reads_from(&self, segment: u32) -> bool {
+        self.jobs.values().any(|job| job.reads_from(segment))
     }
 
-    pub(super) fn plan_load(&mut self, shard: u16, request: Request) {
-        self.continue_load(shard, Lookup::new(request));
-    }
-
-    pub(super) fn continue_load(&mut self, shard: u16, mut lookup: Lookup) {
+    /// Begins or continues the search for a load's entries. Once it is complete, answers the load or reads the bodies.
+    pub(super) fn search(&mut self, shard: u16, mut lookup: Lookup, cx: &mut LoadContext<'_>) {
         let Lookup { queue, request, .. } = lookup;
-        if self.index.is_behind_in(queue) {
-            return self.parked.push_back((self.next_block - 1, shard, request));
+        if cx.index.is_behind_in(queue) {
+            return self.parked.push_back((cx.writer.last_block(), shard, request));
         }
-        let (gone, earlier) = (self.waiting_acknowledgements(queue), lookup.found.len());
-        if let Some(extent) = self.index.search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1)) {
-            return self.await_page(queue, extent, Waiter::Lookup(shard, lookup));
+        let (gone, earlier) = (cx.writer.waiting_acknowledgements(queue), lookup.found.len());
+        if let Some(extent) = cx.index.search(&mut lookup, |n| gone.iter().any(|r| r.0 <= n && n <= r.1)) {
+            return cx.reads.await_page(queue, extent, Waiter::Lookup(shard, lookup));
         }
         match request {
             Request::Entries(load) => {
                 let entries = lookup.found.into_iter().map(|e| RecoveredEntry { suspect: None, ..e.recovered(queue) });
-                self.tell(shard, Event::EntriesLoaded(Box::new(LoadedEntries { load, entries: entries.collect() })));
+                cx.shards
+                    .send(shard, Event::EntriesLoaded(Box::new(LoadedEntries { load, entries: entries.collect() })));
             }
             Request::Bodies(load) | Request::Export(load) => {
                 let entries: Vec<Entry> = lookup.found.into_iter().map(|paged| paged.entry).collect();
                 let is_outdated = |entry: &Entry| {
-                    !self.index.contains(queue, entry.sequence) || !self.segments.contains_key(&entry.place.segment)
+                    !cx.index.contains(queue, entry.sequence) || !cx.segments.all().contains_key(&entry.place.segment)
                 };
                 if entries[..earlier].iter().any(is_outdated) {
-                    // Removed or compacted while the search waited.
-                    self.plan_load(shard, request);
-                } else if entries.iter().any(|entry| entry.length > 0 && !self.durable_end.covers(entry.place)) {
-                    // Being written: readable once it is durable.
-                    self.parked.push_back((self.next_block - 1, shard, request));
+                    // An entry was removed or compacted while the search waited for a page.
+                    self.search(shard, Lookup::new(request), cx);
+                } else if entries.iter().any(|entry| entry.length > 0 && !cx.writer.durable_end().covers(entry.place)) {
+                    // A body can be read only once its block is durable.
+                    self.parked.push_back((cx.writer.last_block(), shard, request));
                 } else {
-                    self.start_load(shard, load, entries);
+                    self.read_bodies(shard, load, entries, cx);
                 }
             }
         }
     }
 
-    /// Like [`Log::load`], for all priority levels and including entries that a branch holds. With `txn`, it loads the
-    /// messages that this prepared branch adds to the queue, numbered by their index. No batch may be in flight.
-    pub fn export(&mut self, shard: ShardId, load: Load, txn: Option<TxnId>) {
-        match txn {
-            Some(txn) => self.start_load(shard.0, load, self.index.export(&load, txn)),
-            None => self.plan_load(shard.0, Request::Export(load)),
-        }
-    }
-
-    fn start_load(&mut self, shard: u16, load: Load, entries: Vec<Entry>) {
+    pub(super) fn read_bodies(&mut self, shard: u16, load: Load, entries: Vec<Entry>, cx: &mut LoadContext<'_>) {
         let (job, ops) = LoadJob::new(shard, load, entries);
         if job.done() {
-            self.tell(shard, job.finish());
-            return;
+            return cx.shards.send(shard, job.finish());
         }
         let id = self.next_job;
         self.next_job += 1;
         self.jobs.insert(id, job);
-        let reads = ops.into_iter().enumerate().map(|(read, op)| (Work::Read { job: id, read, again: false }, op));
-        self.reads.extend(reads);
+        ops.into_iter().enumerate().for_each(|(read, op)| cx.reads.push(Purpose::Bodies { job: id, read }, op));
     }
 
-    /// Ranges of a queue that batches acknowledge which are in no block yet.
-    fn waiting_acknowledgements(&self, queue: QueueId) -> Vec<(Sequence, Sequence)> {
-        let mut gone = Vec::new();
-        for waiting in &self.waiting {
-            let mut records = Records::new(&waiting.batch.meta);
-            while let Ok(Some(record)) = records.next() {
-                match record {
-                    Record::Acknowledge { queue: q, ranges } if q == queue => gone.extend(ranges),
-                    Record::Transaction(record) => {
-                        gone.extend(record.removed(queue).map(|sequence| (sequence, sequence)))
-                    }
-                    _ => {}
-                }
-            }
-        }
-        gone
-    }
-
-    pub(super) fn read_done(&mut self, id: u64, read: usize, result: IoResult) {
-        let bytes = match result {
-            Ok(IoDone::Read(bytes)) => Some(bytes),
-            _ => None,
-        };
+    /// Ends one read of a load. `bytes` is `None` if it failed.
+    pub(super) fn on_read(&mut self, id: u64, read: usize, bytes: Option<Bytes>, shards: &mut Shards) {
         let job = self.jobs.get_mut(&id).expect("a job is kept until its last read");
         if job.on_read(read, bytes) {
             let job = self.jobs.remove(&id).expect("it was just used");
-            let shard = job.shard;
-            self.tell(shard, job.finish());
+            shards.send(job.shard, job.finish());
+        }
+    }
+
+    /// Retries the parked loads whose blocks are durable and applied.
+    pub(super) fn unpark(&mut self, cx: &mut LoadContext<'_>) {
+        while !cx.index.is_behind()
+            && let Some((_, shard, request)) = self.parked.pop_front_if(|load| load.0 <= cx.writer.durable_block())
+        {
+            self.search(shard, Lookup::new(request), cx);
         }
     }
 }

@@ -1,13 +1,16 @@
-//! Keeps the files of a [`Snapshot`] from being recycled or deleted until they are copied.
+//! Decides when files that the log no longer needs may go. Those of a [`Snapshot`] stay until they are copied.
 
-use super::Log;
+use super::segments::Segments;
+use crate::checkpointer::Summary;
+use crate::head::LogHead;
+use crate::index::Place;
 use crate::io::FileName;
 use crate::snapshot::Snapshot;
-use crate::space::SpaceMonitor;
 use packhorse_model::LargeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
-pub(super) struct Pins {
+/// The files that a backup still has to read.
+struct Pins {
     segments: BTreeSet<u32>,
     /// Files of large messages whose deletion waits. `None` once they are copied.
     removals: Option<Vec<LargeId>>,
@@ -15,49 +18,44 @@ pub(super) struct Pins {
     is_revoked: bool,
 }
 
-impl Log {
-    /// Pins everything that is durable now, until [`Log::end_snapshot`]. Returns `None` if a snapshot exists already.
-    pub fn begin_snapshot(&mut self) -> Option<Snapshot> {
-        if self.pins.is_some() {
-            return None;
+/// Files of large messages that are to be deleted, and the pins of the current snapshot.
+#[derive(Default)]
+pub(super) struct Retention {
+    removals: VecDeque<LargeId>,
+    pins: Option<Pins>,
+}
+
+impl Retention {
+    pub(super) fn has_removals(&self) -> bool {
+        !self.removals.is_empty()
+    }
+
+    /// Queues files of large messages for deletion. Returns whether there were any.
+    pub(super) fn remove(&mut self, files: Vec<LargeId>) -> bool {
+        self.removals.extend(&files);
+        !files.is_empty()
+    }
+
+    /// The next file of a large message that may be deleted.
+    pub(super) fn next_removal(&mut self, needs_space: bool) -> Option<LargeId> {
+        loop {
+            let id = self.removals.pop_front()?;
+            if !self.must_keep(FileName::Large(id.0), needs_space) {
+                return Some(id);
+            }
+            self.pins.as_mut()?.removals.as_mut()?.push(id);
         }
-        let (newest, end) = (self.checkpoints.newest(), self.durable_end);
-        let log = self.segments.range(newest.map_or(0, |newest| newest.segment)..=end.segment).map(|(id, _)| *id);
-        let segments: BTreeSet<u32> = log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()).collect();
-        let checkpoint = newest.map(|newest| (newest.slot, newest.number));
-        self.pins = Some(Pins { segments: segments.clone(), removals: Some(Vec::new()), is_revoked: false });
-        Some(Snapshot { head: self.head(), end: end.offset.into(), checkpoint, segments })
     }
 
-    /// Releases a file that was copied, in the order of [`Snapshot::files`]. Returns false if the snapshot was revoked because
-    /// space ran low. What was read of the file must then be discarded.
-    pub fn release_snapshot_file(&mut self, name: FileName) -> bool {
-        let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else { return false };
-        if let FileName::Segment(id) = name {
-            pins.segments.remove(&id);
-            self.removals.extend(pins.removals.take().into_iter().flatten());
-            self.side = true;
-        }
-        true
-    }
-
-    /// Releases all files of the snapshot.
-    pub fn end_snapshot(&mut self) {
-        self.removals.extend(self.pins.take().and_then(|pins| pins.removals).into_iter().flatten());
-        // Only a checkpoint frees the segments that were kept.
-        self.checkpoints.block(0, true);
-        self.side = true;
-    }
-
-    /// Returns whether a file that the log no longer needs must stay. Serving clients comes first: if space is low, the
-    /// snapshot is revoked instead.
-    pub(super) fn must_keep(&mut self, name: FileName) -> bool {
+    /// Returns whether a file that the log no longer needs must stay. Serving clients comes first: if the log
+    /// `needs_space`, the snapshot is revoked instead.
+    pub(super) fn must_keep(&mut self, name: FileName, needs_space: bool) -> bool {
         let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else { return false };
         let is_pinned = match name {
             FileName::Segment(id) => pins.segments.contains(&id),
             _ => pins.removals.is_some(),
         };
-        if is_pinned && (self.full.0 || self.full.1 || self.monitor.as_ref().is_some_and(SpaceMonitor::is_low)) {
+        if is_pinned && needs_space {
             pins.is_revoked = true;
             self.removals.extend(pins.removals.take().into_iter().flatten());
             return false;
@@ -65,14 +63,36 @@ impl Log {
         is_pinned
     }
 
-    /// The next file of a large message that may be deleted.
-    pub(super) fn next_removal(&mut self) -> Option<LargeId> {
-        loop {
-            let id = self.removals.pop_front()?;
-            if !self.must_keep(FileName::Large(id.0)) {
-                return Some(id);
-            }
-            self.pins.as_mut()?.removals.as_mut()?.push(id);
+    /// Pins what a start from the `newest` checkpoint reads up to `end`, unless a snapshot exists already.
+    pub(super) fn begin_snapshot(
+        &mut self,
+        head: LogHead,
+        end: Place,
+        newest: Option<&Summary>,
+        segments: &Segments,
+    ) -> Option<Snapshot> {
+        if self.pins.is_some() {
+            return None;
         }
+        let log = segments.all().range(newest.map_or(0, |newest| newest.segment)..=end.segment).map(|(id, _)| *id);
+        let segments: BTreeSet<u32> = log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()).collect();
+        let checkpoint = newest.map(|newest| (newest.slot, newest.number));
+        self.pins = Some(Pins { segments: segments.clone(), removals: Some(Vec::new()), is_revoked: false });
+        Some(Snapshot { head, end: end.offset.into(), checkpoint, segments })
+    }
+
+    /// Unpins a file that was copied. Large messages are copied before the first segment. Returns false if the snapshot
+    /// was revoked.
+    pub(super) fn release(&mut self, name: FileName) -> bool {
+        let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else { return false };
+        if let FileName::Segment(id) = name {
+            pins.segments.remove(&id);
+            self.removals.extend(pins.removals.take().into_iter().flatten());
+        }
+        true
+    }
+
+    pub(super) fn end_snapshot(&mut self) {
+        self.removals.extend(self.pins.take().and_then(|pins| pins.removals).into_iter().flatten());
     }
 }

@@ -1,8 +1,9 @@
-//! The log's part of space management: feeds the monitor, reclaims space and tells the shards.
+//! Tracks whether disk space is low or exhausted, and tells the shards when that changes.
 
-use super::Log;
-use crate::io::Volume;
+use super::shards::Shards;
+use crate::io::FileName;
 use crate::space::{Space, SpaceMonitor};
+use crate::supply::Supply;
 use packhorse_store::{Capacity, Event};
 
 /// Longest delay of a batch that nobody waits for.
@@ -10,94 +11,111 @@ const LAZY_US: u64 = 5_000;
 /// The same when space is low: a block takes 4 KiB however few acknowledgements it holds.
 const LAZY_LOW_SPACE_US: u64 = 50_000;
 
-impl Log {
-    /// How much more the log can take.
-    pub fn capacity(&self) -> Capacity {
+/// What an allocation was for.
+#[derive(Clone, Copy)]
+pub(super) enum Allocation {
+    Segment,
+    LargeFile,
+}
+
+/// What is known about free space. Space is *tight* near the watermark, *low* below it, and *full* after a failed allocation.
+pub(super) struct DiskSpace {
+    /// `None` on a disk that does not report its free space.
+    monitor: Option<SpaceMonitor>,
+    /// For each kind of [`Allocation`], whether the last one found the disk full.
+    is_full: [bool; 2],
+    /// Files of large messages that no entry refers to. They are deleted when space is low.
+    attic: Vec<FileName>,
+}
+
+impl DiskSpace {
+    pub(super) fn new(monitor: Option<SpaceMonitor>, attic: Vec<FileName>) -> DiskSpace {
+        DiskSpace { monitor, is_full: [false; 2], attic }
+    }
+
+    pub(super) fn is_monitored(&self) -> bool {
+        self.monitor.is_some()
+    }
+
+    pub(super) fn capacity(&self) -> Capacity {
         self.monitor.as_ref().map_or(Capacity::UNLIMITED, SpaceMonitor::capacity)
     }
 
-    /// Returns the free space, if the disk reports it.
-    pub fn disk_space(&self) -> Option<Space> {
-        self.monitor.as_ref().map(|monitor| monitor.space(self.supply.spare_count()))
+    pub(super) fn report(&self, supply: &Supply) -> Option<Space> {
+        self.monitor.as_ref().map(|monitor| monitor.space(supply.spare_count()))
     }
 
-    fn is_space_low(&self) -> bool {
-        self.monitor.as_ref().is_some_and(SpaceMonitor::is_low)
-    }
-
-    pub(super) fn is_space_tight(&self) -> bool {
+    pub(super) fn is_tight(&self) -> bool {
         self.monitor.as_ref().is_some_and(SpaceMonitor::is_tight)
     }
 
-    pub(super) fn lazy_us(&self) -> u64 {
-        if self.is_space_low() { LAZY_LOW_SPACE_US } else { LAZY_US }
+    fn is_low(&self) -> bool {
+        self.monitor.as_ref().is_some_and(SpaceMonitor::is_low)
     }
 
-    /// Accounts for bytes that will be written.
-    pub(super) fn consume_space(&mut self, bytes: u64) {
-        let was_low = self.is_space_low();
-        self.side |= self.monitor.as_mut().is_some_and(|monitor| monitor.consume(bytes));
-        self.report_low_space(was_low);
+    fn is_full(&self) -> bool {
+        self.is_full.contains(&true)
+    }
+
+    pub(super) fn stops_producers(&self) -> bool {
+        self.is_full() || self.is_low()
+    }
+
+    /// How long a batch that nobody waits for may be delayed.
+    pub(super) fn lazy_us(&self) -> u64 {
+        if self.is_low() { LAZY_LOW_SPACE_US } else { LAZY_US }
+    }
+
+    pub(super) fn set_full(&mut self, allocation: Allocation, is_full: bool, shards: &mut Shards) {
+        let was_full = self.is_full();
+        self.is_full[allocation as usize] = is_full;
+        if self.is_full() != was_full {
+            shards.broadcast(|| Event::Space { full: !was_full });
+        }
+    }
+
+    /// Accounts for bytes that will be written. Returns whether that made a measurement due.
+    pub(super) fn consume(&mut self, bytes: u64, shards: &mut Shards) -> bool {
+        self.update(shards, |monitor| monitor.consume(bytes)).unwrap_or(false)
     }
 
     pub(super) fn measure_soon(&mut self) {
-        if let Some(monitor) = &mut self.monitor {
-            monitor.measure_soon();
+        self.monitor.iter_mut().for_each(SpaceMonitor::measure_soon);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        self.monitor.as_ref()?.next_deadline()
+    }
+
+    /// Returns whether a measurement must begin now.
+    pub(super) fn begin_measurement(&mut self, now_us: u64) -> bool {
+        self.monitor.as_mut().is_some_and(|monitor| monitor.begin_measurement(now_us))
+    }
+
+    /// Ends a measurement, and deletes the files that the journal can spare if space is tight or low.
+    pub(super) fn on_measured(
+        &mut self,
+        available: Option<u64>,
+        now_us: u64,
+        supply: &mut Supply,
+        shards: &mut Shards,
+    ) {
+        self.update(shards, |monitor| monitor.measured(available, now_us));
+        if self.is_tight() {
+            supply.release_surplus();
+        }
+        if self.is_low() {
+            self.attic.drain(..).for_each(|name| supply.discard(name));
         }
     }
 
-    /// Takes in a measurement of the volume.
-    pub(crate) fn on_measured(&mut self, volume: Option<Volume>, now_us: u64) {
-        let Some(monitor) = &mut self.monitor else { return };
+    fn update<T>(&mut self, shards: &mut Shards, change: impl FnOnce(&mut SpaceMonitor) -> T) -> Option<T> {
+        let monitor = self.monitor.as_mut()?;
         let was_low = monitor.is_low();
-        let available = volume.map(|volume| {
-            self.supply.set_free_bytes(volume.free_bytes);
-            let room = self.supply.bytes_beyond_reserve() + (self.active.size - self.active.offset);
-            // A quota can refuse writes while the volume shows free space.
-            if self.large.full() { 0 } else { room.saturating_sub(self.waiting_bytes + self.large.unwritten_bytes()) }
-        });
-        monitor.measured(available, now_us);
-        if monitor.is_tight() {
-            self.supply.release_surplus();
-            self.reclaim_segments(now_us);
-        } else if available.is_some_and(|available| available < self.empty_segment_bytes()) {
-            // Producers could otherwise reach the watermark before two checkpoints have freed them.
-            self.reclaim_segments(now_us);
+        let result = change(monitor);
+        if monitor.is_low() != was_low {
+            shards.broadcast(|| Event::LowSpace { low: !was_low });
         }
-        if self.is_space_low() {
-            self.attic.drain(..).for_each(|name| self.supply.discard(name));
-        }
-        self.report_low_space(was_low);
-    }
-
-    fn empty_segment_bytes(&self) -> u64 {
-        self.segments
-            .range(..self.active.id)
-            .filter(|(id, _)| self.is_empty_segment(**id))
-            .map(|(_, kept)| kept.size)
-            .sum()
-    }
-
-    /// Asks for a checkpoint if a segment holds nothing live. Returns whether that segment will be freed.
-    fn reclaim_segments(&mut self, now_us: u64) -> bool {
-        self.segments.range(..self.active.id).any(|(id, _)| self.is_empty_segment(*id))
-            && self.checkpoints.request(now_us)
-    }
-
-    /// Returns whether the next segment must wait for one that is being freed. Otherwise fast acknowledgements could outrun the
-    /// checkpoints and use up the reserve.
-    pub(super) fn must_reclaim_first(&mut self, now_us: u64) -> bool {
-        self.supply.idle()
-            && self.supply.is_nearly_exhausted()
-            && (self.supply.is_reclaiming() || self.reclaim_segments(now_us))
-    }
-
-    fn report_low_space(&mut self, was_low: bool) {
-        let low = self.is_space_low();
-        if low != was_low {
-            for shard in 0..self.shards.len() as u16 {
-                self.tell(shard, Event::LowSpace { low });
-            }
-        }
+        Some(result)
     }
 }

@@ -1,0 +1,114 @@
+//! The queue of the read lane, and what waits for index pages.
+
+use crate::index::{Index, Lookup, Place};
+use crate::io::{DiskOp, FileName};
+use crate::page::{Extent, PageKey};
+use packhorse_model::{EntryKey, QueueId};
+use packhorse_store::LoadLarge;
+use std::collections::{BTreeMap, VecDeque};
+
+/// What a read is for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// One of the reads of a load.
+    Bodies {
+        job: u64,
+        read: usize,
+    },
+    Page {
+        queue: QueueId,
+        extent: Extent,
+    },
+    Large {
+        shard: u16,
+        load: LoadLarge,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Read {
+    pub(super) purpose: Purpose,
+    pub(super) op: DiskOp,
+    pub(super) is_retry: bool,
+}
+
+/// Something that continues when a page has been read.
+#[derive(Debug)]
+pub(super) enum Waiter {
+    /// A shard's load.
+    Lookup(u16, Lookup),
+    /// The next block, which relocates these entries.
+    Relocation(Vec<EntryKey>),
+    Refresh(PageKey),
+}
+
+/// Reads that have not begun. A page is read once, however many wait for it.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    queue: VecDeque<Read>,
+    waiters: BTreeMap<Place, Vec<Waiter>>,
+    /// The number of [`Waiter::Relocation`]s.
+    blocking: usize,
+}
+
+impl Reads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Returns whether the next block waits for a page.
+    pub(super) fn is_blocking(&self) -> bool {
+        self.blocking > 0
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Read> {
+        self.queue.pop_front()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.queue.clear();
+    }
+
+    pub(super) fn push(&mut self, purpose: Purpose, op: DiskOp) {
+        self.insert(Read { purpose, op, is_retry: false });
+    }
+
+    pub(super) fn retry(&mut self, read: Read) {
+        self.insert(Read { is_retry: true, ..read });
+    }
+
+    /// Pages go ahead of bodies, because a block may be waiting.
+    fn insert(&mut self, read: Read) {
+        let is_page = |read: &&Read| matches!(read.purpose, Purpose::Page { .. });
+        let at = if is_page(&&read) { self.queue.iter().take_while(is_page).count() } else { self.queue.len() };
+        self.queue.insert(at, read);
+    }
+
+    pub(super) fn await_page(&mut self, queue: QueueId, extent: Extent, waiter: Waiter) {
+        let Extent { place, length, .. } = extent;
+        let waiters = self.waiters.entry(place).or_default();
+        waiters.push(waiter);
+        if waiters.len() == 1 {
+            let op = DiskOp::Read { name: FileName::Segment(place.segment), offset: place.offset.into(), length };
+            self.push(Purpose::Page { queue, extent }, op);
+        }
+    }
+
+    /// Removes and returns what waits for the page at `place`.
+    pub(super) fn take_waiters(&mut self, place: Place) -> Vec<Waiter> {
+        let waiters = self.waiters.remove(&place).unwrap_or_default();
+        self.blocking -= waiters.iter().filter(|waiter| matches!(waiter, Waiter::Relocation(_))).count();
+        waiters
+    }
+
+    /// Prepares the index to relocate these entries. Returns false if pages must be read first.
+    pub(super) fn resolve_sources(&mut self, keys: &[EntryKey], index: &mut Index) -> bool {
+        if !keys.is_empty() {
+            for (extent, keys) in index.resolve_sources(keys) {
+                self.blocking += 1;
+                self.await_page(keys[0].queue, extent, Waiter::Relocation(keys));
+            }
+        }
+        !self.is_blocking()
+    }
+}

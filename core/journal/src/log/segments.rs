@@ -1,0 +1,104 @@
+//! The segments in use, and the log's move from one to the next.
+
+use crate::block::UNIT;
+use crate::checkpointer::Kept;
+use crate::compaction::COLD_END;
+use crate::supply::{Segment, Supply};
+use std::collections::BTreeMap;
+
+/// All segments in use. Blocks are appended to the *active* one, and to *roll* is to make the supply's next segment active.
+pub(super) struct Segments {
+    active: Segment,
+    /// By id, including the active one.
+    all: BTreeMap<u32, Kept>,
+    total_bytes: u64,
+    /// The next block needs a segment with this many free bytes, and none is ready.
+    blocked_bytes: Option<u64>,
+    /// The log should roll although the active segment has space.
+    wants_roll: bool,
+}
+
+impl Segments {
+    pub(super) fn new(active: Segment, all: BTreeMap<u32, Kept>) -> Segments {
+        let total_bytes = all.values().map(|kept| kept.size).sum();
+        Segments { active, all, total_bytes, blocked_bytes: None, wants_roll: false }
+    }
+
+    pub(super) fn active(&self) -> &Segment {
+        &self.active
+    }
+
+    pub(super) fn all(&self) -> &BTreeMap<u32, Kept> {
+        &self.all
+    }
+
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    /// Returns whether the next block waits for a segment.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked_bytes.is_some()
+    }
+
+    pub(super) fn unblock(&mut self) {
+        self.blocked_bytes = None;
+    }
+
+    /// The size of the block that the supply should prepare a segment for, if it should.
+    pub(super) fn wanted_bytes(&self, is_wanted_early: bool) -> Option<u64> {
+        self.blocked_bytes.or((self.active.half_full() || self.wants_roll || is_wanted_early).then_some(UNIT))
+    }
+
+    pub(super) fn request_roll(&mut self) {
+        self.wants_roll = true;
+    }
+
+    pub(super) fn wants_roll(&self) -> bool {
+        self.wants_roll
+    }
+
+    /// Rolls before the block `number` of `bytes`. Returns false and blocks the log if no segment is ready for it.
+    pub(super) fn roll(&mut self, number: u64, bytes: u64, supply: &mut Supply) -> bool {
+        let Some(segment) = supply.take(bytes) else {
+            self.blocked_bytes = Some(bytes);
+            return false;
+        };
+        if let Some(previous) = self.all.get_mut(&self.active.id) {
+            previous.end = number;
+        }
+        self.add(&segment, u64::MAX);
+        (self.active, self.wants_roll) = (segment, false);
+        true
+    }
+
+    /// Accounts for a block that is appended to the active segment. Returns its offset.
+    pub(super) fn append(&mut self, bytes: u64) -> u64 {
+        self.active.offset += bytes;
+        self.active.offset - bytes
+    }
+
+    /// Adds a segment for compaction, and asks the log to roll past it.
+    pub(super) fn add_cold(&mut self, segment: &Segment) {
+        self.add(segment, COLD_END);
+        self.wants_roll = true;
+    }
+
+    fn add(&mut self, &Segment { id, size, salt, .. }: &Segment, end: u64) {
+        self.all.insert(id, Kept { size, salt, end });
+        self.total_bytes += size;
+    }
+
+    /// Returns segments to the supply. From now on, a start needs a checkpoint that covers the block `covered`.
+    pub(super) fn free(&mut self, ids: &[u32], covered: u64, supply: &mut Supply) {
+        for id in ids {
+            let kept = self.all.remove(id).expect("only a segment in use is freed");
+            self.total_bytes -= kept.size;
+            supply.covers(covered);
+            supply.give_back(*id, kept.size);
+        }
+        if !ids.is_empty() {
+            supply.end_give_back();
+        }
+    }
+}

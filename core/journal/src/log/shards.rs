@@ -1,0 +1,112 @@
+//! What the log has for each shard: tickets, events and recovered state.
+
+use crate::page::Page;
+use packhorse_model::{QueueId, ShardId};
+use packhorse_store::{Event, Recovered, Ticket};
+use std::collections::VecDeque;
+
+#[derive(Debug, Default)]
+struct Shard {
+    submitted: Ticket,
+    durable: Ticket,
+    /// The last ticket that an event has reported as durable.
+    reported: Ticket,
+    events: Vec<Event>,
+    recovered: VecDeque<Recovered>,
+    /// Recovered pages, which take less memory in this form.
+    pages: VecDeque<(QueueId, Page)>,
+    is_woken: bool,
+}
+
+impl Shard {
+    fn wake(&mut self, id: u16, wakes: &mut Vec<ShardId>) {
+        if !std::mem::replace(&mut self.is_woken, true) {
+            wakes.push(ShardId(id));
+        }
+    }
+}
+
+/// A mailbox for each shard. A shard is woken once, however much arrives before it polls.
+pub(super) struct Shards {
+    shards: Vec<Shard>,
+    wakes: Vec<ShardId>,
+    is_paged: bool,
+}
+
+impl Shards {
+    /// `pages` is `None` if `recovered` lists every entry.
+    pub(super) fn new(recovered: Vec<Vec<Recovered>>, pages: Option<Vec<(QueueId, Page)>>) -> Shards {
+        let mut shards: Vec<Shard> =
+            recovered.into_iter().map(|r| Shard { recovered: r.into(), ..Shard::default() }).collect();
+        let (is_paged, count) = (pages.is_some(), shards.len() as u16);
+        for (queue, page) in pages.into_iter().flatten() {
+            shards[usize::from(queue.owner(count).0)].pages.push_back((queue, page));
+        }
+        Shards { shards, wakes: Vec::new(), is_paged }
+    }
+
+    pub(super) fn is_paged(&self) -> bool {
+        self.is_paged
+    }
+
+    pub(super) fn next_ticket(&self, shard: ShardId) -> Ticket {
+        self.shards[usize::from(shard.0)].submitted.next()
+    }
+
+    pub(super) fn issue_ticket(&mut self, shard: ShardId) -> Ticket {
+        let state = &mut self.shards[usize::from(shard.0)];
+        state.submitted = state.submitted.next();
+        state.submitted
+    }
+
+    pub(super) fn set_durable(&mut self, shard: u16, ticket: Ticket) {
+        let state = &mut self.shards[usize::from(shard)];
+        state.durable = ticket;
+        state.wake(shard, &mut self.wakes);
+    }
+
+    pub(super) fn send(&mut self, shard: u16, event: Event) {
+        let state = &mut self.shards[usize::from(shard)];
+        state.events.push(event);
+        state.wake(shard, &mut self.wakes);
+    }
+
+    pub(super) fn broadcast(&mut self, event: impl Fn() -> Event) {
+        (0..self.shards.len() as u16).for_each(|shard| self.send(shard, event()));
+    }
+
+    pub(super) fn wake_all(&mut self) {
+        self.shards.iter_mut().zip(0..).for_each(|(state, id)| state.wake(id, &mut self.wakes));
+    }
+
+    pub(super) fn take_wakes(&mut self, out: &mut Vec<ShardId>) {
+        out.append(&mut self.wakes);
+    }
+
+    pub(super) fn poll(&mut self, shard: ShardId, out: &mut Vec<Event>) {
+        let state = &mut self.shards[usize::from(shard.0)];
+        state.is_woken = false;
+        if state.durable > state.reported {
+            state.reported = state.durable;
+            out.push(Event::Durable { up_to: state.durable });
+        }
+        out.append(&mut state.events);
+    }
+
+    /// Appends recovered items: queues first, then pages, then the rest. Returns whether more remain.
+    pub(super) fn recover(&mut self, shard: ShardId, limit: usize, out: &mut Vec<Recovered>) -> bool {
+        let Shard { recovered, pages, .. } = &mut self.shards[usize::from(shard.0)];
+        let next = || {
+            let queue =
+                recovered.pop_front_if(|next| matches!(next, Recovered::Queue { .. } | Recovered::NextQueueId(_)));
+            let page = || pages.pop_front().map(|(queue, page)| Recovered::Page(Box::new(page.recovered(queue))));
+            queue.or_else(page).or_else(|| recovered.pop_front())
+        };
+        out.extend(std::iter::from_fn(next).take(limit));
+        let is_done = recovered.is_empty() && pages.is_empty();
+        if is_done {
+            (*recovered, *pages) = Default::default();
+        }
+        !is_done
+    }
+}
