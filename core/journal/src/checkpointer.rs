@@ -1,7 +1,7 @@
-//! When checkpoints are taken, and the steps of taking one: made beside the flushes, a slice at a time, never more than one
-//! step under way. Says afterwards which segments nobody needs any more.
+//! Decides when a checkpoint is taken, and writes it beside the flushes, one slice and one disk operation at a time. A
+//! finished checkpoint says which segments are still needed.
 //!
-//! Must not know: what a checkpoint holds, how segments come and go.
+//! Must not know: the content of a checkpoint, how segments are allocated and freed.
 
 use crate::block::UNIT;
 use crate::bytes_io::Draw;
@@ -11,7 +11,7 @@ use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult, Slot};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A file system that is full is asked again after this.
+/// After a checkpoint has found the disk full, the next one waits this long.
 const RETRY_US: u64 = 10_000_000;
 /// While flushes wait for space that a checkpoint may free, one is taken this often.
 const PRESSED_US: u64 = 1_000_000;
@@ -22,13 +22,13 @@ const BYTES_PER_PAGED_ENTRY: u64 = 2048;
 /// When checkpoints are taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoints {
-    /// After so many bytes of journal: what a start has to read behind the last one.
+    /// Take one after this many bytes of journal. This bounds what a start has to replay.
     pub every_bytes: u64,
-    /// After so many µs, if anything has changed.
+    /// Take one after this many µs, if anything has changed.
     pub every_us: u64,
-    /// At a stop in order, if anything has changed.
+    /// Take one at a graceful shutdown, if anything has changed.
     pub at_stop: bool,
-    /// Entries that one slice of it looks at, at most: what is done at once under the log's lock, well below a millisecond.
+    /// Maximum entries that one slice visits. A slice holds the log's lock, and should take well under a millisecond.
     pub slice_entries: usize,
 }
 
@@ -39,7 +39,7 @@ impl Default for Checkpoints {
 }
 
 impl Checkpoints {
-    /// None is ever taken, and no segment is used again: for tests that look at a whole log.
+    /// Disables checkpoints, so that no segment is ever reused. For tests that inspect a whole log.
     pub fn never() -> Checkpoints {
         Checkpoints { every_bytes: u64::MAX, every_us: u64::MAX, at_stop: false, ..Checkpoints::default() }
     }
@@ -50,25 +50,25 @@ impl Checkpoints {
 pub(crate) struct Kept {
     pub(crate) size: u64,
     pub(crate) salt: u32,
-    /// It holds no block from this one on; of the segment in use the highest number, and of a cold segment 0.
+    /// The first block number after the segment: `u64::MAX` for the active segment, and 0 for a cold one.
     pub(crate) end: u64,
 }
 
-/// A checkpoint that is safe, as far as segments are concerned.
+/// Describes which segments a durable checkpoint needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) number: u64,
     pub(crate) slot: Slot,
-    /// Segments before this one are needed only if something in them is live.
+    /// Segments before this one are needed only if they are in `held`.
     pub(crate) segment: u32,
-    /// It covers blocks up to this one.
+    /// The last block that the checkpoint covers.
     pub(crate) block: u64,
-    /// Segments with something live.
+    /// The segments that hold live data.
     pub(crate) held: BTreeSet<u32>,
 }
 
 impl Summary {
-    /// Whether a start from it reads this segment.
+    /// Returns whether a start from this checkpoint reads the segment.
     pub(crate) fn needs(&self, segment: u32) -> bool {
         segment >= self.segment || self.held.contains(&segment)
     }
@@ -79,7 +79,7 @@ enum Stage {
     Create,
     SyncDir,
     Slices,
-    /// All slices are written; the blocks that they know of may not be safe yet.
+    /// All slices are written. The blocks that they reflect may not be durable yet.
     Sync,
     Header,
 }
@@ -93,29 +93,29 @@ struct Job {
     moment: Moment,
     number: u64,
     salt: u32,
-    /// Bytes of sections so far, and their sum.
+    /// The length and checksum of the sections written so far.
     length: u64,
     sum: u32,
-    /// The last block that it knows of, once all is told.
+    /// The last block that the checkpoint reflects. Known when the walk is complete.
     seen: Option<u64>,
     next_queue: u64,
     held: BTreeSet<u32>,
 }
 
-/// See the file's head.
+/// The schedule of checkpoints, and the one that is being written.
 #[derive(Debug)]
 pub(crate) struct Checkpointer {
     rules: Checkpoints,
     draw: Draw,
     newest: Option<Summary>,
-    /// Files that are there.
+    /// Which of the two checkpoint files exist.
     exist: [bool; 2],
     /// Slots whose file is made by renaming a preallocated one.
     preallocated: [bool; 2],
     /// The next checkpoint is due at once, to free segments.
     requested: bool,
     job: Option<Job>,
-    /// Bytes of blocks, and whether any of them held a batch, since the last checkpoint was begun.
+    /// Since the last checkpoint began: the bytes of blocks, and whether any of them held a batch.
     bytes: u64,
     changed: bool,
     begun_us: u64,
@@ -126,7 +126,7 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// `newest`: the one that a start was made from, if any; `bytes`: of the segments behind it.
+    /// `newest` is the checkpoint that recovery began with, and `bytes` is the size of the segments after it.
     pub(crate) fn new(
         rules: Checkpoints,
         seed: u64,
@@ -153,7 +153,7 @@ impl Checkpointer {
         }
     }
 
-    /// A block was handed out.
+    /// Accounts for a new block, and whether it holds batches.
     pub(crate) fn block(&mut self, bytes: u64, batches: bool) {
         self.bytes += bytes;
         self.changed |= batches;
@@ -208,8 +208,9 @@ impl Checkpointer {
         (self.not_before_us, self.requested) = (0, true);
     }
 
-    /// Whether one is to be begun now, because flushes wait for space: it frees something by what it holds, or by making
-    /// the one before the older of two, which is needed for fewer `segments`.
+    /// Returns whether a checkpoint should begin because flushes wait for space. It can free segments in two ways: it
+    /// records changes, or it makes the newest checkpoint the older one, which needs fewer `segments` than its
+    /// predecessor.
     pub(crate) fn pressed(&self, now_us: u64, segments: &BTreeMap<u32, Kept>) -> bool {
         let waiting = || match &self.newest {
             Some(newest) => segments.keys().any(|id| !newest.needs(*id)),
@@ -221,7 +222,7 @@ impl Checkpointer {
             && (self.changed || waiting())
     }
 
-    /// Whether one is to be begun now; `stop`: the log is being stopped in order and has nothing else left to do.
+    /// Returns whether a checkpoint should begin. `stop` means that a graceful shutdown has nothing else left to do.
     pub(crate) fn due(&self, now_us: u64, stop: bool) -> bool {
         let full = self.bytes >= self.rules.every_bytes;
         let old = now_us >= self.begun_us.saturating_add(self.rules.every_us);
@@ -230,13 +231,13 @@ impl Checkpointer {
         self.job.is_none() && (scheduled || self.requested)
     }
 
-    /// Whether a stop in order still waits for one.
+    /// Returns whether a graceful shutdown must still wait for a checkpoint.
     pub(crate) fn keeps_stop(&self) -> bool {
-        // On a full disk a stop does without.
+        // On a full disk, the shutdown skips its checkpoint.
         self.job.is_some() || (self.rules.at_stop && self.changed && self.not_before_us == 0)
     }
 
-    /// When [`Checkpointer::due`] will be, if nothing happens.
+    /// When a checkpoint becomes due if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let waits = self.job.is_none() && self.changed && self.rules.every_us < u64::MAX;
         let full = self.bytes >= self.rules.every_bytes;
@@ -244,7 +245,7 @@ impl Checkpointer {
         (waits || (full && self.job.is_none() && self.changed)).then(|| at.max(self.not_before_us))
     }
 
-    /// Whether one is under way.
+    /// Returns whether a checkpoint is being written.
     pub(crate) fn busy(&self) -> bool {
         self.job.is_some()
     }
@@ -273,7 +274,8 @@ impl Checkpointer {
         });
     }
 
-    /// The next step, if there is one: `next_block` is the log's next, `durable` its last safe one.
+    /// Returns the next disk operation, if any. `next_block` is the log's next block, and `durable` its last durable
+    /// one.
     pub(crate) fn next_io(
         &mut self,
         index: &mut Index,
@@ -300,7 +302,7 @@ impl Checkpointer {
                     job.seen = Some(next_block - 1);
                     job.next_queue = index.next_queue();
                     let held = job.walk.segments().filter_map(|id| {
-                        // A body in a block that is not covered.
+                        // An unknown segment can only be that of a body in a block that is not covered.
                         let kept = segments.get(&id)?;
                         let (listed, whole) = (0, job.walk.held(id));
                         Some(Held { id, salt: kept.salt, end: kept.end.min(job.moment.block + 1), listed, whole })
@@ -315,7 +317,7 @@ impl Checkpointer {
                 DiskOp::Write { name, offset, pieces: vec![Bytes::from(section)], sync: false }
             }
             Stage::Sync => DiskOp::Sync { name },
-            // Not before all that it knows of is safe.
+            // The header makes the checkpoint valid, so all blocks that it reflects must be durable first.
             Stage::Header if job.seen.is_none_or(|seen| seen > durable) => return None,
             Stage::Header => {
                 let header = Header {
@@ -334,8 +336,8 @@ impl Checkpointer {
         Some(op)
     }
 
-    /// A step has ended. Answers the checkpoint before the one that is now safe, if there is one: what it does not need
-    /// nobody does. `Err`: the step failed for good.
+    /// Takes the result of an operation. If that completes the checkpoint, returns the previous one, if any: a segment
+    /// that neither of the two needs can be freed. An error ends the log.
     pub(crate) fn on_io(
         &mut self,
         result: IoResult,
@@ -355,7 +357,7 @@ impl Checkpointer {
                 return Ok(None);
             }
             Err(error) if error.kind == IoErrorKind::NoSpace => {
-                // Done without; what the file held is lost, the other file's is not.
+                // Abandon this checkpoint. The previous content of its file is lost, but the other file is intact.
                 self.exist[job.slot as usize] |= job.stage != Stage::Create;
                 self.job = None;
                 self.changed = true;

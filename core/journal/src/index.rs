@@ -1,6 +1,9 @@
-//! The live index: which entries of which queue live where. Only it knows places, so that moving stored bytes updates
-//! nothing else. It is the fold of all blocks handed out so far, in their order, and so what a checkpoint is made of: it
-//! also keeps the queues' facts, marks, redelivery numbers and overlays, these only for entries that have some.
+//! The index maps the entries of each queue to the places of their bodies. Nothing else knows these places, so moving
+//! stored bytes changes only the index.
+//!
+//! It holds the result of applying all blocks built so far, in order, and checkpoints are written from it. It therefore
+//! also keeps each queue's definition and dispatch marks, and the delivery counts and overlays of the entries that have
+//! any.
 //!
 //! An entry is either in memory or in one [page](crate::page).
 //!
@@ -42,7 +45,7 @@ pub(crate) use compaction::{Cursor, Pinned, Reference};
 pub(crate) use lookup::{Lookup, Request};
 pub(crate) use pages::Draft;
 
-/// Where bytes are: ordered as they were written.
+/// A position in the journal. Places are ordered as they were written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) segment: u32,
@@ -50,7 +53,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Whether `place` lies before this one.
+    /// Returns whether `place` lies before this one.
     pub(crate) fn covers(self, place: Place) -> bool {
         place < self
     }
@@ -76,7 +79,7 @@ impl BatchSpan {
     }
 }
 
-/// Bytes of a body and their sum, or a file.
+/// The location of a message's content: a body in a segment with its checksum, or the file of a large message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stored {
     Body { place: Place, length: u32, crc: u32 },
@@ -84,7 +87,7 @@ pub(crate) enum Stored {
 }
 
 impl Stored {
-    /// The content as a shard learns of it: not in memory.
+    /// Describes the content for a shard, as not resident in memory.
     pub(crate) fn content(self) -> Content {
         match self {
             Stored::Body { length, .. } => Content::Body(Resident { buffer: 0, offset: 0, length }),
@@ -93,29 +96,29 @@ impl Stored {
     }
 }
 
-/// An entry in the index. A body's place, or [`LARGE`].
+/// An entry in the index. `place` is that of its body, or has the segment [`LARGE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) sequence: Sequence,
     pub(crate) place: Place,
-    /// Within the index: with [`VOLATILE`].
+    /// Within the index, this may include the [`VOLATILE`] bit.
     pub(crate) length: u32,
     pub(crate) crc: u32,
     pub(crate) head: Head,
 }
 
-/// Operations of transactions that are done at once, see [`Index::catch_up`]: less than a millisecond's work.
+/// Default number of operations of transactions that [`Index::catch_up`] applies at once: under a millisecond of work.
 pub(crate) const SLICE_OPERATIONS: usize = 1024;
 
-/// This segment never exists: a removed entry.
+/// A segment id that never exists. It marks a removed entry.
 const DEAD: u32 = u32::MAX - 1;
-/// Nor does this one: the content is a file, named in the entry's note.
+/// Another such id. It marks an entry whose content is a large message, which the entry's note names.
 const LARGE: u32 = u32::MAX;
-/// In an entry's length: no start recovers it. (A batch holds less than 2 GiB.)
+/// Set in the length of an entry that recovery does not restore. The bit is free because a batch holds less than 2 GiB.
 const VOLATILE: u32 = 1 << 31;
 
 impl Entry {
-    /// Whether its content is a file of its own.
+    /// Returns whether the content is the file of a large message.
     pub(crate) fn large(&self) -> bool {
         self.place.segment == LARGE
     }
@@ -135,7 +138,7 @@ impl Entry {
         self.length & VOLATILE != 0
     }
 
-    /// As others see it.
+    /// Returns the entry with the [`VOLATILE`] bit cleared.
     pub(crate) fn plain(mut self) -> Entry {
         self.length &= !VOLATILE;
         self
@@ -156,7 +159,7 @@ impl Item for Entry {
     }
 }
 
-/// What is known of an entry beyond its place.
+/// The state that only some entries have.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Note {
     pub(crate) deliveries: u32,
@@ -192,7 +195,7 @@ impl Paged {
         Paged { entry: Entry { sequence, place, length, crc, head }, note }
     }
 
-    /// The entry as a shard learns of it.
+    /// Describes the entry for its shard.
     pub(crate) fn recovered(self, queue: QueueId) -> RecoveredEntry {
         let (key, head) = (EntryKey { queue, sequence: self.entry.sequence }, self.entry.head);
         let content = self.entry.stored(self.note.as_deref()).content();
@@ -205,31 +208,32 @@ impl Paged {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Suspect {
     pub(crate) blame: Blame,
-    /// Broker time of that mark in this run, ms.
+    /// The broker time in ms of the entry's exact mark, if it has one in this run.
     pub(crate) marked_ms: Option<u64>,
 }
 
-/// A queue's facts.
+/// A queue's definition, sequence reservation and dispatch marks.
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
     pub(crate) name: QueueName,
     pub(crate) settings: Arc<QueueSettings>,
-    /// First number of this run.
+    /// The first sequence of this run.
     pub(crate) next: Sequence,
     pub(crate) reserved: Sequence,
     pub(crate) marks: Marks,
 }
 
-/// Marked ranges of a queue, closed; neighbours are joined as they come.
+/// The inclusive ranges of a queue's sequences that may have been dispatched. A new range merges with the last one if
+/// they touch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Marks {
     pub(crate) ranges: Vec<(Sequence, Sequence)>,
-    /// Ranges kept when it was last tidied.
+    /// The number of ranges after the last [`Marks::tidy`].
     tidied: usize,
 }
 
 impl Marks {
-    /// Marks `count` numbers from `first` on.
+    /// Marks `count` sequences, beginning with `first`.
     pub(crate) fn add(&mut self, first: Sequence, count: u64) {
         let Some(more) = count.checked_sub(1) else { return };
         let last = first.saturating_add(more);
@@ -244,12 +248,12 @@ impl Marks {
         }
     }
 
-    /// Whether tidying may pay.
+    /// Returns whether enough ranges have accumulated to call [`Marks::tidy`].
     fn untidy(&self) -> bool {
         self.ranges.len() > 2 * self.tidied + 64
     }
 
-    /// Sorts, joins, and drops what lies below `floor`.
+    /// Sorts and merges the ranges, and drops those below `floor`.
     pub(crate) fn tidy(&mut self, floor: Sequence) {
         self.ranges.retain(|range| range.1 >= floor);
         self.ranges.sort_unstable();
@@ -264,25 +268,26 @@ impl Marks {
     }
 }
 
-/// See the file's head.
+/// The entries, queues, transactions, lanes and keyed values that result from the records applied so far.
 pub(crate) struct Index {
     queues: Map<QueueId, Box<QueueIndex>>,
     /// The settings of the newest queue. Most queues share them.
     recent_settings: Arc<QueueSettings>,
-    /// Ids of all queues, in order, for whoever walks through them.
+    /// The ids of all queues, for iteration in order.
     ids: BTreeSet<QueueId>,
     next_queue: u64,
-    /// References to large messages' files.
+    /// Reference counts of the files of large messages.
     references: BTreeMap<LargeId, u32>,
-    /// Entries, volatile ones too, and messages that transactions add, whose bodies lie in a segment.
+    /// For each segment, the bodies in it that entries (including volatile ones) and transactions refer to.
     live: Tally,
     pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
     pub(crate) values: Values,
     behind: Behind,
-    /// Operations of transactions that are done at once.
+    /// Maximum operations of transactions to apply at once.
     slice: usize,
-    /// While a checkpoint is being taken: what entries that moved were before, for the replay of their move.
+    /// While a checkpoint is being written: the previous key and content of relocated entries, which a replay of the
+    /// relocation needs.
     moved: Option<Vec<(EntryKey, Stored)>>,
     /// Replay only: the content of entries that later records relocate. It takes precedence over the queue, where the
     /// checkpoint may lack the entry or hold a later one that was reinserted under the same key.
@@ -295,13 +300,13 @@ pub(crate) struct Index {
     pub(crate) frozen: bool,
 }
 
-/// Broker times of exact marks whose suspects a crash would be blamed on, ascending, ms. Those that come close together count as
-/// the last of them.
+/// Broker times in ms of the exact marks that are recent enough for a crash to be blamed on their suspects, ascending.
+/// Marks that are close together count as the last of them.
 #[derive(Debug, Default)]
 struct YoungMarks(VecDeque<u64>);
 
 impl YoungMarks {
-    /// What is close together.
+    /// Marks within this interval are merged.
     const CLOSE_MS: u64 = 250;
 
     fn add(&mut self, at_ms: u64) {
@@ -335,8 +340,8 @@ impl Index {
         }
     }
 
-    /// Takes in the metadata of a block whose content begins at `content`. Files that no entry refers to any more are
-    /// appended to `unlinks`.
+    /// Applies the metadata of a block whose content begins at `content`. Appends to `unlinks` the files of large
+    /// messages that lose their last reference.
     pub(crate) fn apply(&mut self, meta: &[u8], content: Place, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
         let mut records = Records::new(meta);
         let (mut batch, mut slice) = (BatchSpan::new(content), self.slice);
@@ -455,7 +460,7 @@ impl Index {
             }
             // Only recovery acts on these: see `Fold::restart` and `Scan`.
             Record::Start { .. } | Record::Stop => {}
-            // The log has added it already.
+            // The log has already added the page with `place_pages`.
             Record::Page { .. } => {}
             Record::Producer(told) => {
                 self.before_number(unlinks)?;
@@ -480,7 +485,7 @@ impl Index {
         Ok(())
     }
 
-    /// So many operations of transactions are done at once.
+    /// Sets the maximum number of operations of transactions that are applied at once.
     pub(crate) fn set_slice(&mut self, operations: usize) {
         self.slice = operations.max(1);
     }
@@ -490,7 +495,7 @@ impl Index {
         self.slice
     }
 
-    /// Entries of these ranges are gone.
+    /// Removes the entries of these inclusive ranges.
     #[inline]
     fn acknowledge(
         &mut self,
@@ -526,7 +531,7 @@ impl Index {
         self.pager.spares.reclaim(queue);
     }
 
-    /// An entry has come back from a delivery.
+    /// Records that an entry has returned from a delivery.
     fn redeliver(&mut self, id: QueueId, sequence: Sequence, back: Redelivery) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         if queue.is_resident(sequence) {
@@ -586,7 +591,7 @@ impl Index {
         self.queues.insert(id, queue);
     }
 
-    /// Puts a queue in.
+    /// Adds a queue without entries, replacing one with the same id.
     pub(crate) fn restore_queue(&mut self, id: QueueId, mut facts: Facts, origins: Runs<Bytes>) {
         if facts.settings == self.recent_settings {
             facts.settings = self.recent_settings.clone();
@@ -595,7 +600,7 @@ impl Index {
         self.insert_queue(id, Box::new(QueueIndex::new(facts, origins)));
     }
 
-    /// Puts a recovered entry of a queue that was put in before back.
+    /// Adds an entry to a queue, if the queue exists.
     pub(crate) fn restore(&mut self, id: QueueId, Paged { entry, note }: Paged) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         match entry.stored(note.as_deref()) {
@@ -610,23 +615,23 @@ impl Index {
         self.next_queue = next;
     }
 
-    /// The lowest id that no queue had.
+    /// The lowest id that no queue has had.
     pub(crate) fn next_queue(&self) -> u64 {
         self.next_queue
     }
 
-    /// The first queue after this one, in the order of ids.
+    /// The queue with the next higher id, or the first queue.
     pub(crate) fn queue_after(&self, before: Option<QueueId>) -> Option<QueueId> {
         let from = before.map_or(Bound::Unbounded, Bound::Excluded);
         self.ids.range((from, Bound::Unbounded)).next().copied()
     }
 
-    /// A queue, for a checkpoint.
     pub(crate) fn queue(&mut self, id: QueueId) -> Option<&mut QueueIndex> {
         self.queues.get_mut(&id).map(Box::as_mut)
     }
 
-    /// From now on, what moves is remembered for [`Index::moved`], and what transactions are now for who tells them.
+    /// Begins or ends a checkpoint's view. While it lasts, the index records relocations for [`Index::moved`] and keeps
+    /// a snapshot of the transactions.
     pub(crate) fn watch(&mut self, watch: bool) {
         if watch {
             self.pager.replay_cost = 0;
@@ -635,34 +640,35 @@ impl Index {
         self.transactions.watch(watch);
     }
 
-    /// What there is of transactions, for a checkpoint.
+    /// The state of transactions, for a checkpoint.
     pub(crate) fn transactions(&mut self) -> &mut Transactions {
         &mut self.transactions
     }
 
-    /// What entries were that have moved since the last call.
+    /// Returns the previous key and content of the entries that were relocated since the last call.
     pub(crate) fn moved(&mut self) -> Vec<(EntryKey, Stored)> {
         self.moved.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Entries, volatile ones too, and messages that transactions add, whose bodies lie in this segment.
+    /// Counts the references to bodies in this segment, including those of volatile entries and transactions.
     pub(crate) fn live_in(&self, segment: u32) -> u64 {
         self.live.get(segment)
     }
 
-    /// A block of this broker time follows: a crash after it is blamed on no mark that is older by [`BLAME_MS`].
+    /// Records that a block with this broker time was built. A later crash is not blamed on marks that are [`BLAME_MS`]
+    /// older.
     pub(crate) fn acquit(&mut self, block_ms: u64) {
         let marks = &mut self.young_marks.0;
         while marks.pop_front_if(|at_ms| at_ms.saturating_add(BLAME_MS) <= block_ms).is_some() {}
     }
 
-    /// At which broker time a block is to follow for that purpose, ms.
+    /// The broker time in ms at which a block should be written so that the oldest recent mark expires.
     pub(crate) fn acquittal_ms(&self) -> Option<u64> {
         self.young_marks.0.front()?.checked_add(BLAME_MS)
     }
 }
 
-/// A range of one number.
+/// The ranges that contain only this sequence.
 fn one(sequence: Sequence) -> impl Iterator<Item = (Sequence, Sequence)> {
     std::iter::once((sequence, sequence))
 }

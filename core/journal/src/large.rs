@@ -1,7 +1,9 @@
-//! Large messages: files of their own, written while they arrive (`docs/formats/journal.md`, "Large messages").
+//! Writes each large message to a file of its own while it arrives (`docs/formats/journal.md`, "Large messages").
 //!
-//! A file is a header and units of 64 KiB, each with its length and sum, so that any part can be read and checked alone.
-//! Steps of one file are handed out one at a time and so take effect in order. Must not know: entries, references.
+//! A file is a header followed by units of 64 KiB. Each unit has its own length and checksum, so any part can be read
+//! and verified alone. A file has one disk operation running at a time, so its operations take effect in order.
+//!
+//! Must not know: entries, references.
 
 use crate::bytes_io::{crc, put_u32, put_u64};
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult};
@@ -15,23 +17,23 @@ use std::collections::{BTreeMap, VecDeque};
 pub(crate) const HEADER: u64 = 64;
 /// Content bytes of a unit.
 const UNIT: usize = 64 * 1024;
-/// Bytes in front of a unit's content: length and sum.
+/// Bytes before a unit's content: its length and checksum.
 const UNIT_HEADER: u64 = 8;
-/// Most units of one write.
+/// Maximum units in one write.
 const WRITE_UNITS: usize = 16;
 
-/// A file system that is full is asked again after this.
+/// After an operation has found the disk full, it is retried after this long.
 const RETRY_US: u64 = 1_000_000;
 
 const MAGIC: &[u8; 8] = b"phLARGE\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// To be created.
+    /// The file has not been created yet.
     New,
-    /// Takes bytes.
+    /// The file accepts content.
     Open,
-    /// All is written and synced, the folder is not.
+    /// The content is written and synced, but the directory is not.
     Synced,
 }
 
@@ -39,14 +41,14 @@ enum Stage {
 struct File {
     shard: u16,
     stage: Stage,
-    /// The step under way; kept to be done again if the file system is full.
+    /// The running operation, which is kept for a retry if the disk is full.
     running: Option<DiskOp>,
     /// A write that found the file system full, and when to try it again.
     again: Option<(DiskOp, u64)>,
-    /// The unit that is not full yet, from its start: written, but to be written again.
+    /// The content of the last, partial unit. It has been written, and is written again when it grows.
     tail: Vec<Bytes>,
     tail_bytes: usize,
-    /// Not written.
+    /// Content that has not been written.
     waiting: VecDeque<Bytes>,
     /// Number of the tail's unit.
     unit: u64,
@@ -60,17 +62,17 @@ struct File {
 #[derive(Debug, Default)]
 pub(crate) struct LargeFiles {
     files: BTreeMap<LargeId, File>,
-    /// Files with something to do, in the order in which that came up.
+    /// Files that have work, in the order in which they got it.
     ready: VecDeque<LargeId>,
-    /// Files that wait for space.
+    /// The number of files that wait for space.
     full: usize,
 }
 
 impl LargeFiles {
-    /// Takes in a step.
+    /// Queues an operation.
     ///
     /// # Panics
-    /// On a step of a file that was not begun, or begun twice: what follows would be lost.
+    /// If the file was not begun or is begun twice, because its content would be lost.
     pub(crate) fn step(&mut self, shard: u16, op: LargeOp) {
         let id = match op {
             LargeOp::Begin { id } => {
@@ -87,7 +89,7 @@ impl LargeFiles {
                 id
             }
             LargeOp::Abort { id } => {
-                // One that is whole already is no longer known here.
+                // A complete file is no longer in `files`.
                 let file = self.files.entry(id).or_insert_with(|| File::new(shard, Stage::Synced));
                 file.aborted = true;
                 file.waiting.clear();
@@ -101,17 +103,17 @@ impl LargeFiles {
         self.files.get_mut(&id).unwrap_or_else(|| panic!("large message {} was not begun", id.0))
     }
 
-    /// Whether this one is not safe yet, or given up.
+    /// Returns whether this file is not yet durable, or is being aborted.
     pub(crate) fn under_way(&self, id: LargeId) -> bool {
         self.files.contains_key(&id)
     }
 
-    /// Whether no file has anything to do.
+    /// Returns whether no file has work.
     pub(crate) fn quiet(&self) -> bool {
         self.ready.is_empty() && self.files.values().all(|f| f.running.is_none() && f.again.is_none())
     }
 
-    /// What the disk may do now.
+    /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, store: &[u8; 16], now_us: u64) -> Option<(LargeId, DiskOp)> {
         if self.full > 0 {
             let due = |f: &File| f.again.as_ref().is_some_and(|(_, at)| *at <= now_us);
@@ -166,7 +168,7 @@ impl LargeFiles {
         self.files.values().flat_map(|file| &file.waiting).map(|bytes| bytes.len() as u64).sum()
     }
 
-    /// Whether a file waits for space.
+    /// Returns whether a file waits for space.
     pub(crate) fn full(&self) -> bool {
         self.full > 0
     }
@@ -179,7 +181,7 @@ impl LargeFiles {
         self.files.values().filter_map(|f| f.again.as_ref().map(|(_, at)| *at)).min()
     }
 
-    /// A step of a file has ended. `Err`: it failed.
+    /// Takes the result of an operation. Returns the event for the file's shard, if any. An error ends the log.
     pub(crate) fn on_io(
         &mut self,
         id: LargeId,
@@ -192,7 +194,7 @@ impl LargeFiles {
         match result {
             // A failed sync may have dropped the pages, and a second one would report success.
             Err(error) if op == Done::Sync => return Err(error),
-            // Its producer waits, which does no harm to anyone else.
+            // Only this file's producer has to wait.
             Err(error) if error.kind == IoErrorKind::NoSpace && !file.aborted => {
                 file.again = Some((running, now_us + RETRY_US));
                 self.full += 1;
@@ -233,7 +235,7 @@ impl LargeFiles {
     }
 }
 
-/// Which step it was that ended.
+/// The kind of operation that has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Done {
     Create,
@@ -280,7 +282,8 @@ impl File {
         }
     }
 
-    /// The write of what waits: the tail again, longer, and full units behind it.
+    /// Builds a write of the waiting content. It rewrites the partial unit with its new length, followed by further
+    /// units.
     fn write(&mut self, id: LargeId, store: &[u8; 16]) -> DiskOp {
         let mut pieces = Vec::new();
         let first = self.written == 0;
@@ -347,7 +350,7 @@ pub(crate) fn file_bytes(length: u64) -> u64 {
     HEADER + length + length.div_ceil(UNIT as u64) * UNIT_HEADER
 }
 
-/// A unit at another place, or of another message, never passes.
+/// Seeds a unit's checksum, so that a unit at another position or of another message fails the check.
 fn unit_seed(id: LargeId, unit: u64) -> u32 {
     crc(crc(0, &id.0.to_le_bytes()), &unit.to_le_bytes())
 }
@@ -364,7 +367,7 @@ pub(crate) fn read_op(id: LargeId, offset: u64, length: u32) -> DiskOp {
     }
 }
 
-/// Checks what [`read_op`] brought and takes the content out; `None`: damaged.
+/// Verifies the result of [`read_op`] and returns the content, or `None` if it is damaged.
 pub(crate) fn extract(id: LargeId, offset: u64, length: u32, mut bytes: Bytes) -> Option<Bytes> {
     let mut unit = offset / UNIT as u64;
     let mut skip = (offset % UNIT as u64) as usize;
@@ -399,7 +402,7 @@ mod tests {
 
     const STORE: [u8; 16] = [1; 16];
 
-    /// Runs all steps there are; the file's bytes, and what was told.
+    /// Runs all operations, writing the file to `disk`. Returns the events.
     fn run(files: &mut LargeFiles, disk: &mut Vec<u8>) -> Vec<Event> {
         let mut events = Vec::new();
         while let Some((id, op)) = files.next_io(&STORE, 0) {

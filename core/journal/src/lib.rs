@@ -1,9 +1,11 @@
-//! The journal: the durable store as a state machine over disk operations. Records, blocks, segments, group commit, checkpoints,
-//! compaction, recovery.
+//! The journal: the durable store, as a state machine over disk operations. It implements records, blocks, segments,
+//! group commit, checkpoints, compaction and recovery.
 //!
-//! A [`Log`] takes batches ([`Encoded`]), hands out disk operations ([`DiskOp`]) by lane, is told how they ended and releases
-//! events in order. [`recover`] opens one. Whoever drives it brings files, threads and clocks: `shell/disk` real ones, the
-//! `sim` feature simulated ones. Must not know: queues' rules, protocols, file handles.
+//! [`recover`] opens a [`Log`]. The log takes batches ([`Encoded`]), hands out disk operations ([`DiskOp`]) on three
+//! lanes, takes their results, and releases events in order. Its driver supplies the files, threads and clocks: real
+//! ones in `shell/disk`, simulated ones with the `sim` feature.
+//!
+//! Must not know: the rules of queues, protocols, file handles.
 //!
 //! The format is described in `docs/formats/journal.md`.
 

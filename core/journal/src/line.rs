@@ -1,23 +1,23 @@
-//! A line: things in ascending order of their sequence, appended mostly at the end and removed mostly at the front.
-//! 48 bytes an entry in the index, no node per entry.
+//! A deque of items in ascending order of sequence, optimized for appending at the back and removing at the front. An
+//! entry of the index takes 48 bytes in it, and needs no allocation of its own.
 
 use packhorse_model::Sequence;
 use std::collections::VecDeque;
 
-/// An insertion adds one placeholder for so many items that it has to move, up to the maximum.
+/// An insertion adds one placeholder for every this many items that it has to move, up to the maximum.
 const MOVES_PER_PLACEHOLDER: usize = 64;
 const MAX_PLACEHOLDERS: usize = 8192;
 
-/// What a line holds.
+/// An element of a [`Line`].
 pub(crate) trait Item {
     fn sequence(&self) -> Sequence;
-    /// Whether it is still there; removed items stay in place until the line is tidied.
+    /// Returns false if the item was removed. Removed items stay in place until the line is compacted.
     fn live(&self) -> bool;
     /// Returns a removed item with this sequence.
     fn placeholder(&self, sequence: Sequence) -> Self;
 }
 
-/// See the file's head.
+/// Items sorted by sequence. `dead` counts the removed ones that still take a slot.
 #[derive(Debug)]
 pub(crate) struct Line<T> {
     items: VecDeque<T>,
@@ -43,7 +43,7 @@ impl<T: Item> Line<T> {
         }
     }
 
-    /// Puts an item at its place; one with the same sequence is replaced.
+    /// Inserts an item in order, replacing one with the same sequence.
     pub(crate) fn insert(&mut self, item: T) {
         let sequence = item.sequence();
         if self.items.back().is_none_or(|last| last.sequence() < sequence) {
@@ -53,7 +53,8 @@ impl<T: Item> Line<T> {
         self.insert_inside(item);
     }
 
-    /// Leaves room in the next gaps, so that a backlog that comes home does not move the rest of the line for each message.
+    /// Inserts before the end. It puts placeholders in the next gaps, so that a backlog that returns over a lane does
+    /// not shift the rest of the line once for each message.
     #[cold]
     fn insert_inside(&mut self, item: T) {
         let at = self.position(item.sequence());

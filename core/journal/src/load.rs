@@ -1,6 +1,6 @@
-//! Loads: bodies read back for queues. Neighbours are read together, each body is checked, one buffer answers.
+//! Reads bodies back for a queue. Neighboring bodies are read together, each is verified, and the answer is one buffer.
 //!
-//! Must not know: what is live (the index says), when a place is safe to read (the log says).
+//! Must not know: which entries are live (the index does), when a place can be read (the log does).
 
 use crate::bytes_io::crc;
 use crate::index::{Entry, Place};
@@ -8,27 +8,27 @@ use crate::io::{DiskOp, FileName};
 use bytes::Bytes;
 use packhorse_store::{Event, Load, Loaded, LoadedBody};
 
-/// Bodies at most this far apart are read in one go: reading on is cheaper than another operation.
+/// Bodies at most this far apart are read together, because reading the gap is cheaper than another operation.
 const GAP_BYTES: u64 = 32 * 1024;
-/// Most bytes of one read that holds several bodies.
+/// Maximum size of a read of several bodies.
 const READ_BYTES: u64 = 4 << 20;
 
-/// So much between the bodies is kept in memory with them; more is worth a copy.
+/// Up to this many bytes of gaps stay in memory with the bodies. With more, the bodies are copied.
 const GAPS_KEPT_BYTES: u64 = 24 * 1024;
 
-/// A load under way.
+/// A load whose reads are not all complete.
 #[derive(Debug)]
 pub(crate) struct LoadJob {
     pub(crate) shard: u16,
     load: Load,
     entries: Vec<Entry>,
-    /// First place, length, bytes that came.
+    /// For each read: its place, its length, and its bytes once they have arrived.
     reads: Vec<(Place, u32, Option<Bytes>)>,
     left: usize,
 }
 
 impl LoadJob {
-    /// Plans the reads of `entries`; the operations are to be run, each reported by its position.
+    /// Plans the reads of `entries`. The caller runs the returned operations, and reports each by its position.
     pub(crate) fn new(shard: u16, load: Load, entries: Vec<Entry>) -> (LoadJob, Vec<DiskOp>) {
         let mut reads: Vec<(Place, u32, Option<Bytes>)> = Vec::new();
         for entry in entries.iter().filter(|e| e.length > 0) {
@@ -50,31 +50,32 @@ impl LoadJob {
         (job, ops)
     }
 
-    /// The operation of a read, by its position.
+    /// The disk operation of the read at this position.
     pub(crate) fn op(&self, read: usize) -> DiskOp {
         let (place, length, _) = &self.reads[read];
         let name = FileName::Segment(place.segment);
         DiskOp::Read { name, offset: u64::from(place.offset), length: *length }
     }
 
-    /// A read has ended; `None`: it failed. Answers whether all have.
+    /// Takes the bytes of a read, or `None` if it failed. Returns whether all reads are complete.
     pub(crate) fn on_read(&mut self, read: usize, bytes: Option<Bytes>) -> bool {
         self.reads[read].2 = bytes;
         self.left -= 1;
         self.left == 0
     }
 
-    /// Whether it reads from this segment.
+    /// Returns whether the load reads from this segment.
     pub(crate) fn reads_from(&self, segment: u32) -> bool {
         self.reads.iter().any(|(place, ..)| place.segment == segment)
     }
 
-    /// Whether there is nothing to wait for.
+    /// Returns whether all reads are complete.
     pub(crate) fn done(&self) -> bool {
         self.left == 0
     }
 
-    /// The answer: one read as it is, unless much lies between the bodies in it; otherwise copies of the bodies alone.
+    /// Builds the answer. A single read with small gaps is passed on without a copy. Otherwise only the bodies are
+    /// copied.
     pub(crate) fn finish(self) -> Event {
         let wanted: u64 = self.entries.iter().map(|e| u64::from(e.length)).sum();
         let as_it_is = match &self.reads[..] {
@@ -180,7 +181,7 @@ mod tests {
             (segment(1), 100, 103),
             (segment(1), u64::from(203 + far), 4),
             (segment(2), 300, 4),
-            // Backwards is no neighbour: a homecoming entry may lie anywhere.
+            // A body before its predecessor gets its own read. An entry that returns over a lane may lie anywhere.
             (segment(2), 50, 3),
         ];
         assert_eq!(reads, expected);

@@ -1,9 +1,12 @@
-//! What happens before a run: find the store or make it, begin with the newest checkpoint, read the log behind it, tell a torn
-//! tail from damage, make the cut.
+//! Recovery: finds or creates the store, loads the newest checkpoint, replays the log after it, distinguishes a torn
+//! tail from damage, and writes the *cut*, a new segment that declares where the valid log of earlier runs ends.
 //!
-//! The only part that may block. The rules (`docs/formats/journal.md`, "Recovery"): blocks count only in unbroken order,
-//! number by number and sum by sum; what a later start has cut off is void; a block that cannot be read is a torn tail if
-//! nothing proves that it was confirmed, and damage otherwise; nothing is ever appended behind a torn tail.
+//! This is the only part of the running journal that blocks. Its rules (`docs/formats/journal.md`, "Recovery") are:
+//!
+//! * A block counts only if its number and its chained checksum continue those of the previous block.
+//! * Blocks beyond the cut of a later start are void.
+//! * An unreadable block is a torn tail if nothing proves that it was confirmed, and damage otherwise.
+//! * Nothing is ever appended after a torn tail.
 
 mod files;
 mod mend;
@@ -40,15 +43,16 @@ pub(crate) use mend::{POLYNOMIAL, flipped_bit};
 pub(crate) use space::TRIM_MARGIN;
 pub(crate) use verify::{Replayed, replay_as_start};
 
-/// A start's own segment is pre-written to this size when no spare one is there: fast from the first flush on, and soon done.
+/// Without a spare, a start pre-writes its first segment to this size. Flushes are then fast at once, and the start
+/// stays short.
 const FIRST_BYTES: u64 = 16 << 20;
-/// A checkpoint is read in steps of this.
+/// A checkpoint is read in pieces of this size.
 const READ_BYTES: u32 = 4 << 20;
 
 /// A start checks the blocks before the checkpoint only if their segments are no larger than this in all.
 const CHECKED_BYTES: u64 = 256 << 20;
 
-/// No block that can be put right is longer: one holds as much as one flush.
+/// Maximum size of a block in which a flipped bit is corrected. One flush never writes more.
 const UNCONFIRMED_BYTES: u64 = 256 << 20;
 
 /// An opened journal.
@@ -62,21 +66,21 @@ pub struct Recovery {
 /// What a start found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Entries of all queues.
+    /// The number of entries in all queues.
     pub messages: u64,
-    /// Entries among them that may have been with a consumer when the process died.
+    /// How many of them may have been with a consumer when the process died.
     pub suspects: u64,
-    /// Queues.
+    /// The number of queues.
     pub queues: u64,
-    /// Blocks read.
+    /// The number of blocks that were replayed.
     pub blocks: u64,
-    /// Bytes of the segments that hold them.
+    /// The total size of the segments in use.
     pub bytes: u64,
-    /// The torn tail that was cut off: segment and offset.
+    /// The segment and offset of the torn tail that was discarded.
     pub torn: Option<(String, u64)>,
-    /// Last blocks of which one bit was wrong and is put right: segment and offset.
+    /// The segment and offset of each of the last blocks in which one flipped bit was corrected.
     pub mended: Vec<(String, u64)>,
-    /// Large messages without an entry, moved to the attic.
+    /// The number of large messages without an entry, which were moved to the attic.
     pub orphans: u64,
 }
 
@@ -98,7 +102,7 @@ pub struct Safeguards {
     pub compaction_allowance: Option<u64>,
 }
 
-/// Opens the journal of a data directory that the caller holds the lock of.
+/// Opens the journal in a data directory. The caller must hold the directory's lock.
 ///
 /// # Errors
 /// See [`JournalError`]. After an error nothing has been changed that another start would need.
@@ -141,7 +145,8 @@ pub fn recover_after(
     let mut disk = Disk { inner: disk, misnamed: BTreeMap::new() };
     let mut draw = Draw::new(options.seed);
     let store = find_store(&mut disk, &mut draw, predecessor)?;
-    // An earlier process may have ended between making a file and making its name safe; what is not is not believed.
+    // An earlier process may have died between creating a file and syncing its name. Recovery relies only on durable
+    // names.
     for dir in [Dir::Root, Dir::Journal] {
         disk.run(DiskOp::SyncDir { dir })?;
     }
@@ -203,7 +208,7 @@ pub fn recover_after(
         space::make_room(&mut disk, &mut supply, monitor, options.segment_bytes, tail)?;
     }
 
-    // The cut: from here on, older segments hold nothing from this block on.
+    // Write the cut. It voids this block number and all later ones in the older segments.
     let length = (HEADER + meta.len()) as u64;
     let (mut active, steps) = supply.plan(block::padded(length), number, true, Some(FIRST_BYTES));
     for step in steps {
@@ -340,7 +345,7 @@ fn replay(
         let has_covered_blocks = covered.is_some_and(|header| segment.id <= header.moment.place.segment);
         find_listed(disk, &found.segments, segment, has_covered_blocks, is_small, &mut fold)?;
     }
-    // What lies before the checkpoint's place is needed for its bodies alone.
+    // Segments before the checkpoint's place are needed only for their bodies.
     let tail_at = covered.map_or(0, |h| found.segments.partition_point(|s| s.header.id < h.moment.place.segment));
     if let Some(Moment { place, .. }) = covered.map(|header| header.moment)
         && found.segments.get(tail_at).is_none_or(|s| s.header.id != place.segment)
@@ -365,7 +370,7 @@ fn replay(
     Ok(Replay { kept, summary, found, held, covered, tail_at, log_head, fold, end })
 }
 
-/// The disk with errors that name what was tried.
+/// Wraps the disk, so that errors name the operation and the file.
 struct Disk<'a> {
     inner: &'a mut dyn BlockingDisk,
     /// Segments found under another name, by their proper name. They are renamed only once the start is certain.
@@ -424,7 +429,7 @@ impl Disk<'_> {
     }
 }
 
-/// Reads the store's identity, or makes a new store in an empty directory.
+/// Reads the store's identity, or creates a store in an empty directory.
 fn find_store(
     disk: &mut Disk<'_>,
     draw: &mut Draw,
@@ -484,19 +489,19 @@ impl Newest {
     }
 }
 
-/// What there is of checkpoints.
+/// The state of the two checkpoint files.
 struct Checkpoint {
     newest: Option<Newest>,
-    /// Files that are there.
+    /// Which of the files exist.
     exist: [bool; 2],
 }
 
 impl Checkpoint {
-    /// Finds the newest one that is whole.
+    /// Finds and loads the newest intact checkpoint.
     fn find(disk: &mut Disk<'_>, store: [u8; 16], remember: Remember) -> Result<Checkpoint, JournalError> {
         let mut found = Checkpoint { newest: None, exist: [false; 2] };
         let mut headers = Vec::new();
-        // One that cannot be read is as good as one that is not whole, if there is another.
+        // A read error counts like a damaged checkpoint, provided that the other one is usable.
         let mut unread = None;
         for (name, size) in disk.list(Dir::Root)? {
             let FileName::Checkpoint(slot) = name else { continue };
@@ -521,7 +526,7 @@ impl Checkpoint {
         }
         headers.sort_unstable_by_key(|(header, ..)| std::cmp::Reverse(header.number));
         for (header, slot, size) in headers {
-            // A length that the file does not have is not asked for.
+            // Do not allocate or read more than the file holds.
             if header.length > size.saturating_sub(UNIT) {
                 continue;
             }
@@ -546,13 +551,13 @@ impl Checkpoint {
         }
     }
 
-    /// Ends the start when a checkpoint is needed that is not there.
+    /// Fails if freed segments require a checkpoint that is missing.
     fn judge(&self, files: &Files, newest: Option<&Summary>) -> Result<(), JournalError> {
         let covers = files.covers();
         let first = files.segments.first().map(|s| &s.header);
         let lost = match newest {
             Some(newest) => newest.block < covers,
-            // The first segment is gone, and there is what may have stood for it.
+            // The first segment is gone, and a checkpoint file exists that may have replaced it.
             None => covers > 1 || (self.exist.contains(&true) && first.is_some_and(|h| h.first > 1)),
         };
         if lost {
@@ -563,15 +568,15 @@ impl Checkpoint {
     }
 }
 
-/// A checkpoint's header. As with segments: what an earlier process left is made safe, and what is not on the medium is not
-/// believed.
+/// Reads a checkpoint's header. As with segments, the file is synced and read past the cache, so that recovery relies
+/// only on what is on the disk.
 fn read_header(disk: &mut Disk<'_>, name: FileName) -> Result<Bytes, JournalError> {
     disk.run(DiskOp::Sync { name })?;
     disk.run(DiskOp::Uncache { name })?;
     disk.read(name, 0, UNIT as u32)
 }
 
-/// Bytes of a file, however many.
+/// Reads up to `length` bytes of a file, in several reads if necessary.
 fn read_all(disk: &mut Disk<'_>, name: FileName, from: u64, length: u64) -> Result<Vec<u8>, JournalError> {
     let mut bytes = Vec::with_capacity(length as usize);
     while (bytes.len() as u64) < length {
@@ -585,7 +590,8 @@ fn read_all(disk: &mut Disk<'_>, name: FileName, from: u64, length: u64) -> Resu
     Ok(bytes)
 }
 
-/// Finds the entries that a checkpoint lists in a segment: all its blocks are covered, and each must be there.
+/// Checks a segment that the checkpoint needs, and finds the entries that it lists there. All covered blocks of the
+/// segment must be readable.
 fn find_listed(
     disk: &mut Disk<'_>,
     segments: &[Found],
@@ -638,12 +644,12 @@ fn find_listed(
     Ok(())
 }
 
-/// A segment whose header is whole.
+/// A segment with a valid header.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     header: SegmentHeader,
     size: u64,
-    /// Its first block is whole.
+    /// Its first block has a valid header and belongs to the log.
     blocks: bool,
     /// It begins with a block of copies instead.
     cold: bool,
@@ -653,7 +659,7 @@ fn damaged(name: FileName, offset: u64, what: String, fold: &Fold) -> JournalErr
     JournalError::Damaged { segment: name.to_string(), offset, what, queues: fold.names() }
 }
 
-/// Moves large messages that no entry refers to out of the way; they are kept for people to look at.
+/// Moves the files of large messages that no entry refers to into the attic, where an operator can inspect them.
 fn set_aside_orphans(disk: &mut Disk<'_>, fold: &Fold) -> Result<u64, JournalError> {
     let wanted = fold.large();
     let mut orphans = 0;

@@ -1,7 +1,9 @@
-//! The supply of segments: the one that comes next, made ready before it is needed, and spare ones that are pre-written in
-//! the background, because a flush into bytes written before is twice as fast as one into fresh space.
+//! Prepares the next segment before the log needs it, and pre-writes spare files in the background. A flush into space
+//! that was written before is twice as fast as one into fresh space.
 //!
-//! Must not know: blocks, batches. No space is met here and nowhere else: a segment is allocated whole before it is used.
+//! A segment is allocated completely before it is used, so a full disk fails an operation here and never a flush.
+//!
+//! Must not know: blocks, batches.
 
 mod reserve;
 
@@ -22,12 +24,12 @@ const FILL_STEP: u64 = 64 << 10;
 const FILL_PACE_US: u64 = 1_250;
 /// On a slow disk the interval is this many times what the write took, which leaves most of the disk's time to the log.
 const FILL_DUTY_FACTOR: u64 = 3;
-/// A file system that is full is asked again after this.
+/// After an allocation has found the disk full, the next one waits this long.
 const RETRY_US: u64 = 1_000_000;
 /// Spare files kept beyond the reserve: what a steady flow uses between two checkpoints.
 const POOL_SURPLUS: usize = 4;
 
-/// A segment in use or ready for it.
+/// A segment that is in use or ready for use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub(crate) id: u32,
@@ -47,13 +49,13 @@ impl Segment {
         self.size - self.offset
     }
 
-    /// Time to make the next one ready.
+    /// Returns whether it is time to prepare the next segment.
     pub(crate) fn half_full(&self) -> bool {
         self.offset * 2 >= self.size
     }
 }
 
-/// A small job for the disk: steps one after another.
+/// Disk operations that run one after another.
 #[derive(Debug, Default)]
 struct Job {
     steps: VecDeque<DiskOp>,
@@ -62,7 +64,7 @@ struct Job {
 
 #[derive(Debug)]
 enum Next {
-    /// Nothing is being done about it.
+    /// No segment is being prepared.
     Idle,
     Making {
         segment: Segment,
@@ -108,7 +110,7 @@ pub(crate) enum Part {
     Reserve,
 }
 
-/// See the file's head.
+/// The next segment, the pool of spare files, and the files that are being recycled.
 #[derive(Debug)]
 pub(crate) struct Supply {
     store: [u8; 16],
@@ -118,7 +120,7 @@ pub(crate) struct Supply {
     spares: u32,
     next_id: u32,
     next_pool: u32,
-    /// For headers to come: the block up to which a checkpoint must cover.
+    /// The block that a checkpoint must cover, as new segment headers state it.
     covers: u64,
     next: Next,
     /// Spare files, each `segment_bytes` long.
@@ -128,9 +130,9 @@ pub(crate) struct Supply {
     /// `None` on a disk that does not report its free space.
     reserve: Option<Reserve>,
     fill: Fill,
-    /// Moves: segments that are no longer needed to the pool, files of no use away.
+    /// Renames freed segments into the pool, and deletes useless files.
     back: Job,
-    /// Spare files that `back` will have made.
+    /// The spare files that exist once `back` is complete.
     coming: Vec<u32>,
 }
 
@@ -172,12 +174,13 @@ impl Supply {
         }
     }
 
-    /// Segments are gone that only a checkpoint of the blocks up to this one stands for: headers to come say so.
+    /// Records that segments were freed which only a checkpoint of this block replaces. New segment headers state it.
     pub(crate) fn covers(&mut self, block: u64) {
         self.covers = self.covers.max(block);
     }
 
-    /// A segment that holds nothing, or nothing that is needed: it goes to the pool, to be used again.
+    /// Moves a segment that holds nothing needed to the pool. Deletes it instead if the pool is full or its size
+    /// differs.
     pub(crate) fn give_back(&mut self, id: u32, size: u64) {
         let most = POOL_SURPLUS + self.spares as usize;
         if size == self.segment_bytes && self.pool.len() + self.coming.len() < most {
@@ -190,7 +193,7 @@ impl Supply {
         }
     }
 
-    /// Ends the giving back: the moves are made safe before the files are used again, or a file would have two names.
+    /// Syncs the renames before the files are reused. Otherwise a file could have two names after a crash.
     pub(crate) fn end_give_back(&mut self) {
         if !self.coming.is_empty() {
             self.back.steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
@@ -205,13 +208,13 @@ impl Supply {
         std::mem::take(&mut self.back.steps)
     }
 
-    /// A file that is of no use.
+    /// Schedules the deletion of a file.
     pub(crate) fn discard(&mut self, name: FileName) {
         self.back.steps.push_back(DiskOp::Unlink { name });
     }
 
-    /// The steps that make a new segment with room for a block of `bytes`; `cut`: see [`SegmentHeader`]. With
-    /// `pre_write` a file that is not from the pool is filled with zeros.
+    /// Plans a new segment that fits a block of `bytes`. For `cut`, see [`SegmentHeader`]. With `pre_write`, a file
+    /// that does not come from the pool has at most that size and is filled with zeros.
     pub(crate) fn plan(
         &mut self,
         bytes: u64,
@@ -253,15 +256,15 @@ impl Supply {
         (Segment { id, salt, size, offset: UNIT }, steps)
     }
 
-    /// The segment that is ready, if it has room for a block of `bytes`. One that is too small is given back; a larger
-    /// one is then made.
+    /// Takes the ready segment if a block of `bytes` fits in it. One that is too small is recycled, so that a larger
+    /// one can be prepared.
     pub(crate) fn take(&mut self, bytes: u64) -> Option<Segment> {
         match self.next {
             Next::Ready(segment) if segment.free_bytes() >= bytes => {
                 self.next = Next::Idle;
                 Some(segment)
             }
-            // Skipped for good: a larger one is made.
+            // This segment's id is never used.
             Next::Ready(segment) => {
                 self.next = Next::Idle;
                 self.give_back(segment.id, segment.size);
@@ -276,7 +279,7 @@ impl Supply {
         self.segment_bytes
     }
 
-    /// Bytes for blocks in the segment that is ready, if one is.
+    /// The free bytes of the ready segment, if there is one.
     pub(crate) fn ready_room(&self) -> Option<u64> {
         match self.next {
             Next::Ready(segment) => Some(segment.free_bytes()),
@@ -284,12 +287,13 @@ impl Supply {
         }
     }
 
-    /// Bytes of the largest block that any segment holds.
+    /// The size of the largest block that fits in an ordinary segment.
     pub(crate) fn room(&self) -> u64 {
         self.segment_bytes - UNIT
     }
 
-    /// Makes sure that a segment is being made.
+    /// Begins to prepare a segment for a block of `bytes` with the number `first`, unless one is ready or being
+    /// prepared.
     pub(crate) fn want(&mut self, bytes: u64, first: u64, now_us: u64) {
         let spare_fits = self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.room();
         let due = match &self.next {
@@ -309,22 +313,22 @@ impl Supply {
         }
     }
 
-    /// Whether nothing is being done about the next segment.
+    /// Returns whether no segment is ready, being prepared or waiting for space.
     pub(crate) fn idle(&self) -> bool {
         matches!(self.next, Next::Idle)
     }
 
-    /// Whether a segment is ready.
+    /// Returns whether a segment is ready.
     pub(crate) fn ready(&self) -> bool {
         matches!(self.next, Next::Ready(_))
     }
 
-    /// Whether the last attempt to make the next segment found the file system full.
+    /// Returns whether the last attempt to prepare a segment found the disk full.
     pub(crate) fn full(&self) -> bool {
         matches!(self.next, Next::Full { .. })
     }
 
-    /// What the disk may do now.
+    /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, now_us: u64) -> Option<(Part, DiskOp)> {
         self.next_urgent_io(now_us).or_else(|| self.fill_io(now_us).map(|op| (Part::Fill, op)))
     }
@@ -382,7 +386,7 @@ impl Supply {
         }
     }
 
-    /// When [`Supply::next_io`] has something that it has not now.
+    /// When [`Supply::next_io`] has more work if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let fill = match self.fill {
             Fill::Idle { not_before_us } if self.has_spare_to_fill() => Some(not_before_us),
@@ -396,7 +400,7 @@ impl Supply {
         [fill, next].into_iter().flatten().min()
     }
 
-    /// An operation has ended. `Err`: it failed for good.
+    /// Takes the result of an operation. An error ends the log.
     pub(crate) fn on_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), crate::io::IoError> {
         match part {
             Part::Next => self.next_done(result, now_us),
@@ -524,7 +528,7 @@ mod tests {
         Supply::new([0; 16], 1, 1, segment_bytes, spares, (1, 1))
     }
 
-    /// Runs what there is until `until_us`, all of it at once; when, and what.
+    /// Runs all operations up to `until_us`, completing each at once. Returns them with their times.
     fn run(supply: &mut Supply, from_us: u64, until_us: u64) -> Vec<(u64, DiskOp)> {
         let (mut now, mut done) = (from_us, Vec::new());
         loop {
@@ -549,7 +553,7 @@ mod tests {
         assert!(written.windows(2).all(|w| w[0] == w[1] || w[1] - w[0] == FILL_PACE_US), "{written:?}");
         assert!(*written.last().unwrap() >= 254 * FILL_PACE_US);
         assert_eq!(supply.pool.len(), 2);
-        // A spare that is used is made up for, and the segment made of it is allocated already.
+        // A spare that is used is replaced, and the segment made from it needs no allocation.
         let (segment, steps) = supply.plan(UNIT, 7, false, None);
         assert_eq!((segment.size, supply.pool.len()), (8 << 20, 1));
         assert!(matches!(steps[0], DiskOp::Rename { from: FileName::Pool(_), to: FileName::Segment(1) }));

@@ -1,12 +1,12 @@
-//! Counts by segment. Segments' numbers are dense and only go up, so that a count is a place in a list.
+//! Counts bodies by segment.
 
 use std::collections::VecDeque;
 
-/// See the file's head.
+/// A count for each segment from `first` on. Segment ids are dense and only increase, so the counts are a deque.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     first: u32,
-    /// Bodies and their bytes.
+    /// The number of bodies and their bytes.
     counts: VecDeque<(u64, u64)>,
     is_disabled: bool,
 }
@@ -41,7 +41,7 @@ impl Tally {
         *count = (count.0 + n, count.1 + bytes);
     }
 
-    /// Takes back what was added before.
+    /// Subtracts what was added before.
     pub(crate) fn take(&mut self, segment: u32, n: u64, bytes: u64) {
         if self.is_disabled {
             return;

@@ -1,7 +1,7 @@
-//! What a store keeps of transactions: operations that went ahead, branches in doubt or decided by an operator, what is
-//! remembered of completed ones, clients' sessions, producers that number their messages. The fold of a start and the live index keep the same.
+//! The stored state of transactions: operations written ahead of their commit, branches that are in doubt or decided
+//! heuristically, outcomes of completed branches, client sessions, numbered producers and duplicate ids.
 //!
-//! Must not know: entries, segments' counts. Who asks puts what happens into queues.
+//! Must not know: entries, the counts of segments. The index applies the outcomes to the queues.
 
 mod completed;
 mod ids;
@@ -23,12 +23,12 @@ pub(crate) use ids::{Ids, Key as IdKey};
 pub(crate) use producers::{Key as ProducerKey, Producers};
 pub(crate) use sessions::{Session, Sessions};
 
-/// Why a record cannot be taken in.
+/// Why a record cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// It is none of this version's.
+    /// This version cannot decode it.
     Malformed,
-    /// What it rests on is not there: what, in a sentence.
+    /// It depends on something that is missing. The text says what.
     Missing(String),
     /// An index page that it needs cannot be read.
     Page { place: Place, queue: QueueName, what: String },
@@ -40,11 +40,11 @@ impl From<Malformed> for Refused {
     }
 }
 
-/// An operation with the place of its message.
+/// A transaction's operation, with the absolute location of the message that it adds.
 pub(crate) type Kept = Work<Stored>;
 
 impl Work<Where> {
-    /// As others see it: `batch` is where the batch's content begins.
+    /// Resolves the location of the content, for a batch whose content begins at `batch`.
     #[inline]
     pub(crate) fn at(self, batch: Place) -> Result<Kept, Malformed> {
         Ok(match self {
@@ -59,7 +59,7 @@ impl Work<Where> {
 }
 
 impl Where {
-    /// Where it is: `batch` is where the batch's content begins.
+    /// Resolves the location, for a batch whose content begins at `batch`.
     #[inline]
     pub(crate) fn at(self, batch: Place) -> Result<Stored, Malformed> {
         Ok(match self {
@@ -72,18 +72,18 @@ impl Where {
     }
 }
 
-/// A list of operations, where they are now.
+/// Resolves the locations in a list of operations, for a batch whose content begins at `batch`.
 pub(crate) fn placed(works: Vec<Work<Where>>, batch: Place) -> Result<Vec<Kept>, Malformed> {
     works.into_iter().map(|work| work.at(batch)).collect()
 }
 
-/// A transaction's operations in a queue: lists that came one after the other.
+/// A transaction's operations in one queue, as one list for each record.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Part {
     pub(crate) lists: Vec<Arc<Vec<Kept>>>,
-    /// Some are numbers of producers, or duplicate ids.
+    /// Whether the lists contain producer numbers or duplicate ids.
     pub(crate) numbered: bool,
-    /// The first and the last entry that a commit brings back.
+    /// The lowest and highest sequence that a commit returns to the queue.
     pub(crate) returned: Option<(Sequence, Sequence)>,
 }
 
@@ -104,7 +104,7 @@ impl Part {
         }
     }
 
-    /// In their order.
+    /// All operations, in order.
     pub(crate) fn works(&self) -> impl Iterator<Item = &Kept> {
         self.lists.iter().flat_map(|list| list.iter())
     }
@@ -114,11 +114,11 @@ impl Part {
     }
 }
 
-/// A part of which no record says yet what becomes of it.
+/// A part that was written ahead and is not yet committed, prepared or dropped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Open {
     pub(crate) part: Part,
-    /// How many records, and operations without numbers, it is.
+    /// The number of its records, and of its operations that add or remove a message.
     pub(crate) records: u32,
     pub(crate) ops: u64,
 }
@@ -130,7 +130,7 @@ impl Open {
     }
 }
 
-/// What a branch is, for ever.
+/// The properties of a branch that never change.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Facts {
     pub(crate) xid: Xid,
@@ -139,31 +139,31 @@ pub(crate) struct Facts {
     pub(crate) at_ms: u64,
 }
 
-/// A branch in doubt, or decided by an operator and not forgotten.
+/// A branch that is in doubt, or that an operator has decided and that is not yet forgotten.
 #[derive(Clone, Debug)]
 pub(crate) struct Branch {
     pub(crate) facts: Arc<Facts>,
     pub(crate) parts: BTreeMap<QueueId, Part>,
     pub(crate) lost: Vec<LostPart>,
-    /// Operations of messages that are not persistent.
+    /// The number of its operations on non-persistent messages.
     pub(crate) volatile: u64,
-    /// An operator's decision of the whole.
+    /// An operator's decision of the whole branch.
     pub(crate) decided: Option<Box<Heuristic>>,
 }
 
-/// A part that is decided, or given up.
+/// A part that is committed, rolled back or discarded.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     pub(crate) queue: QueueId,
     pub(crate) part: Part,
-    /// What it adds gets these; `None`: it is rolled back.
+    /// The sequences of the messages that it adds. `None` if it is rolled back.
     pub(crate) numbers: Option<Numbers>,
     pub(crate) commit: bool,
-    /// When, in broker time, ms.
+    /// The broker time of the decision, in ms.
     pub(crate) at_ms: u64,
 }
 
-/// What a record says of a producer.
+/// The content of a record about a numbered producer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Numbering {
     pub(crate) key: ProducerKey,
@@ -172,18 +172,18 @@ pub(crate) struct Numbering {
     pub(crate) at_ms: u64,
 }
 
-/// A commit's part.
+/// One queue's part of a commit.
 #[derive(Debug)]
 pub(crate) struct Committed {
-    /// What went ahead.
+    /// The operations that were written ahead.
     pub(crate) ahead: Part,
-    /// When, in broker time, ms.
+    /// The broker time of the commit, in ms.
     pub(crate) at_ms: u64,
-    /// What is in its record.
+    /// The part as the commit record holds it.
     pub(crate) recorded: Recorded,
 }
 
-/// See the file's head.
+/// All transactions that have stored state, and what is remembered to detect repeated commits and messages.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     remember: Remember,
@@ -216,7 +216,7 @@ impl Transactions {
         }
     }
 
-    /// From now on what is told of all this is what it is now; or nothing any more.
+    /// Begins or ends a snapshot of all maps, for a checkpoint.
     pub(crate) fn watch(&mut self, watch: bool) {
         self.open.watch(watch);
         self.branches.watch(watch);
@@ -226,7 +226,7 @@ impl Transactions {
         self.ids.ids.watch(watch);
     }
 
-    /// Operations that go ahead.
+    /// Adds a record of operations that are written ahead of their commit or prepare.
     pub(crate) fn ahead(&mut self, txn: TxnId, queue: QueueId, works: Vec<Kept>) {
         let key = (txn, queue);
         if self.open.get(&key).is_none() {
@@ -237,13 +237,13 @@ impl Transactions {
         open.push(works);
     }
 
-    /// A branch that is told by a checkpoint.
+    /// Adds a branch, as from a checkpoint.
     pub(crate) fn restore(&mut self, txn: TxnId, branch: Branch) {
         self.names.insert(branch.facts.xid.clone(), txn);
         self.branches.insert(txn, branch);
     }
 
-    /// A commit: its parts in queues that there are, and what went ahead and is given up.
+    /// Applies a commit record. Returns its parts, and the parts written ahead that it does not refer to.
     pub(crate) fn commit(
         &mut self,
         commit: Commit,
@@ -265,7 +265,8 @@ impl Transactions {
         Ok((committed, self.give_up(txn)))
     }
 
-    /// A branch is in doubt. `fresh`: operations of its record by queue, where they are now. Answers what went ahead and is given up.
+    /// Applies a prepare record whose batch has its content at `batch`. Returns the parts written ahead that it does
+    /// not refer to.
     pub(crate) fn prepare(
         &mut self,
         prepare: Prepare,
@@ -293,12 +294,12 @@ impl Transactions {
         Ok(self.give_up(txn))
     }
 
-    /// What went ahead of a part that is decided.
+    /// Removes and returns the operations written ahead of `part`. They must be those that `part` expects.
     fn close(&mut self, txn: TxnId, part: &Recorded, what: &str, exists: bool) -> Result<Part, Refused> {
         let key = (txn, part.queue);
         let there = self.open.get(&key).map_or((0, 0), |open| (open.records, open.ops));
         let named = (part.ahead.records, part.ahead.ops);
-        // A queue takes what it has with it when it goes.
+        // Deleting a queue has also deleted the operations written ahead in it.
         if there != named && exists {
             return Err(Refused::Missing(format!(
                 "the {what} of transaction {txn} expects {} earlier records with {} operations in queue {}, but found \
@@ -309,20 +310,21 @@ impl Transactions {
         Ok(self.open.remove(&key).map(|open| open.part).unwrap_or_default())
     }
 
-    /// What went ahead and is named by no part of the record that decided.
+    /// Removes the parts written ahead that the transaction's commit or prepare did not refer to.
     fn give_up(&mut self, txn: TxnId) -> Vec<Leaving> {
         let left = self.open.keys_from((txn, QueueId(0))).take_while(|(t, _)| *t == txn).copied();
         let left: Vec<(TxnId, QueueId)> = left.collect();
         left.into_iter().filter_map(|key| self.drop_open(&key)).collect()
     }
 
-    /// What went ahead is rolled back.
+    /// Removes a part that was written ahead, as a rollback.
     pub(crate) fn drop_open(&mut self, key: &(TxnId, QueueId)) -> Option<Leaving> {
         let part = self.open.remove(key)?.part;
         Some(Leaving { queue: key.1, part, numbers: None, commit: false, at_ms: 0 })
     }
 
-    /// A start: what no record names never will be, and neither will removes of entries that are not there.
+    /// Applies the start of a run. Drops the open parts, which can never be committed now, and the removals of entries
+    /// that no longer exist.
     pub(crate) fn start(&mut self, there: impl Fn(QueueId, Sequence) -> bool) {
         let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).collect();
         open.iter().for_each(|key| drop(self.open.remove(key)));
@@ -343,7 +345,7 @@ impl Transactions {
         }
     }
 
-    /// A branch is decided by its manager. Answers its parts.
+    /// Applies the transaction manager's decision of a branch. Returns the branch's parts.
     pub(crate) fn decide(&mut self, decide: Decide) -> Result<Vec<Leaving>, Refused> {
         let Decide { xid, commit, numbers, at_ms } = decide;
         let txn = self.in_doubt(&xid, "decision")?;
@@ -353,7 +355,7 @@ impl Transactions {
         Ok(leaving(parts.unwrap_or_default(), commit, &numbers, at_ms))
     }
 
-    /// A branch is decided by an operator, or a part of it. Answers the parts that this decides.
+    /// Applies an operator's decision of a branch or of one part. Returns the parts that it decides.
     pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<Leaving>, Refused> {
         let txn = self.in_doubt(&heuristic.xid, "heuristic decision")?;
         let Some(branch) = self.branches.get_mut(&txn) else { return Ok(Vec::new()) };
@@ -373,7 +375,7 @@ impl Transactions {
         })
     }
 
-    /// Nothing is kept of a branch that is over.
+    /// Drops all state of a branch that is decided.
     pub(crate) fn forget(&mut self, xid: &Xid) -> Result<(), Refused> {
         self.completed.remove(xid);
         let Some(txn) = self.names.get(xid) else { return Ok(()) };
@@ -385,7 +387,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// A queue is gone, and with it its producers and what transactions have in it. Answers the latter.
+    /// Drops the producers, duplicate ids and parts of a deleted queue. Returns the parts.
     pub(crate) fn queue_gone(&mut self, queue: QueueId) -> Vec<Leaving> {
         self.producers.queue_gone(queue);
         self.ids.queue_gone(queue);
@@ -400,7 +402,7 @@ impl Transactions {
         gone
     }
 
-    /// The branch of this name, whose outcome is open.
+    /// Finds the undecided branch with this XID. `what` names the record in the error.
     fn in_doubt(&self, xid: &Xid, what: &str) -> Result<TxnId, Refused> {
         let txn = self.names.get(xid);
         let txn = txn.filter(|txn| self.branches.get(txn).is_some_and(|branch| branch.decided.is_none()));
@@ -413,20 +415,20 @@ impl Transactions {
         self.expire(at_ms);
     }
 
-    /// Forgets what is too old at this broker time, ms.
+    /// Forgets the completed branches and sessions that are too old at this broker time.
     pub(crate) fn expire(&mut self, at_ms: u64) {
         self.completed.expire(at_ms, &self.remember);
         self.sessions.expire(at_ms, &self.remember);
     }
 
-    /// A start, at this broker time, ms: forgets what is too old.
+    /// Like [`Transactions::expire`], and also for producers and duplicate ids. Recovery calls it.
     pub(crate) fn expire_all(&mut self, at_ms: u64) {
         self.expire(at_ms);
         self.producers.expire(at_ms, &self.remember);
         self.ids.expire(at_ms, &self.remember);
     }
 
-    /// Of committed operations in a queue that is there: numbers and duplicate ids of what is added.
+    /// Records the producer numbers and duplicate ids among committed operations. The queue must exist.
     pub(crate) fn number_all<'a>(&mut self, queue: QueueId, works: impl Iterator<Item = &'a Kept>, at_ms: u64) {
         for work in works {
             match *work {
@@ -440,7 +442,7 @@ impl Transactions {
         }
     }
 
-    /// A producer numbers its messages in a queue that is there, if `exists`.
+    /// Records a producer's floor and number if its queue `exists`. Expires old producers in any case.
     #[cold]
     pub(crate) fn numbered(&mut self, told: Numbering, exists: bool) {
         let Numbering { key, floor, stored, at_ms } = told;
@@ -450,7 +452,7 @@ impl Transactions {
         }
     }
 
-    /// A message has a duplicate id, in a queue that is there, if `exists`.
+    /// Records a message's duplicate id if its queue `exists`. Expires old ids in any case.
     #[cold]
     pub(crate) fn identified(&mut self, key: IdKey, at_ms: u64, exists: bool) {
         self.ids.expire(at_ms, &self.remember);
@@ -459,14 +461,14 @@ impl Transactions {
         }
     }
 
-    /// Lists of operations that are kept: those of open parts, and those of branches.
+    /// The parts of open transactions and then those of branches, each with whether it belongs to a branch.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (QueueId, &Part, bool)> {
         let open = self.open.iter().map(|((_, queue), open)| (*queue, &open.part, false));
         let branches = self.branches.iter().flat_map(|(_, branch)| &branch.parts);
         open.chain(branches.map(|(queue, part)| (*queue, part, true)))
     }
 
-    /// Large messages that are added.
+    /// The large messages that transactions add, with their lengths.
     pub(crate) fn large(&self) -> impl Iterator<Item = (LargeId, u64)> {
         self.parts().flat_map(|(_, part, _)| part.works()).filter_map(|work| match work {
             Work::Add { content: Stored::Large { id, length }, .. } => Some((*id, *length)),
@@ -480,7 +482,7 @@ fn leaving(parts: BTreeMap<QueueId, Part>, commit: bool, numbers: &[(QueueId, Nu
     parts.into_iter().map(|(queue, part)| Leaving { queue, part, numbers: of(queue), commit, at_ms }).collect()
 }
 
-/// The number of an added message.
+/// The sequence of the message that a commit adds at this index.
 pub(crate) fn number(queue: QueueId, numbers: Option<Numbers>, index: u32) -> Result<u64, Refused> {
     let number = numbers.filter(|n| index < n.count).and_then(|n| n.first.checked_add(u64::from(index)));
     number.ok_or_else(|| {

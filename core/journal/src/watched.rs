@@ -1,27 +1,27 @@
-//! A map whose state at one moment can be told later, a few things at a time, while it goes on changing: what a change would
-//! overwrite is kept aside until it is told.
+//! A map with an incremental snapshot. The state at one moment can be read a few entries at a time while the map keeps
+//! changing, because a change saves the old value until the snapshot has returned it.
 //!
-//! Must not know: what it holds, who is told.
+//! Must not know: what the map holds, who reads the snapshot.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// See the file's head. Values are cheap to clone.
+/// An ordered map with at most one snapshot. Values must be cheap to clone.
 #[derive(Debug)]
 pub(crate) struct Watched<K, V> {
-    /// Each with the moment before which it was changed last.
+    /// Each value with the generation in which it last changed.
     things: BTreeMap<K, (u64, V)>,
-    /// Moments so far.
+    /// The number of snapshots begun so far.
     moment: u64,
     watch: Option<Watch<K, V>>,
 }
 
-/// What is still to be told of the last moment.
+/// The progress of a snapshot.
 #[derive(Debug)]
 struct Watch<K, V> {
-    /// Things up to this one are told, or kept aside.
+    /// Entries up to this key have been returned or saved.
     after: Option<K>,
-    /// What things were that have changed since.
+    /// The old values of entries that have changed since the snapshot began.
     aside: Vec<(K, V)>,
 }
 
@@ -40,7 +40,7 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         self.things.iter().map(|(key, (_, value))| (key, value))
     }
 
-    /// Things from this key on, or all.
+    /// The entries from this key on, or all entries.
     pub(crate) fn iter_from(&self, from: Option<K>) -> impl Iterator<Item = (&K, &V)> {
         let from = from.map_or(Bound::Unbounded, Bound::Included);
         self.things.range((from, Bound::Unbounded)).map(|(key, (_, value))| (key, value))
@@ -60,7 +60,6 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         self.things.insert(key, (self.moment, value));
     }
 
-    /// The thing, to be changed.
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.keep_aside(key);
         let (changed, value) = self.things.get_mut(key)?;
@@ -83,14 +82,14 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         }
     }
 
-    /// From now on [`Watched::tell`] tells what is here at this moment; or nothing any more.
+    /// Begins a snapshot for [`Watched::tell`], or ends it.
     pub(crate) fn watch(&mut self, watch: bool) {
         self.moment += u64::from(watch);
         self.watch = watch.then_some(Watch { after: None, aside: Vec::new() });
     }
 
-    /// The next thing that was here at the moment. Each look at a thing takes one off `looks`, and none is left when it ends for
-    /// that; otherwise, `None` says that all is told.
+    /// Returns the snapshot's next entry. Each entry that is visited decrements `looks`. `None` means that the snapshot
+    /// is complete if `looks` is still positive, and that `looks` has run out otherwise.
     pub(crate) fn tell(&mut self, looks: &mut usize) -> Option<(K, V)> {
         let watch = self.watch.as_mut()?;
         while *looks > 0 {
@@ -101,7 +100,7 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
             let from = watch.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
             let Some((key, (changed, value))) = self.things.range((from, Bound::Unbounded)).next() else {
                 self.watch = None;
-                // This look was at nothing, and there is always one left when all is told.
+                // This step visited nothing. The refund also keeps `looks` positive for a complete snapshot.
                 *looks += 1;
                 return None;
             };
@@ -132,7 +131,7 @@ mod tests {
                     _ => map.get_mut(&key).into_iter().for_each(|v| *v = value),
                 }
             };
-            // Twice, for what was told once is no reason not to be told again; a watch may end before all is told.
+            // Take two snapshots, because the second must return the same entries again. The first may end early.
             for ended in [draw.next().is_multiple_of(4), false] {
                 (0..draw.next() % 30).for_each(|_| change(&mut map, &mut draw));
                 map.watch(true);

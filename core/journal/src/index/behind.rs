@@ -1,9 +1,9 @@
-//! What records of transactions leave to be done in the index: in slices, so that nobody waits for the log until a million operations
-//! are taken in.
+//! Applies the operations of decided transactions to the index in slices, so that a transaction with a million
+//! operations does not hold the log's lock for long.
 //!
-//! Nothing that a later block says may meet the index in between: none is built before all is done ([`Index::is_behind`]). Records of
-//! the same block may, behind one that decides on many operations. They seldom rest on that, for nobody knows of it yet; those that do
-//! have it done first ([`Index::before`]).
+//! No later block may see the index in between, so none is built while [`Index::is_behind`]. Later records of the same
+//! block can. They rarely depend on the pending operations, because no shard knows the decision yet. A record that does
+//! depend on them first completes them ([`Index::before`]).
 //!
 //! Must not know: blocks, what is durable.
 
@@ -15,51 +15,51 @@ use packhorse_store::{Numbers, Redelivery};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What becomes of operations.
+/// What happens to a list of operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fate {
-    /// They happen, at this broker time, ms. What is added gets `numbers`.
+    /// They are committed at this broker time in ms. Added messages get the sequences in `numbers`.
     Commit { numbers: Option<Numbers>, at_ms: u64 },
-    /// Of a branch in doubt: what is added is dropped, and what is removed comes back.
+    /// A prepared branch is rolled back: added messages are dropped, and removed entries return.
     Rollback,
-    /// Of a transaction that was never in doubt: what is added is dropped.
+    /// A transaction that was never prepared is discarded: added messages are dropped.
     Drop,
-    /// They are in doubt: what is removed is held.
+    /// Their branch is prepared: the entries that they remove are held.
     Hold,
 }
 
-/// Operations in a queue.
+/// The pending operations of one transaction in one queue.
 #[derive(Debug)]
 struct Task {
     queue: QueueId,
     lists: VecDeque<Arc<Vec<Kept>>>,
-    /// Operations of the first list that are done.
+    /// How many operations of the first list are applied.
     done: usize,
-    /// Some are numbers of producers, or duplicate ids.
+    /// Whether the lists contain producer numbers or duplicate ids.
     numbered: bool,
     fate: Fate,
-    /// The first and the last entry that a commit brings back.
+    /// The lowest and highest sequence that a commit returns to the queue.
     returned: Option<(Sequence, Sequence)>,
 }
 
-/// See the file's head. In the order of their records.
+/// The pending tasks, in the order of their records.
 #[derive(Debug, Default)]
 pub(super) struct Behind {
     tasks: VecDeque<Task>,
 }
 
 impl Index {
-    /// Whether records that were taken in have left something to be done.
+    /// Returns whether operations of transactions are still pending.
     pub(crate) fn is_behind(&self) -> bool {
         !self.behind.tasks.is_empty()
     }
 
-    /// Whether what is left is about this queue.
+    /// Returns whether pending operations affect this queue.
     pub(crate) fn is_behind_in(&self, queue: QueueId) -> bool {
         self.behind.tasks.iter().any(|task| task.queue == queue)
     }
 
-    /// These operations are to be done, after what is to be done already.
+    /// Queues operations after those that are already pending.
     pub(super) fn later(&mut self, queue: QueueId, part: Part, fate: Fate) {
         if let Fate::Commit { numbers: Some(Numbers { first, count }), .. } = fate
             && let Some(queue) = self.queues.get_mut(&queue)
@@ -72,8 +72,8 @@ impl Index {
         }
     }
 
-    /// Does what is left, `limit` operations at most; answers how many more it may have been. Files that no entry refers to any more
-    /// are appended to `unlinks`. An error discards the remaining operations.
+    /// Applies at most `limit` pending operations, and returns the unused part of the limit. Appends to `unlinks` the
+    /// files of large messages that lose their last reference. An error discards the remaining operations.
     #[cold]
     pub(crate) fn catch_up(&mut self, mut limit: usize, unlinks: &mut Vec<LargeId>) -> Result<usize, Refused> {
         while limit > 0
@@ -104,7 +104,8 @@ impl Index {
         Ok(limit)
     }
 
-    /// A record is about these entries: if what is left is about one of them, it is done first.
+    /// Applies all pending operations if they affect one of these entries. Call it before a record that changes the
+    /// entries.
     pub(super) fn before(
         &mut self,
         queue: QueueId,
@@ -117,7 +118,9 @@ impl Index {
         Ok(())
     }
 
-    /// A record is about a producer, a duplicate id, or all of a queue: which ones are known or forgotten goes by the order of records.
+    /// Applies all pending operations if they contain producer numbers or duplicate ids, because the order of records
+    /// decides which of these are kept or forgotten. Call it before a record about a producer, a duplicate id or a
+    /// whole queue.
     #[cold]
     pub(super) fn before_number(&mut self, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
         if self.behind.tasks.iter().any(|task| task.numbered) {
@@ -126,11 +129,11 @@ impl Index {
         Ok(())
     }
 
-    /// Whether what is left may add one of these entries to a queue, or bring one back.
+    /// Returns whether pending operations may add or return an entry in this inclusive range.
     #[cold]
     fn concerns(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
         let mut tasks = self.behind.tasks.iter().filter(|task| task.queue == id);
-        // What a rollback brings back may itself still have to be held.
+        // The entries that a rollback returns are not in `held` yet if their `Hold` is also pending.
         let holds = tasks.clone().any(|task| matches!(task.fate, Fate::Hold));
         let held = |queue: &QueueIndex| first <= last && queue.held.range(first..=last).next().is_some();
         tasks.any(|task| match task.fate {
@@ -179,7 +182,7 @@ impl Index {
         Ok(())
     }
 
-    /// What they remove is not held any more.
+    /// Stops holding the entries that these operations remove.
     fn let_go(&mut self, id: QueueId, works: &[Kept]) {
         if let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.held.is_empty()) {
             removed(works).for_each(|(sequence, _)| {
@@ -190,13 +193,13 @@ impl Index {
 }
 
 impl QueueIndex {
-    /// Entries are removed by a branch in doubt.
+    /// Holds the entries that a prepared branch removes.
     pub(super) fn hold(&mut self, works: &[Kept]) {
         self.held.extend(removed(works).map(|(sequence, _)| sequence));
     }
 }
 
-/// Ranges of one number each.
+/// The entries that these operations remove or return, each as a range.
 fn removed(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
     works.iter().filter_map(|work| match work {
         Work::Remove { sequence, .. } => Some((*sequence, *sequence)),
@@ -204,7 +207,7 @@ fn removed(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
     })
 }
 
-/// Of these, what a commit removes: numbers that follow each other in one range, for most are acknowledged in their order.
+/// The entries that a commit removes. Consecutive sequences form one range, because most are acknowledged in order.
 fn gone(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
     let gone = works.iter().filter_map(|work| match work {
         Work::Remove { sequence, redelivery: None, .. } => Some(*sequence),
@@ -221,7 +224,7 @@ fn gone(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
     })
 }
 
-/// What a commit brings back.
+/// The entry that a commit of this operation returns to its queue, if any.
 fn returns(work: &Kept) -> Option<(Sequence, &Redelivery)> {
     match work {
         Work::Remove { sequence, redelivery: Some(back), .. } => Some((*sequence, back)),

@@ -65,7 +65,7 @@ impl Lookup {
         (last, pages)
     }
 
-    /// Takes ascending entries. Returns whether there is room for more.
+    /// Adds ascending entries to the result. Returns whether it can take more.
     fn extend(&mut self, entries: Vec<Paged>) -> bool {
         for Paged { entry, note } in entries {
             let entry = entry.plain();

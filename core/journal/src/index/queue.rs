@@ -19,7 +19,7 @@ pub(crate) struct QueueIndex {
     contents: Option<Box<Contents>>,
     /// Entries to be added before the queue is considered for a page; 0 while it is a candidate.
     pub(super) until_candidate: usize,
-    /// The highest number that an entry had.
+    /// The highest sequence that an entry has had.
     pub(super) highest: Sequence,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Contents {
     pub(crate) pages: Pages,
     /// Origins of the entries that arrived over a lane.
     pub(crate) origins: Runs<Bytes>,
-    /// Entries that branches in doubt remove: live until these are decided, and not loaded.
+    /// Entries that prepared branches remove. They stay live until the branch is decided, and loads skip them.
     pub(crate) held: BTreeSet<Sequence>,
 }
 
@@ -133,7 +133,7 @@ impl QueueIndex {
         self.is_resident(sequence) || self.pages.find(sequence).is_some()
     }
 
-    /// No entry lives below it. One that is reinserted there later brings its own mark.
+    /// A sequence below which no entry is live. An entry that is later reinserted below it comes with its own mark.
     fn floor(&self) -> Sequence {
         let first = |(_, line): &(u8, Line<Entry>)| line.from(0).next().map(|e| e.sequence);
         let paged = self.pages.first_in(0, Sequence::MAX, None).map(|(_, page)| page.members.first());
@@ -153,7 +153,7 @@ impl QueueIndex {
         None
     }
 
-    /// Tidies the marks and answers them.
+    /// Sorts and merges the marks, drops those below all entries, and returns the rest.
     pub(crate) fn tidy_marks(&mut self) -> &[(Sequence, Sequence)] {
         let floor = self.floor();
         self.facts.marks.tidy(floor);

@@ -1,5 +1,5 @@
-//! What records of transactions do to the index. Messages that are added are counted in their segment from their record on, so
-//! that it is kept.
+//! Applies the records of transactions to the index. An added message counts as live from its record on, so that its
+//! segment is kept.
 
 use super::behind::Fate;
 use super::{Index, Place, Stored, refer, release};
@@ -10,7 +10,7 @@ use packhorse_model::{LargeId, QueueId};
 use packhorse_store::Numbers;
 
 impl Index {
-    /// Takes in a record of a transaction; `batch` is where its batch's content begins. What it does to entries is done by
+    /// Applies a record of a transaction whose batch has its content at `batch`. The effects on entries are left to
     /// [`Index::catch_up`].
     #[cold]
     pub(super) fn transaction(
@@ -21,7 +21,7 @@ impl Index {
     ) -> Result<(), Refused> {
         match record {
             Transactional::TxOps(ops) => {
-                // As all else that comes after the queue's end.
+                // Operations that arrive after their queue was deleted are dropped, like messages.
                 let works = placed(ops.works, batch)?;
                 self.count(&works);
                 if self.queues.contains_key(&ops.queue) {
@@ -77,12 +77,12 @@ impl Index {
         Ok(())
     }
 
-    /// What went ahead of nothing, or goes with its queue.
+    /// Drops operations that no decision refers to, or whose queue is deleted.
     pub(super) fn give_up(&mut self, left: Vec<Leaving>) {
         left.into_iter().for_each(|left| self.later(left.queue, left.part, Fate::Drop));
     }
 
-    /// Messages are added by a transaction: from here on their bodies are needed.
+    /// Counts the content that these operations add as live.
     fn count(&mut self, works: &[Kept]) {
         for work in works {
             match work {
@@ -95,7 +95,7 @@ impl Index {
         }
     }
 
-    /// Messages are not added after all.
+    /// Releases the content that these operations would have added.
     pub(super) fn drop_works<'a>(&mut self, works: impl Iterator<Item = &'a Kept>, unlinks: &mut Vec<LargeId>) {
         for work in works {
             match work {
@@ -108,7 +108,7 @@ impl Index {
         }
     }
 
-    /// Messages that were counted become entries.
+    /// Turns the added messages, which are already counted, into entries.
     pub(super) fn add(
         &mut self,
         id: QueueId,
@@ -130,14 +130,14 @@ impl Index {
         Ok(())
     }
 
-    /// A part of a branch is decided.
+    /// Queues the commit or rollback of one part of a branch.
     fn decided(&mut self, left: Leaving) {
         let Leaving { queue, part, numbers, commit, at_ms } = left;
         let fate = if commit { Fate::Commit { numbers, at_ms } } else { Fate::Rollback };
         self.later(queue, part, fate);
     }
 
-    /// Puts back what a start has found of transactions, once all queues and entries are there.
+    /// Adopts the recovered transactions. All queues and entries must have been restored.
     pub(crate) fn restore_transactions(&mut self, transactions: Transactions) {
         transactions.parts().flat_map(|(_, part, _)| &part.lists).for_each(|list| self.count(list));
         self.transactions = transactions;

@@ -10,16 +10,17 @@ use crate::io::{Dir, DiskOp, FileName};
 use crate::segment::{HeaderState, KNOWN, SegmentHeader};
 use crate::supply::Supply;
 
-/// Segments at the end that may hold a block whose flush failed: two with blocks, and those that were ready or skipped.
+/// This many of the last segments may hold a block whose flush failed: two with blocks, and those that were ready or
+/// skipped.
 const UNCACHED: u32 = 8;
 
-/// What is in the folders.
+/// The files in `journal/` and `pool/`.
 pub(super) struct Files {
-    /// By id.
+    /// Sorted by id.
     pub(super) segments: Vec<Found>,
-    /// In the pool: of use or not.
+    /// Files in the pool, whether usable or not.
     pub(super) spares: Vec<(FileName, u64)>,
-    /// Among the segments, never used.
+    /// Files in `journal/` that were never used.
     unused: Vec<(FileName, u64)>,
     /// Damaged files that hold nothing needed.
     garbage: Vec<FileName>,
@@ -29,7 +30,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// The block up to which a checkpoint must cover, because what was before is gone; 1: nothing is.
+    /// The block that a checkpoint must cover because earlier segments were freed, or 1 if none was.
     pub(super) fn covers(&self) -> u64 {
         self.segments.iter().map(|s| s.header.covers).max().unwrap_or(1)
     }
@@ -44,7 +45,7 @@ impl Files {
         }
     }
 
-    /// `newest`: the checkpoint that the start begins with.
+    /// `newest` is the checkpoint that the start begins with.
     pub(super) fn find(disk: &mut Disk<'_>, store: [u8; 16], newest: Option<&Summary>) -> Result<Files, JournalError> {
         let mut files = Files {
             segments: Vec::new(),
@@ -67,10 +68,10 @@ impl Files {
                 FileName::Pool(n) | FileName::PoolTemp(n) => files.next_pool = files.next_pool.max(n + 1),
                 _ => {}
             }
-            // What an earlier process left to the system is made safe before anything is built on it …
+            // Sync what an earlier process left in the page cache, before anything is built on it.
             disk.run(DiskOp::Sync { name })?;
-            // … and what a failed flush left looks whole in the cache and clean, and is not on disk: read past the cache. Only
-            // the last blocks can be such, for all others were flushed well or the store would have ended before them.
+            // After a failed flush, the cache can hold clean pages that are not on the disk, so read past it. Only the
+            // last blocks can be affected, because a failed flush ends the log.
             if matches!(name, FileName::Segment(id) if id + UNCACHED > last) {
                 disk.run(DiskOp::Uncache { name })?;
             }
@@ -119,10 +120,11 @@ impl Files {
             let blocks = first.is_some_and(|(b, _)| b.run == header.run);
             let cold = first.is_some_and(|(b, _)| b.run == COLD_RUN);
             let own_name = name == FileName::Segment(header.id);
-            // One that was freed, in the pool, or taken from there for a use whose header was never written.
+            // A freed segment is in the pool, or was taken from there by a process that died before it wrote the new
+            // header.
             let freed = newest.is_some_and(|newest| !newest.needs(header.id));
             if !own_name && (!(blocks || cold) || freed) {
-                // Renamed for a new use whose header was never written, or given back.
+                // The file was recycled, or renamed for a new use whose header was never written.
                 if in_pool {
                     files.spares.push((name, size))
                 } else {
@@ -131,7 +133,7 @@ impl Files {
                 continue;
             }
             if !own_name {
-                // Headers decide, names are hints.
+                // The header determines the id. The name is only a hint.
                 let to = FileName::Segment(header.id);
                 if names.iter().any(|(other, _)| *other == to) || disk.misnamed.contains_key(&to) {
                     let what = format!("another file has the same segment number: {to}");

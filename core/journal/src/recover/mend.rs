@@ -1,9 +1,11 @@
-//! The last blocks, which nothing proves, with one flipped bit: whole once, and damaged since.
+//! Corrects one flipped bit in the last blocks of the log, which nothing proves to have been confirmed.
 //!
-//! A write that was torn leaves whole sectors as they were before; it never leaves a block in which every checksum holds but for one
-//! bit. So such a block was written to its end, and may have been confirmed. Its bit is found by its checksum, and put right on
-//! the medium before anything is built on it. A bit in a body stays as it is: it costs that entry, at reading, as in any other block.
-//! Must not judge proved blocks: damage there ends the start.
+//! A torn write leaves whole sectors unchanged. It never leaves a block whose checksums all hold except for one bit.
+//! Such a block was therefore written completely, and may have been confirmed. The checksum locates the bit, which is
+//! corrected on the disk before anything is built on the block. A flipped bit in a body is left alone: as in any other
+//! block, only that entry is lost, when it is read.
+//!
+//! Must not handle blocks that are known to have been confirmed: damage there fails the start.
 
 use super::scan::{Scan, Unproved};
 use super::{Found, UNCONFIRMED_BYTES};
@@ -16,10 +18,10 @@ use bytes::Bytes;
 /// CRC32C's polynomial, reflected.
 pub(crate) const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// The bit, counted from the first byte's lowest, that makes the checksum right when it is flipped.
+/// Finds the bit that makes the checksum match when it is flipped. Bits are counted from the lowest of the first byte.
 pub(crate) fn flipped_bit(seed: u32, bytes: &[u8], expected: u32) -> Option<usize> {
     let wrong = crc(seed, bytes) ^ expected;
-    // What a wrong bit does to the sum depends on how many bits follow it alone.
+    // The effect of a flipped bit on the checksum depends only on the number of bits after it.
     let mut effect = POLYNOMIAL;
     for bit in (0..bytes.len() * 8).rev() {
         if effect == wrong {
@@ -35,7 +37,8 @@ fn flip(bytes: &mut [u8], bit: usize) {
 }
 
 impl Scan<'_, '_> {
-    /// Puts the missing block right if it is at this place, whole but for one bit of its header or metadata. True: it was.
+    /// Corrects the missing block if it is at this place and intact except for one bit of its header or metadata.
+    /// Returns whether it did.
     pub(super) fn mend(&mut self, at: usize, offset: u64) -> Result<bool, JournalError> {
         let Found { header: segment, size, .. } = self.segments[at];
         let mut head = self.bytes(at, offset, HEADER as u32)?.to_vec();
@@ -83,7 +86,7 @@ impl Scan<'_, '_> {
         if !self.whole(&block)? {
             return Ok(false);
         }
-        // The unit that holds the bit, as it is but for that.
+        // Rewrite the unit that holds the bit, changing nothing else.
         let name = FileName::Segment(segment.id);
         let unit = offset + (bit as u64 / 8) / UNIT * UNIT;
         let mut bytes = self.disk.read(name, unit, UNIT as u32)?.to_vec();

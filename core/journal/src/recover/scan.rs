@@ -1,4 +1,4 @@
-//! Reads the log in order, and tells a torn tail from damage.
+//! Reads the log in order, and distinguishes a torn tail from damage.
 
 use super::{Disk, Found, damaged, flipped_bit};
 use crate::block::{self, BlockHeader, HEADER, UNIT};
@@ -15,10 +15,11 @@ use crate::transactions::Refused;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Bytes read at once where small blocks follow one another, or nothing is known of what follows.
+/// The size of a read where small blocks follow one another, or where nothing is known about the next block.
 const WINDOW: u32 = 128 * 1024;
 
-/// Reading ahead in segments: of big blocks the metadata alone, about as long as that of the block before.
+/// A read-ahead buffer for segments. Of large blocks it reads only the metadata, whose size it estimates from the
+/// previous block.
 pub(super) struct Window {
     name: FileName,
     start: u64,
@@ -33,7 +34,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Bytes of a segment; fewer at its end.
+    /// Reads part of a segment. The result is short at the end of the file.
     pub(super) fn bytes(
         &mut self,
         disk: &mut Disk<'_>,
@@ -51,14 +52,14 @@ impl Window {
         Ok(bytes.slice(..bytes.len().min(length as usize)))
     }
 
-    /// This block was read: how much to read at once from now on.
+    /// Adapts the size of the next reads to the block that was just read.
     pub(super) fn expect(&mut self, header: &BlockHeader) {
         let metadata = block::padded(u64::from(header.meta) + u64::from(header.meta) / 4 + UNIT) as u32;
         self.stride = if header.padded() > 2 * u64::from(metadata) { metadata } else { WINDOW.max(metadata) };
     }
 }
 
-/// A block that is whole as far as headers and metadata tell, and not yet known to have been confirmed.
+/// A block with a valid header and metadata, which is not yet known to have been confirmed.
 pub(super) struct Unproved {
     pub(super) number: u64,
     pub(super) previous: u32,
@@ -68,26 +69,26 @@ pub(super) struct Unproved {
     pub(super) meta: Bytes,
 }
 
-/// Reading the log in order.
+/// The state of a pass over the log.
 pub(super) struct Scan<'a, 'd> {
     pub(super) disk: &'a mut Disk<'d>,
     pub(super) segments: &'a [Found],
     pub(super) window: Window,
     pub(super) fold: Fold,
-    /// The next block's number, and the chain before it.
+    /// The number of the next block, and the header checksum of the block before it.
     pub(super) number: u64,
     pub(super) chain: u32,
-    /// Blocks up to here are known to have been confirmed.
+    /// Blocks up to this number are known to have been confirmed.
     pub(super) durable: u64,
     pub(super) unproved: VecDeque<Unproved>,
     /// Broker and wall time of the last block.
     pub(super) time: Option<(u64, i64)>,
-    /// The last block ends a run in order.
+    /// The last block records a graceful shutdown.
     pub(super) stopped: bool,
-    /// Where block `number` should have been.
+    /// The position in `segments` and the offset at which block `number` is expected.
     pub(super) stop: (usize, u64),
     pub(super) torn: Option<(String, u64)>,
-    /// Blocks that were put right: segment and offset.
+    /// The segment and offset of each block in which a flipped bit was corrected.
     pub(super) mended: Vec<(u32, u64)>,
     pub(super) blocks: u64,
     pub(super) ends: Vec<SegmentEnd>,
@@ -102,7 +103,8 @@ pub(super) struct SegmentEnd {
 }
 
 impl<'a, 'd> Scan<'a, 'd> {
-    /// `fold`: what came before; `checkpoint`: where the first block is, if it is not the log's first.
+    /// `fold` holds the state before the first block. Without a `checkpoint`, the scan begins with the first block of
+    /// the log.
     pub(super) fn new(
         disk: &'a mut Disk<'d>,
         segments: &'a [Found],
@@ -110,7 +112,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         checkpoint: Option<&Header>,
         head: Option<LogHead>,
     ) -> Scan<'a, 'd> {
-        // What a start has cut had been read whole by that start, and what a checkpoint knows of is safe.
+        // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are durable.
         let cut = segments.iter().filter(|s| s.header.cut).map(|s| s.header.first - 1).max().unwrap_or(0);
         let moment = checkpoint.map(|h| h.moment);
         let first = moment.map_or(UNIT, |m| u64::from(m.place.offset));
@@ -143,7 +145,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         }
     }
 
-    /// Reads on from where it stopped.
+    /// Continues reading blocks at `stop`.
     pub(super) fn read(&mut self) -> Result<(), JournalError> {
         let from = self.stop.0;
         self.ends.truncate(from);
@@ -164,7 +166,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(())
     }
 
-    /// The block from which on a later start has cut off this segment.
+    /// The first block number that a later start's cut has voided in this segment.
     pub(super) fn limit(&self, at: usize) -> u64 {
         self.segments[at + 1..].iter().find(|s| s.header.cut).map_or(u64::MAX, |s| s.header.first)
     }
@@ -174,7 +176,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         self.window.bytes(self.disk, name, offset, length)
     }
 
-    /// Takes in the block at this place if it is the next one; answers the bytes it takes there.
+    /// Accepts the block at this place if it is the next one. Returns its padded size.
     fn block_at(&mut self, at: usize, offset: u64) -> Result<Option<u64>, JournalError> {
         let segment = self.segments[at];
         let bytes = self.bytes(at, offset, HEADER as u32)?;
@@ -212,7 +214,8 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(())
     }
 
-    /// Decides about the first block that is not there, and about the last ones that are. True: it is there now.
+    /// Decides whether the first missing block is damage or a torn tail, and applies the last blocks that are complete.
+    /// Returns true if it has corrected the missing block instead, so that reading can continue.
     fn judge_tail(&mut self) -> Result<bool, JournalError> {
         if self.number <= self.durable {
             return Err(self.damage("a confirmed block cannot be read"));
@@ -246,7 +249,7 @@ impl<'a, 'd> Scan<'a, 'd> {
             }
         }
         self.check_end()?;
-        // Blocks that nothing proves: whole with all their bodies, or the tail begins here.
+        // A block that nothing proves counts only if all its bodies are intact. Otherwise the torn tail begins with it.
         while let Some(block) = self.unproved.pop_front() {
             if self.was_flushed(block.number) || self.whole(&block)? {
                 self.take(&block)?;
@@ -283,7 +286,7 @@ pub(super) fn content_at(segment: u32, offset: u64, header: &BlockHeader) -> Pla
     Place { segment, offset: u32::try_from(offset).unwrap_or(u32::MAX) }
 }
 
-/// The error for a block that the fold does not take in.
+/// The error for a block that cannot be applied.
 pub(super) fn refusal(refused: Refused, segment: u32, offset: u64, block: u64, fold: &Fold) -> JournalError {
     match refused {
         Refused::Malformed => unknown_record(segment, block),

@@ -1,4 +1,4 @@
-//! Starts over logs of transactions of which something is missing or false: damage, told with its place.
+//! Recovery of logs with missing or forged records of transactions must report damage, with its location.
 
 use super::*;
 use crate::segment::HeaderState;
@@ -20,7 +20,7 @@ fn xid(n: u8) -> Xid {
     Xid::new(1, &[n; 5], &[]).unwrap()
 }
 
-/// A log whose last block is a batch of these operations, behind two that went ahead.
+/// A log that writes two operations ahead, and whose last block is a batch of `ops`.
 fn log(ops: impl FnOnce(&mut Batch)) -> SimDisk {
     let sim = start(SimDisk::new(1)).unwrap();
     let mut handle = sim.handle(ShardId(0));
@@ -64,7 +64,7 @@ fn prepare() -> Op {
     Op::Prepare(Box::new(Prepare { txn: TXN, xid, client, parts, wall_ms: 0, at_ms: 1 }))
 }
 
-/// Changes the log's last block where its metadata holds `from`, as if it had been written so, and starts.
+/// Replaces `from` in the metadata of the last block, recomputes its checksums, and starts the store.
 fn forged(mut disk: SimDisk, from: &[u8], to: &[u8]) -> (usize, JournalError) {
     let names = disk.names().filter(|name| matches!(name, FileName::Segment(_)));
     let used = names.filter(|name| disk.content(*name).is_some_and(|bytes| bytes[UNIT as usize] != 0));
@@ -131,7 +131,7 @@ fn a_commit_without_numbers_for_what_it_adds_is_damage() {
 fn a_decision_of_a_branch_that_is_not_there_is_damage() {
     let numbers = vec![(QUEUE, Numbers { first: 7, count: 2 })];
     let decide = Decide { xid: xid(1), commit: true, numbers, at_ms: 2 };
-    // The log goes on in another segment.
+    // The next run continues the log in another segment.
     let sim = start(log(|batch| batch.push(prepare()))).unwrap();
     let mut batch = Batch::default();
     batch.push(Op::Decide(Box::new(decide)));

@@ -1,4 +1,4 @@
-//! The memory of completed branches, bounded by time and count.
+//! Remembers the outcomes of completed branches, bounded by age and count.
 
 use crate::watched::Watched;
 use packhorse_model::Xid;
@@ -9,30 +9,30 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub(crate) committed: bool,
-    /// Broker time, ms.
+    /// The broker time of the decision, in ms.
     pub(crate) at_ms: u64,
-    /// Ascending in the order in which they were decided.
+    /// Increases with each decision.
     pub(crate) order: u64,
 }
 
-/// See the file's head.
+/// Outcomes by XID. The oldest are forgotten first.
 #[derive(Debug, Default)]
 pub(crate) struct Completed {
     pub(crate) outcomes: Watched<Xid, Outcome>,
-    /// By time.
+    /// The XIDs by time and order of their decision.
     oldest: BTreeMap<(u64, u64), Xid>,
     next: u64,
 }
 
 impl Completed {
-    /// A branch is completed now.
+    /// Records the outcome of a branch that has just completed.
     pub(crate) fn put(&mut self, xid: Xid, committed: bool, at_ms: u64, remember: &Remember) {
         let order = self.next;
         self.restore(xid, Outcome { committed, at_ms, order });
         while self.outcomes.len() > remember.branches_max as usize && self.drop_oldest(|_| true) {}
     }
 
-    /// One that was completed before.
+    /// Adds an outcome, replacing an earlier one with the same XID.
     pub(crate) fn restore(&mut self, xid: Xid, outcome: Outcome) {
         self.remove(&xid);
         self.next = self.next.max(outcome.order.saturating_add(1));
@@ -46,7 +46,7 @@ impl Completed {
         }
     }
 
-    /// Drops what is too old at this broker time, ms.
+    /// Forgets the outcomes that are too old at this broker time.
     pub(crate) fn expire(&mut self, at_ms: u64, remember: &Remember) {
         while self.drop_oldest(|before| before.saturating_add(remember.branches_ms) <= at_ms) {}
     }
@@ -57,7 +57,7 @@ impl Completed {
         true
     }
 
-    /// All, by time.
+    /// All outcomes, oldest first.
     pub(crate) fn by_time(&self) -> impl Iterator<Item = (&Xid, &Outcome)> {
         self.oldest.values().filter_map(|xid| Some((xid, self.outcomes.get(xid)?)))
     }
@@ -83,7 +83,7 @@ mod tests {
             completed.put(xid(n), n % 2 == 0, at, &remember);
         }
         assert_eq!(names(&completed), [2, 4, 3], "by time, and by order where that is the same");
-        // A name that comes again is as new as its last time.
+        // A repeated XID has the age of its last outcome.
         completed.put(xid(2), false, 30, &remember);
         assert_eq!(names(&completed), [4, 3, 2]);
         assert!(!completed.outcomes.get(&xid(2)).unwrap().committed);

@@ -1,29 +1,29 @@
-//! What is known of messages' duplicate ids, bounded by time and count.
+//! Remembers the duplicate ids of stored messages, bounded by age and count.
 
 use crate::watched::Watched;
 use packhorse_model::{DuplicateId, QueueId};
 use packhorse_store::Remember;
 use std::collections::BTreeSet;
 
-/// An id in a queue.
+/// A duplicate id is unique within a queue.
 pub(crate) type Key = (QueueId, DuplicateId);
 
-/// See the file's head.
+/// Duplicate ids of all queues. The oldest are forgotten first.
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
-    /// Each with the broker time of its message, ms.
+    /// Each id with the broker time of its message, in ms.
     pub(crate) ids: Watched<Key, u64>,
     by_age: BTreeSet<(u64, Key)>,
 }
 
 impl Ids {
-    /// A message with this id is stored.
+    /// Records the id of a stored message.
     pub(crate) fn take(&mut self, key: Key, at_ms: u64, remember: &Remember) {
         self.restore(key, at_ms);
         while self.ids.len() > remember.ids_max as usize && self.drop_oldest(|_| true) {}
     }
 
-    /// An id that a checkpoint tells, or a record.
+    /// Adds an id from a checkpoint or a record, without enforcing the limit.
     pub(crate) fn restore(&mut self, key: Key, at_ms: u64) {
         if let Some(before) = self.ids.get(&key) {
             self.by_age.remove(&(*before, key));
@@ -32,7 +32,7 @@ impl Ids {
         self.ids.insert(key, at_ms);
     }
 
-    /// A queue is gone, and with it what is known of its messages.
+    /// Forgets the ids of a deleted queue.
     pub(crate) fn queue_gone(&mut self, queue: QueueId) {
         let gone = self.ids.keys_from((queue, DuplicateId([0; 16]))).take_while(|(id, _)| *id == queue).copied();
         for key in gone.collect::<Vec<Key>>() {
@@ -42,7 +42,7 @@ impl Ids {
         }
     }
 
-    /// Drops those that are too old at this broker time, ms.
+    /// Forgets the ids that are too old at this broker time.
     pub(crate) fn expire(&mut self, at_ms: u64, remember: &Remember) {
         while self.drop_oldest(|stored| stored.saturating_add(remember.ids_ms) <= at_ms) {}
     }

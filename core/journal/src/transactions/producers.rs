@@ -1,4 +1,4 @@
-//! What is known of producers that number their messages: the numbers that each has stored in a queue, bounded by time and count.
+//! Remembers which numbers each numbered producer has stored in a queue, bounded by age and count.
 
 use super::sessions::Session;
 use crate::watched::Watched;
@@ -6,24 +6,24 @@ use packhorse_model::{ProducerId, QueueId};
 use packhorse_store::Remember;
 use std::collections::BTreeSet;
 
-/// A producer in a queue.
+/// A producer's numbers are tracked per queue.
 pub(crate) type Key = (QueueId, ProducerId);
 
-/// See the file's head.
+/// The numbered producers of all queues. The least recently used are forgotten first.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
-    /// Numbers as those of a session's commits, none below the floor.
+    /// The numbers are kept like a session's commits, except that none lies below the floor.
     pub(crate) producers: Watched<Key, Session>,
-    /// By last use.
+    /// The keys by time of last use.
     idle: BTreeSet<(u64, Key)>,
 }
 
 impl Producers {
-    /// A producer is used, and perhaps a message of it is stored.
+    /// Records a use of a producer: raises its floor, and adds the number of a `stored` message.
     pub(crate) fn take(&mut self, key: Key, floor: u64, stored: Option<u64>, at_ms: u64, remember: &Remember) {
         if self.producers.get(&key).is_none() {
             if stored.is_some() {
-                // It may have been forgotten, and with it any of its numbers.
+                // The producer may have been forgotten, so nothing is known about its other numbers.
                 return;
             }
             self.producers.insert(key, Session { floor, ..Session::default() });
@@ -39,13 +39,13 @@ impl Producers {
         while self.producers.len() > remember.producers_max as usize && self.drop_oldest(|_| true) {}
     }
 
-    /// A producer that a checkpoint tells.
+    /// Adds a producer from a checkpoint.
     pub(crate) fn restore(&mut self, key: Key, producer: Session) {
         self.idle.insert((producer.used_ms, key));
         self.producers.insert(key, producer);
     }
 
-    /// A queue is gone, and with it what is known of its producers.
+    /// Forgets the producers of a deleted queue.
     pub(crate) fn queue_gone(&mut self, queue: QueueId) {
         let gone = self.producers.keys_from((queue, ProducerId([0; 16]))).take_while(|(id, _)| *id == queue).copied();
         for key in gone.collect::<Vec<Key>>() {
@@ -55,7 +55,7 @@ impl Producers {
         }
     }
 
-    /// Drops those that were not used for too long at this broker time, ms.
+    /// Forgets the producers that have been idle for too long at this broker time.
     pub(crate) fn expire(&mut self, at_ms: u64, remember: &Remember) {
         while self.drop_oldest(|used| used.saturating_add(remember.producers_ms) <= at_ms) {}
     }

@@ -1,34 +1,34 @@
-//! What is remembered of clients' commits: the numbers that each session has committed, bounded by time and count.
+//! Remembers which commit numbers each client session has committed, bounded by age and count.
 
 use crate::watched::Watched;
 use packhorse_model::ClientSession;
 use packhorse_store::Remember;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One client's.
+/// The commit numbers of one client session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
-    /// Numbers below are forgotten.
+    /// Numbers below this are forgotten.
     pub(crate) floor: u64,
-    /// Committed: first to last of each run.
+    /// The committed numbers, as a map from the first to the last number of each range.
     pub(crate) runs: BTreeMap<u64, u64>,
-    /// Broker time of its last commit, ms.
+    /// The broker time of the last commit, in ms.
     pub(crate) used_ms: u64,
 }
 
-/// See the file's head.
+/// All client sessions. The least recently used are forgotten first.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     pub(crate) sessions: Watched<ClientSession, Session>,
-    /// By last use.
+    /// The sessions by time of last use.
     idle: BTreeSet<(u64, ClientSession)>,
 }
 
 impl Sessions {
-    /// A session has committed this number now.
+    /// Records a session's commit with this number.
     pub(crate) fn commit(&mut self, id: ClientSession, counter: u64, at_ms: u64, remember: &Remember) {
         if self.sessions.get(&id).is_none() {
-            // One that is not known may have been forgotten: nothing is said of its numbers below.
+            // An unknown session may have been forgotten, so nothing is known about its lower numbers.
             self.sessions.insert(id, Session { floor: counter, ..Session::default() });
         }
         let session = self.sessions.get_mut(&id).expect("it was just looked for");
@@ -39,13 +39,13 @@ impl Sessions {
         while self.sessions.len() > remember.sessions_max as usize && self.drop_oldest(|_| true) {}
     }
 
-    /// A session that a checkpoint tells.
+    /// Adds a session from a checkpoint.
     pub(crate) fn restore(&mut self, id: ClientSession, session: Session) {
         self.idle.insert((session.used_ms, id));
         self.sessions.insert(id, session);
     }
 
-    /// Drops those that were not used for too long at this broker time, ms.
+    /// Forgets the sessions that have been idle for too long at this broker time.
     pub(crate) fn expire(&mut self, at_ms: u64, remember: &Remember) {
         while self.drop_oldest(|used| used.saturating_add(remember.sessions_ms) <= at_ms) {}
     }
@@ -59,7 +59,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// Numbers below are of no interest any more.
+    /// Raises the floor, and forgets the numbers below it.
     pub(super) fn raise(&mut self, floor: u64) {
         if floor <= self.floor {
             return;
