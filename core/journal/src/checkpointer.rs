@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// After a checkpoint has found the disk full, the next one waits this long.
 const RETRY_US: u64 = 10_000_000;
 /// While flushes wait for space that a checkpoint may free, one is taken this often.
-const PRESSED_US: u64 = 1_000_000;
+const FULL_DISK_INTERVAL_US: u64 = 1_000_000;
 
 /// While a backlog grows, each entry that is paged counts as this many bytes of journal. That keeps the replay short.
 const BYTES_PER_PAGED_ENTRY: u64 = 2048;
@@ -47,7 +47,7 @@ impl Checkpoints {
 
 /// A segment in use.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct SegmentInfo {
     pub(crate) size: u64,
     pub(crate) salt: u32,
     /// The first block number after the segment: `u64::MAX` for the active segment, and 0 for a cold one.
@@ -154,7 +154,7 @@ impl Checkpointer {
     }
 
     /// Accounts for a new block, and whether it holds batches.
-    pub(crate) fn block(&mut self, bytes: u64, batches: bool) {
+    pub(crate) fn on_block(&mut self, bytes: u64, batches: bool) {
         self.bytes += bytes;
         self.changed |= batches;
     }
@@ -197,7 +197,7 @@ impl Checkpointer {
 
     /// Makes a checkpoint due unless one is running. Returns false if checkpoints are disabled or have just found the disk full.
     pub(crate) fn request(&mut self, now_us: u64) -> bool {
-        let failed_recently = self.not_before_us > 0 && now_us < self.begun_us.saturating_add(PRESSED_US);
+        let failed_recently = self.not_before_us > 0 && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
         let possible = self.rules.every_us < u64::MAX && !failed_recently;
         self.requested |= possible && self.job.is_none();
         possible
@@ -211,19 +211,19 @@ impl Checkpointer {
     /// Returns whether a checkpoint should begin because flushes wait for space. It can free segments in two ways: it
     /// records changes, or it makes the newest checkpoint the older one, which needs fewer `segments` than its
     /// predecessor.
-    pub(crate) fn pressed(&self, now_us: u64, segments: &BTreeMap<u32, Kept>) -> bool {
+    pub(crate) fn is_due_for_space(&self, now_us: u64, segments: &BTreeMap<u32, SegmentInfo>) -> bool {
         let waiting = || match &self.newest {
             Some(newest) => segments.keys().any(|id| !newest.needs(*id)),
             None => false,
         };
         self.job.is_none()
-            && now_us >= self.begun_us.saturating_add(PRESSED_US)
+            && now_us >= self.begun_us.saturating_add(FULL_DISK_INTERVAL_US)
             && self.rules.every_us < u64::MAX
             && (self.changed || waiting())
     }
 
     /// Returns whether a checkpoint should begin. `stop` means that a graceful shutdown has nothing else left to do.
-    pub(crate) fn due(&self, now_us: u64, stop: bool) -> bool {
+    pub(crate) fn is_due(&self, now_us: u64, stop: bool) -> bool {
         let full = self.bytes >= self.rules.every_bytes;
         let old = now_us >= self.begun_us.saturating_add(self.rules.every_us);
         let at_stop = stop && self.rules.at_stop;
@@ -232,7 +232,7 @@ impl Checkpointer {
     }
 
     /// Returns whether a graceful shutdown must still wait for a checkpoint.
-    pub(crate) fn keeps_stop(&self) -> bool {
+    pub(crate) fn delays_shutdown(&self) -> bool {
         // On a full disk, the shutdown skips its checkpoint.
         self.job.is_some() || (self.rules.at_stop && self.changed && self.not_before_us == 0)
     }
@@ -246,7 +246,7 @@ impl Checkpointer {
     }
 
     /// Returns whether a checkpoint is being written.
-    pub(crate) fn busy(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.job.is_some()
     }
 
@@ -279,7 +279,7 @@ impl Checkpointer {
     pub(crate) fn next_io(
         &mut self,
         index: &mut Index,
-        segments: &BTreeMap<u32, Kept>,
+        segments: &BTreeMap<u32, SegmentInfo>,
         next_block: u64,
         durable: u64,
     ) -> Option<DiskOp> {

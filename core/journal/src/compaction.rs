@@ -58,7 +58,7 @@ pub(crate) struct Pass {
     /// Cold segments that hold copies of this pass. They must stay, because the index may yet come to refer to them.
     pub(crate) targets: BTreeSet<u32>,
     /// Bytes for blocks in a new cold segment.
-    segment_room: u64,
+    segment_capacity: u64,
     slice_entries: usize,
     cursor: Cursor,
     /// Found by the last slice, and in no step yet.
@@ -68,12 +68,12 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    pub(crate) fn new(victims: BTreeSet<u32>, segment_room: u64, slice_entries: usize) -> Pass {
+    pub(crate) fn new(victims: BTreeSet<u32>, segment_capacity: u64, slice_entries: usize) -> Pass {
         Pass {
             victims,
             stuck: BTreeSet::new(),
             targets: BTreeSet::new(),
-            segment_room,
+            segment_capacity,
             slice_entries,
             cursor: Cursor::default(),
             pending: VecDeque::new(),
@@ -85,7 +85,7 @@ impl Pass {
     /// Continues the pass. No operation of it may be running, and `cold` may change only after [`Next::NeedsSegment`].
     pub(crate) fn next(&mut self, index: &mut Index, cold: Option<&mut ColdSegment>) -> Next {
         if self.step.is_open() {
-            self.step.set_room(cold.as_ref().map_or(0, |cold| cold.room()), self.segment_room);
+            self.step.set_capacity(cold.as_ref().map_or(0, |cold| cold.free_bytes()), self.segment_capacity);
             if let Some(next) = self.gather(index) {
                 return next;
             }

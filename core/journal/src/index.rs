@@ -9,7 +9,7 @@
 //!
 //! Must not know: files.
 
-mod behind;
+mod backlog;
 mod compaction;
 mod export;
 mod lanes;
@@ -28,7 +28,7 @@ use crate::record::{Record, Records, Where};
 use crate::tally::Tally;
 use crate::transactions::{Refused, Transactions};
 use crate::values::Values;
-use behind::Behind;
+use backlog::Backlog;
 use bytes::Bytes;
 use packhorse_model::{
     Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings, Resident, Seed,
@@ -126,7 +126,7 @@ impl Entry {
     pub(crate) fn stored(&self, note: Option<&Note>) -> Stored {
         match note.and_then(|note| note.large) {
             Some((id, length)) => Stored::Large { id, length },
-            None => Stored::Body { place: self.place, length: self.plain().length, crc: self.crc },
+            None => Stored::Body { place: self.place, length: self.without_flags().length, crc: self.crc },
         }
     }
 
@@ -139,7 +139,7 @@ impl Entry {
     }
 
     /// Returns the entry with the [`VOLATILE`] bit cleared.
-    pub(crate) fn plain(mut self) -> Entry {
+    pub(crate) fn without_flags(mut self) -> Entry {
         self.length &= !VOLATILE;
         self
     }
@@ -228,8 +228,8 @@ pub(crate) struct Facts {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Marks {
     pub(crate) ranges: Vec<(Sequence, Sequence)>,
-    /// The number of ranges after the last [`Marks::tidy`].
-    tidied: usize,
+    /// The number of ranges after the last [`Marks::normalize`].
+    normalized_len: usize,
 }
 
 impl Marks {
@@ -248,13 +248,13 @@ impl Marks {
         }
     }
 
-    /// Returns whether enough ranges have accumulated to call [`Marks::tidy`].
-    fn untidy(&self) -> bool {
-        self.ranges.len() > 2 * self.tidied + 64
+    /// Returns whether enough ranges have accumulated to call [`Marks::normalize`].
+    fn needs_normalizing(&self) -> bool {
+        self.ranges.len() > 2 * self.normalized_len + 64
     }
 
     /// Sorts and merges the ranges, and drops those below `floor`.
-    pub(crate) fn tidy(&mut self, floor: Sequence) {
+    pub(crate) fn normalize(&mut self, floor: Sequence) {
         self.ranges.retain(|range| range.1 >= floor);
         self.ranges.sort_unstable();
         self.ranges.dedup_by(|next, kept| {
@@ -264,7 +264,7 @@ impl Marks {
             }
             joined
         });
-        self.tidied = self.ranges.len();
+        self.normalized_len = self.ranges.len();
     }
 }
 
@@ -283,7 +283,7 @@ pub(crate) struct Index {
     pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
     pub(crate) values: Values,
-    behind: Behind,
+    backlog: Backlog,
     /// Maximum operations of transactions to apply at once.
     slice: usize,
     /// While a checkpoint is being written: the previous key and content of relocated entries, which a replay of the
@@ -294,7 +294,7 @@ pub(crate) struct Index {
     recorded_sources: BTreeMap<EntryKey, Stored>,
     /// See [`Index::for_replay`].
     is_replay: bool,
-    young_marks: YoungMarks,
+    recent_marks: RecentMarks,
     pub(crate) pager: Pager,
     /// No entry may move between memory and pages, because something other than a checkpoint walks them.
     pub(crate) frozen: bool,
@@ -303,15 +303,15 @@ pub(crate) struct Index {
 /// Broker times in ms of the exact marks that are recent enough for a crash to be blamed on their suspects, ascending.
 /// Marks that are close together count as the last of them.
 #[derive(Debug, Default)]
-struct YoungMarks(VecDeque<u64>);
+struct RecentMarks(VecDeque<u64>);
 
-impl YoungMarks {
+impl RecentMarks {
     /// Marks within this interval are merged.
     const CLOSE_MS: u64 = 250;
 
     fn add(&mut self, at_ms: u64) {
         match self.0.back_mut() {
-            Some(last) if at_ms <= last.saturating_add(YoungMarks::CLOSE_MS) => *last = at_ms.max(*last),
+            Some(last) if at_ms <= last.saturating_add(RecentMarks::CLOSE_MS) => *last = at_ms.max(*last),
             _ => self.0.push_back(at_ms),
         }
     }
@@ -323,7 +323,7 @@ impl Index {
             transactions: Transactions::default(),
             lanes: Lanes::default(),
             values: Values::default(),
-            behind: Behind::default(),
+            backlog: Backlog::default(),
             slice: SLICE_OPERATIONS,
             queues: Seed::fixed(seed).map(),
             recent_settings: Arc::default(),
@@ -334,7 +334,7 @@ impl Index {
             moved: None,
             recorded_sources: BTreeMap::new(),
             is_replay: false,
-            young_marks: YoungMarks::default(),
+            recent_marks: RecentMarks::default(),
             pager: Pager::new(),
             frozen: false,
         }
@@ -393,18 +393,18 @@ impl Index {
             }
             Record::Acknowledge { queue, ranges } => {
                 if self.is_behind() {
-                    self.before(queue, ranges.clone(), unlinks)?;
+                    self.catch_up_for_entries(queue, ranges.clone(), unlinks)?;
                 }
                 if !planted(Planted::ResurrectAcknowledged) || self.is_replay {
                     self.acknowledge(queue, ranges, unlinks);
                 }
             }
             Record::Redeliver { entry, deliveries, attempts, overlay } => {
-                self.before(entry.queue, one(entry.sequence), unlinks)?;
+                self.catch_up_for_entries(entry.queue, single_range(entry.sequence), unlinks)?;
                 self.redeliver(entry.queue, entry.sequence, Redelivery { deliveries, attempts, overlay });
             }
             Record::Relocate { from, to, head, deliveries, attempts, overlay } => {
-                self.before(from.queue, one(from.sequence), unlinks)?;
+                self.catch_up_for_entries(from.queue, single_range(from.sequence), unlinks)?;
                 let note = Note { deliveries, attempts, overlay: Some(overlay), ..Note::default() };
                 self.relocate(from, to, head, note, unlinks);
             }
@@ -412,8 +412,8 @@ impl Index {
                 if let Some(queue) = self.queues.get_mut(&queue) {
                     queue.facts.marks.add(first, u64::from(count));
                     // A replay may still add entries below the lowest one that its checkpoint holds.
-                    if queue.facts.marks.untidy() && !self.is_replay {
-                        queue.tidy_marks();
+                    if queue.facts.marks.needs_normalizing() && !self.is_replay {
+                        queue.normalize_marks();
                     }
                 }
             }
@@ -423,7 +423,7 @@ impl Index {
                 }
             }
             Record::ExactMark { queue, first, last, at_ms } => {
-                self.young_marks.add(at_ms & !PASSED);
+                self.recent_marks.add(at_ms & !PASSED);
                 let contents = self.queues.get_mut(&queue).and_then(|queue| queue.contents());
                 let notes = contents.filter(|_| first <= last).map(|contents| contents.notes.range_mut(first..=last));
                 for suspect in notes.into_iter().flatten().filter_map(|(_, note)| note.suspect.as_mut()) {
@@ -446,10 +446,10 @@ impl Index {
                 }
             }
             Record::QueueDelete { id } => {
-                self.before_number(unlinks)?;
+                self.catch_up_for_deduplication(unlinks)?;
                 self.lanes.on_queue_deleted(id);
-                let gone = self.transactions.queue_gone(id);
-                self.give_up(gone);
+                let gone = self.transactions.on_queue_deleted(id);
+                self.discard_parts(gone);
                 self.acknowledge(id, std::iter::once((0, Sequence::MAX)), unlinks);
                 self.take_queue(id);
             }
@@ -462,15 +462,15 @@ impl Index {
             Record::Start { .. } | Record::Stop => {}
             // The log has already added the page with `place_pages`.
             Record::Page { .. } => {}
-            Record::Producer(told) => {
-                self.before_number(unlinks)?;
-                let exists = self.queues.contains_key(&told.key.0);
-                self.transactions.numbered(told, exists);
+            Record::Producer(numbering) => {
+                self.catch_up_for_deduplication(unlinks)?;
+                let exists = self.queues.contains_key(&numbering.key.0);
+                self.transactions.record_producer(numbering, exists);
             }
             Record::DuplicateId { key, at_ms } => {
-                self.before_number(unlinks)?;
+                self.catch_up_for_deduplication(unlinks)?;
                 let exists = self.queues.contains_key(&key.0);
-                self.transactions.identified(key, at_ms, exists);
+                self.transactions.record_duplicate_id(key, at_ms, exists);
             }
             Record::Reinsert { entry, head, content: body } => {
                 self.reinsert(entry, head, body.at(batch.start)?, unlinks)?;
@@ -521,7 +521,7 @@ impl Index {
                         release(&mut self.references, id, unlinks);
                     }
                     if !entry.large() {
-                        self.live.take(entry.place.segment, 1, entry.plain().length.into());
+                        self.live.take(entry.place.segment, 1, entry.without_flags().length.into());
                     }
                     entry.place.segment = DEAD;
                     self.pager.resident -= 1;
@@ -552,7 +552,7 @@ impl Index {
         }
         queue.pages.find(key.sequence)?;
         let entry = self.pager.sources.remove(&key).expect("sources are resolved before their block is built");
-        self.live.add_sized(entry.place.segment, 1, entry.plain().length.into());
+        self.live.add_sized(entry.place.segment, 1, entry.without_flags().length.into());
         self.pager.remove(key.queue, queue, (key.sequence, key.sequence), &mut self.live);
         Some(Paged { entry, note: None })
     }
@@ -569,7 +569,7 @@ impl Index {
         let Some(queue) = self.queues.get_mut(&to.queue) else {
             match note.large {
                 Some((id, _)) => release(&mut self.references, id, unlinks),
-                None => self.live.take(entry.place.segment, 1, entry.plain().length.into()),
+                None => self.live.take(entry.place.segment, 1, entry.without_flags().length.into()),
             }
             return;
         };
@@ -657,19 +657,19 @@ impl Index {
 
     /// Records that a block with this broker time was built. A later crash is not blamed on marks that are [`BLAME_MS`]
     /// older.
-    pub(crate) fn acquit(&mut self, block_ms: u64) {
-        let marks = &mut self.young_marks.0;
+    pub(crate) fn expire_marks(&mut self, block_ms: u64) {
+        let marks = &mut self.recent_marks.0;
         while marks.pop_front_if(|at_ms| at_ms.saturating_add(BLAME_MS) <= block_ms).is_some() {}
     }
 
     /// The broker time in ms at which a block should be written so that the oldest recent mark expires.
-    pub(crate) fn acquittal_ms(&self) -> Option<u64> {
-        self.young_marks.0.front()?.checked_add(BLAME_MS)
+    pub(crate) fn mark_expiry_ms(&self) -> Option<u64> {
+        self.recent_marks.0.front()?.checked_add(BLAME_MS)
     }
 }
 
 /// The ranges that contain only this sequence.
-fn one(sequence: Sequence) -> impl Iterator<Item = (Sequence, Sequence)> {
+fn single_range(sequence: Sequence) -> impl Iterator<Item = (Sequence, Sequence)> {
     std::iter::once((sequence, sequence))
 }
 

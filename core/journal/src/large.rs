@@ -44,7 +44,7 @@ struct File {
     /// The running operation, which is kept for a retry if the disk is full.
     running: Option<DiskOp>,
     /// A write that found the file system full, and when to try it again.
-    again: Option<(DiskOp, u64)>,
+    retry: Option<(DiskOp, u64)>,
     /// The content of the last, partial unit. It has been written, and is written again when it grows.
     tail: Vec<Bytes>,
     tail_bytes: usize,
@@ -104,19 +104,19 @@ impl LargeFiles {
     }
 
     /// Returns whether this file is not yet durable, or is being aborted.
-    pub(crate) fn under_way(&self, id: LargeId) -> bool {
+    pub(crate) fn is_incomplete(&self, id: LargeId) -> bool {
         self.files.contains_key(&id)
     }
 
     /// Returns whether no file has work.
-    pub(crate) fn quiet(&self) -> bool {
-        self.ready.is_empty() && self.files.values().all(|f| f.running.is_none() && f.again.is_none())
+    pub(crate) fn is_idle(&self) -> bool {
+        self.ready.is_empty() && self.files.values().all(|f| f.running.is_none() && f.retry.is_none())
     }
 
     /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, store: &[u8; 16], now_us: u64) -> Option<(LargeId, DiskOp)> {
         if self.full > 0 {
-            let due = |f: &File| f.again.as_ref().is_some_and(|(_, at)| *at <= now_us);
+            let due = |f: &File| f.retry.as_ref().is_some_and(|(_, at)| *at <= now_us);
             self.ready.extend(self.files.iter().filter(|(_, f)| due(f)).map(|(id, _)| *id));
         }
         while let Some(id) = self.ready.pop_front() {
@@ -124,9 +124,9 @@ impl LargeFiles {
             if file.running.is_some() {
                 continue;
             }
-            match file.again.take() {
+            match file.retry.take() {
                 Some((op, at)) if !file.aborted && at > now_us => {
-                    file.again = Some((op, at));
+                    file.retry = Some((op, at));
                     continue;
                 }
                 Some((op, _)) if !file.aborted => {
@@ -169,7 +169,7 @@ impl LargeFiles {
     }
 
     /// Returns whether a file waits for space.
-    pub(crate) fn full(&self) -> bool {
+    pub(crate) fn is_waiting_for_space(&self) -> bool {
         self.full > 0
     }
 
@@ -178,7 +178,7 @@ impl LargeFiles {
         if self.full == 0 {
             return None;
         }
-        self.files.values().filter_map(|f| f.again.as_ref().map(|(_, at)| *at)).min()
+        self.files.values().filter_map(|f| f.retry.as_ref().map(|(_, at)| *at)).min()
     }
 
     /// Takes the result of an operation. Returns the event for the file's shard, if any. An error ends the log.
@@ -196,7 +196,7 @@ impl LargeFiles {
             Err(error) if op == Done::Sync => return Err(error),
             // Only this file's producer has to wait.
             Err(error) if error.kind == IoErrorKind::NoSpace && !file.aborted => {
-                file.again = Some((running, now_us + RETRY_US));
+                file.retry = Some((running, now_us + RETRY_US));
                 self.full += 1;
                 return Ok(None);
             }
@@ -271,7 +271,7 @@ impl File {
             shard,
             stage,
             running: None,
-            again: None,
+            retry: None,
             tail: Vec::new(),
             tail_bytes: 0,
             waiting: VecDeque::new(),
@@ -439,7 +439,7 @@ mod tests {
         }
         files.step(0, LargeOp::End { id });
         events.extend(run(&mut files, &mut disk));
-        assert!(files.quiet() && files.files.is_empty());
+        assert!(files.is_idle() && files.files.is_empty());
         (content, disk, events)
     }
 
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn each_chunk_is_told_when_it_is_written() {
+    fn each_chunk_is_reported_when_it_is_written() {
         let id = LargeId(7);
         let (mut files, mut disk) = (LargeFiles::default(), Vec::new());
         files.step(3, LargeOp::Begin { id });
@@ -474,13 +474,13 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_strangers_are_told() {
+    fn damaged_and_foreign_units_are_detected() {
         let (_, disk, _) = file(&[200_000]);
         for at in [HEADER as usize, HEADER as usize + 5, HEADER as usize + 100, HEADER as usize + UNIT + 7] {
             let mut bad = disk.clone();
             bad[at] ^= 1;
             assert_eq!(read(LargeId(7), &bad, 0, 65_536), None, "byte {at}");
-            assert!(read(LargeId(7), &bad, 2 * UNIT as u64, 10).is_some(), "other units are whole");
+            assert!(read(LargeId(7), &bad, 2 * UNIT as u64, 10).is_some(), "other units are intact");
         }
         assert_eq!(read(LargeId(8), &disk, 0, 10), None, "a unit of another message");
         let mut swapped = disk.clone();

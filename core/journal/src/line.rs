@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn late_ones_enter_sorted() {
+    fn late_items_are_inserted_in_order() {
         assert_eq!(live(&line([5, 9, 7, 1, 8])), [1, 5, 7, 8, 9]);
     }
 
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_ones_in_the_middle_are_tidied_away() {
+    fn removed_items_in_the_middle_are_compacted() {
         let mut line = line(0..1000);
         for n in 1..900 {
             line.remove(n, n, |t| t.1 = false);

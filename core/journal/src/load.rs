@@ -78,12 +78,12 @@ impl LoadJob {
     /// copied.
     pub(crate) fn finish(self) -> Event {
         let wanted: u64 = self.entries.iter().map(|e| u64::from(e.length)).sum();
-        let as_it_is = match &self.reads[..] {
+        let is_zero_copy = match &self.reads[..] {
             [(_, length, _)] => u64::from(*length) <= wanted + GAPS_KEPT_BYTES,
             _ => false,
         };
         let mut copies = Vec::new();
-        if !as_it_is {
+        if !is_zero_copy {
             copies.reserve_exact(wanted as usize);
         }
         let mut bodies = Vec::with_capacity(self.entries.len());
@@ -101,7 +101,7 @@ impl LoadJob {
                 (crc(0, body) == entry.crc).then_some((at, body))
             });
             let range = found.map(|(at, body)| {
-                if as_it_is {
+                if is_zero_copy {
                     return (at as u32, entry.length);
                 }
                 let at = copies.len() as u32;
@@ -111,7 +111,7 @@ impl LoadJob {
             bodies.push(LoadedBody { sequence: entry.sequence, range });
         }
         let mut reads = self.reads.into_iter().map(|(_, _, bytes)| bytes.unwrap_or_default());
-        let one = reads.next().filter(|_| as_it_is);
+        let one = reads.next().filter(|_| is_zero_copy);
         let buffer = one.unwrap_or_else(|| Bytes::from(copies));
         Event::Loaded(Box::new(Loaded { load: self.load, buffer, bodies }))
     }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn much_between_bodies_does_not_stay_in_memory() {
+    fn large_gaps_do_not_stay_in_memory() {
         let far = GAPS_KEPT_BYTES as u32 + 100;
         let entries = vec![
             entry(1, 1, 0, b"one"),
@@ -226,8 +226,8 @@ mod tests {
     }
 
     #[test]
-    fn one_read_is_handed_on_as_it_is_unless_much_lies_between_the_bodies() {
-        for (gap, as_it_is) in [(0, true), (GAPS_KEPT_BYTES as u32, true), (GAPS_KEPT_BYTES as u32 + 1, false)] {
+    fn a_single_read_is_not_copied_unless_its_gaps_are_large() {
+        for (gap, is_zero_copy) in [(0, true), (GAPS_KEPT_BYTES as u32, true), (GAPS_KEPT_BYTES as u32 + 1, false)] {
             let entries = vec![entry(1, 1, 8, b"one"), entry(2, 1, 11, b""), entry(3, 1, 11 + gap, b"two")];
             let (mut job, ops) = LoadJob::new(0, load(), entries);
             assert_eq!(ops.len(), 1);
@@ -240,13 +240,13 @@ mod tests {
             };
             assert_eq!((body(0), body(1), body(2)), (&b"one"[..], &b""[..], &b"two"[..]), "{gap}");
             // Without a copy: it is the same memory.
-            assert_eq!(loaded.buffer.as_ptr() == read.as_ptr(), as_it_is, "{gap}");
-            assert_eq!(loaded.buffer.len(), if as_it_is { read.len() } else { 6 }, "{gap}");
+            assert_eq!(loaded.buffer.as_ptr() == read.as_ptr(), is_zero_copy, "{gap}");
+            assert_eq!(loaded.buffer.len(), if is_zero_copy { read.len() } else { 6 }, "{gap}");
         }
     }
 
     #[test]
-    fn a_body_that_is_not_what_was_written_is_told_damaged() {
+    fn a_changed_body_is_reported_as_damaged() {
         let entries = vec![entry(1, 1, 0, b"good"), entry(2, 1, 4, b"evil"), entry(3, 1, 8, b"cut off")];
         let (mut job, ops) = LoadJob::new(0, load(), entries);
         assert_eq!(ops.len(), 1);

@@ -16,7 +16,7 @@ mod snapshot;
 mod space;
 
 use crate::block::{self, UNIT};
-use crate::checkpointer::{Checkpointer, Checkpoints, Kept};
+use crate::checkpointer::{Checkpointer, Checkpoints, SegmentInfo};
 use crate::compaction::Compaction;
 use crate::head::LogHead;
 use crate::index::{Index, Lookup, Request, SLICE_OPERATIONS};
@@ -109,7 +109,7 @@ pub(crate) struct Beginning {
     pub(crate) next_block: u64,
     pub(crate) chain: u32,
     pub(crate) active: Segment,
-    pub(crate) segments: BTreeMap<u32, Kept>,
+    pub(crate) segments: BTreeMap<u32, SegmentInfo>,
     pub(crate) supply: Supply,
     pub(crate) monitor: Option<SpaceMonitor>,
     pub(crate) attic: Vec<FileName>,
@@ -208,7 +208,7 @@ impl Log {
         if self.failed.is_none() {
             for id in &batch.large {
                 assert!(
-                    !self.large.under_way(*id),
+                    !self.large.is_incomplete(*id),
                     "an Enqueue refers to large message {:x} before it is synced",
                     id.0
                 );
@@ -336,7 +336,9 @@ impl Log {
             return false;
         }
         self.writer.is_due(now.mono_us, self.space.lazy_us(), || {
-            self.pages_due() || self.is_roll_due(UNIT) || self.acquittal_us().is_some_and(|at_us| at_us <= now.mono_us)
+            self.pages_due()
+                || self.is_roll_due(UNIT)
+                || self.mark_expiry_us().is_some_and(|at_us| at_us <= now.mono_us)
         })
     }
 
@@ -371,8 +373,8 @@ impl Log {
             Lane::Read => None,
             Lane::Flush if self.segments.is_blocked() || self.reads.is_blocking() => None,
             Lane::Flush => {
-                let acquittal = self.acquittal_us().filter(|_| self.writer.is_drained());
-                self.writer.next_deadline(self.space.lazy_us()).into_iter().chain(acquittal).min()
+                let mark_expiry = self.mark_expiry_us().filter(|_| self.writer.is_drained());
+                self.writer.next_deadline(self.space.lazy_us()).into_iter().chain(mark_expiry).min()
             }
         }
     }
@@ -416,14 +418,14 @@ impl Log {
         }
         // Use the rest of the active segment: on a small volume, skipping it could waste half of the space.
         let rest = self.space.is_monitored().then(|| self.segments.active().free_bytes());
-        let plan = self.writer.plan(self.supply.room(), rest);
+        let plan = self.writer.plan(self.supply.max_block_bytes(), rest);
         if !self.reads.resolve_sources(&plan.relocated, &mut self.index)
             || !self.roll_if_due(block::padded(plan.length), now.mono_us)
         {
             return None;
         }
         let pages = if self.may_write_pages() {
-            PageBatch::draft(&mut self.index, &plan, self.segments.active().free_bytes(), self.supply.room())
+            PageBatch::draft(&mut self.index, &plan, self.segments.active().free_bytes(), self.supply.max_block_bytes())
         } else {
             PageBatch::default()
         };
@@ -435,18 +437,19 @@ impl Log {
         self.reads.resolve_sources(&plan.relocated, &mut self.index);
         let mut unlinks = Vec::new();
         self.index.apply(block.meta(), block.content, &mut unlinks).expect("what was just encoded can be read");
-        self.index.acquit(block.header.broker_ms);
+        self.index.expire_marks(block.header.broker_ms);
         self.remove_when_durable(unlinks);
 
         self.side_due |= self.space.consume(block.overhead_bytes, &mut self.shards);
-        self.checkpoints.block(block.header.padded(), block.header.count > 0);
+        self.checkpoints.on_block(block.header.padded(), block.header.count > 0);
         self.maintain_pages(now.mono_us);
         if plan.batches > 0 {
             self.reclaimer.on_batch(now.mono_us);
             self.review_soon(now.mono_us);
         }
         let active = self.segments.active();
-        self.side_due |= (active.half_full() && self.supply.idle()) || self.checkpoints.due(now.mono_us, false);
+        self.side_due |=
+            (active.is_half_full() && self.supply.is_idle()) || self.checkpoints.is_due(now.mono_us, false);
         let write = DiskOp::Write { name: FileName::Segment(active.id), offset, pieces: block.pieces, sync: true };
         Some((Work::Block { number: block.header.number }, write))
     }
@@ -457,7 +460,7 @@ impl Log {
             self.shards.wake_all();
         }
         let unlinks = self.writer.on_flushed(number, now_us, &mut self.shards);
-        self.side_due |= self.retention.remove(unlinks) || self.checkpoints.busy() || self.writer.is_closed();
+        self.side_due |= self.retention.remove(unlinks) || self.checkpoints.is_running() || self.writer.is_closed();
         self.with_loads(Loads::unpark);
     }
 
@@ -470,7 +473,7 @@ impl Log {
     fn is_roll_due(&self, bytes: u64) -> bool {
         self.segments.wants_roll()
             && !self.writer.is_closing()
-            && self.supply.ready_room().is_some_and(|free| free >= bytes)
+            && self.supply.ready_bytes().is_some_and(|free| free >= bytes)
     }
 
     /// Moves to the next segment if a block of `bytes` must or should begin it. Returns false if the block has to wait.
@@ -493,8 +496,8 @@ impl Log {
 
     /// When an idle log writes a block only to record the time, in monotonic µs. Recovery takes the time of a crash from
     /// the last block, and does not blame a suspect for a crash that comes this long after its exact mark.
-    fn acquittal_us(&self) -> Option<u64> {
-        Some(self.writer.clock().mono_us(self.index.acquittal_ms()?)).filter(|at_us| *at_us < u64::MAX)
+    fn mark_expiry_us(&self) -> Option<u64> {
+        Some(self.writer.clock().mono_us(self.index.mark_expiry_ms()?)).filter(|at_us| *at_us < u64::MAX)
     }
 
     fn may_write_pages(&self) -> bool {
@@ -563,7 +566,7 @@ impl Log {
                     self.side_due = true;
                     if !self.writer.is_closing() && self.refresher.on_read(queue, key, extent, &self.index) {
                         // Only a checkpoint frees the segments that the page releases.
-                        self.checkpoints.block(0, true);
+                        self.checkpoints.on_block(0, true);
                         let refreshed = self.index.refresh_page(queue, key, &bytes);
                         refreshed.or_else(|_| check_unneeded(&self.index, queue, extent, "wrong content"))?;
                     }
@@ -591,10 +594,10 @@ impl Log {
         if self.space.begin_measurement(now_us) {
             return Some((Work::Measure, DiskOp::Measure));
         }
-        if let Some(bytes) = self.segments.wanted_bytes(self.compactor.wants_segment() || self.supply.full())
+        if let Some(bytes) = self.segments.wanted_bytes(self.compactor.wants_segment() || self.supply.is_full())
             && !self.must_reclaim_first(now_us)
         {
-            self.supply.want(bytes, self.writer.last_block() + 1, now_us);
+            self.supply.prepare(bytes, self.writer.last_block() + 1, now_us);
         }
         // A segment that flushes wait for goes first. Otherwise checkpoints alternate with all other work.
         if !self.segments.is_blocked()
@@ -628,17 +631,17 @@ impl Log {
 
     fn on_supply_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let outcome = self.supply.on_io(part, result, now_us);
-        if part == Part::Back {
+        if part == Part::Recycling {
             self.review_soon(now_us);
         }
-        if self.supply.ready() {
+        if self.supply.is_ready() {
             self.segments.unblock();
         }
         // An attempt that is still running says nothing about the disk.
-        if self.supply.full() || self.supply.ready() {
+        if self.supply.is_full() || self.supply.is_ready() {
             // A segment that only compaction wants is no reason to stop producers.
-            let is_needed = self.segments.is_blocked() || self.segments.active().half_full();
-            self.space.set_full(Allocation::Segment, self.supply.full() && is_needed, &mut self.shards);
+            let is_needed = self.segments.is_blocked() || self.segments.active().is_half_full();
+            self.space.set_full(Allocation::Segment, self.supply.is_full() && is_needed, &mut self.shards);
         }
         outcome
     }
@@ -652,8 +655,8 @@ impl Log {
         // With a monitor, a waiting file means low space, because the log itself can continue. Otherwise only a
         // successful write or an abort ends the shortage.
         let ends_wait = done == Done::Unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
-        if !self.space.is_monitored() && (self.large.full() || ends_wait) {
-            self.space.set_full(Allocation::LargeFile, self.large.full(), &mut self.shards);
+        if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
+            self.space.set_full(Allocation::LargeFile, self.large.is_waiting_for_space(), &mut self.shards);
         }
         if let Some((shard, event)) = event {
             self.shards.send(shard, event);
@@ -662,9 +665,9 @@ impl Log {
     }
 
     fn next_checkpoint_io(&mut self, now: Now) -> Option<DiskOp> {
-        let needs_space = self.segments.is_blocked() && self.supply.full();
-        let is_due = self.checkpoints.due(now.mono_us, self.writer.is_closed())
-            || (needs_space && self.checkpoints.pressed(now.mono_us, self.segments.all()));
+        let needs_space = self.segments.is_blocked() && self.supply.is_full();
+        let is_due = self.checkpoints.is_due(now.mono_us, self.writer.is_closed())
+            || (needs_space && self.checkpoints.is_due_for_space(now.mono_us, self.segments.all()));
         // A checkpoint covers whole blocks, and would have to copy the entries that are about to be paged.
         if is_due && !self.index.is_behind() && !self.pages_due() && !self.supply.is_reclaiming() {
             let moment = self.writer.moment(self.segments.active().end(), now);
@@ -684,7 +687,7 @@ impl Log {
         if no_space && self.supply.release_spare(now_us) {
             self.checkpoints.retry();
         }
-        if !self.checkpoints.busy() {
+        if !self.checkpoints.is_running() {
             self.space.measure_soon();
             self.review_soon(now_us);
         }
@@ -702,7 +705,7 @@ impl Log {
             Progress::None => {}
             Progress::Io(op) => return Some(op),
             Progress::Moved => {
-                self.checkpoints.block(0, true);
+                self.checkpoints.on_block(0, true);
                 self.compactor.pause(&self.reclaimer, self.space.is_tight(), now_us);
             }
             Progress::Ended => self.review_soon(now_us),
@@ -720,7 +723,7 @@ impl Log {
             let free = self.supply.bytes_beyond_reserve() + self.segments.active().free_bytes();
             let unwritten = self.writer.waiting_bytes() + self.large.unwritten_bytes();
             // A quota can refuse writes while the volume shows free space.
-            if self.large.full() { 0 } else { free.saturating_sub(unwritten) }
+            if self.large.is_waiting_for_space() { 0 } else { free.saturating_sub(unwritten) }
         });
         self.space.on_measured(available, now_us, &mut self.supply, &mut self.shards);
         // With less than the empty segments hold, producers could reach the watermark before two checkpoints free them.
@@ -748,7 +751,7 @@ impl Log {
         if is_idle {
             let active = self.segments.active();
             // After a half-full segment the next one is ready. Moving on to it frees one of the two.
-            let has_next = active.half_full() || (self.supply.ready() && !self.compactor.wants_segment());
+            let has_next = active.is_half_full() || (self.supply.is_ready() && !self.compactor.wants_segment());
             // The smallest segment is half full with the block that began it.
             let is_used = active.offset > 2 * UNIT;
             if has_next && is_used && self.index.live_in(active.id) == 0 {
@@ -798,7 +801,7 @@ impl Log {
     /// Returns whether the next segment must wait for one that is being freed. Otherwise fast acknowledgements could outrun
     /// the checkpoints and use up the reserve.
     fn must_reclaim_first(&mut self, now_us: u64) -> bool {
-        self.supply.idle()
+        self.supply.is_idle()
             && self.supply.is_nearly_exhausted()
             && (self.supply.is_reclaiming() || self.reclaim_segments(now_us))
     }
@@ -830,7 +833,7 @@ impl Log {
     pub fn end_snapshot(&mut self) {
         self.retention.end_snapshot();
         // Only a checkpoint frees the segments that were kept.
-        self.checkpoints.block(0, true);
+        self.checkpoints.on_block(0, true);
         self.side_due = true;
     }
 
@@ -933,7 +936,7 @@ impl Log {
     /// Returns whether all batches are durable, or the log has failed. After [`Log::close`], the last block and the
     /// checkpoint must be written too.
     pub fn settled(&self) -> bool {
-        let is_closed = self.writer.is_closed() && !self.checkpoints.keeps_stop();
+        let is_closed = self.writer.is_closed() && !self.checkpoints.delays_shutdown();
         is_closed || (!self.writer.is_closing() && self.writer.is_drained()) || self.failed.is_some()
     }
 
@@ -941,7 +944,8 @@ impl Log {
     pub fn quiet(&self) -> bool {
         let is_request = |running: &Running| matches!(running.work, Work::Large(..) | Work::Remove | Work::Read(_));
         let is_reading = !self.loads.is_empty() || !self.reads.is_empty();
-        let is_writing = !self.idle() || self.index.is_behind() || !self.large.quiet() || self.retention.has_removals();
+        let is_writing =
+            !self.idle() || self.index.is_behind() || !self.large.is_idle() || self.retention.has_removals();
         !(is_reading || is_writing || self.running.values().any(is_request)) || self.failed.is_some()
     }
 }

@@ -126,7 +126,7 @@ impl Page {
         let mut usage: Vec<Usage> = Vec::new();
         let mut levels = 0;
         for entry in entries {
-            let (segment, bytes) = (entry.place.segment, u64::from(entry.plain().length));
+            let (segment, bytes) = (entry.place.segment, u64::from(entry.without_flags().length));
             levels |= 1 << entry.head.level();
             summaries[usize::from(entry.head.level())].add(entry.sequence, &entry.head, bytes);
             match usage.iter_mut().rfind(|used| used.segment == segment) {

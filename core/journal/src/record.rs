@@ -204,7 +204,7 @@ pub(crate) fn pages_meta(pages: &[(QueueId, Extent)]) -> Vec<u8> {
 pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(BATCH_BYTES + entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);
     let batch = open(&mut out, code::BATCH, 0, 0, 0);
-    let bodies = entries.iter().map(|(_, entry)| entry.plain().length);
+    let bodies = entries.iter().map(|(_, entry)| entry.without_flags().length);
     put_u32(&mut out, bodies.chain(pages.iter().map(|(_, extent)| extent.length)).sum());
     out.resize(BATCH_BYTES, 0);
     close(&mut out, batch);
@@ -213,9 +213,9 @@ pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Exten
         let start = open(&mut out, code::ENQUEUE, if entry.volatile() { VOLATILE } else { 0 }, 0, 0);
         put_key(&mut out, EntryKey { queue: *queue, sequence: entry.sequence });
         put_head(&mut out, &entry.head);
-        [offset, entry.plain().length, entry.crc, 0].into_iter().for_each(|n| put_u32(&mut out, n));
+        [offset, entry.without_flags().length, entry.crc, 0].into_iter().for_each(|n| put_u32(&mut out, n));
         close(&mut out, start);
-        offset += entry.plain().length;
+        offset += entry.without_flags().length;
     }
     for (queue, extent) in pages {
         let start = open(&mut out, code::PAGE, 0, 0, 0);

@@ -8,8 +8,8 @@
 //! * An unreadable block is a torn tail if nothing proves that it was confirmed, and damage otherwise.
 //! * Nothing is ever appended after a torn tail.
 
+mod bit_flip;
 mod files;
-mod mend;
 mod scan;
 mod space;
 #[cfg(test)]
@@ -19,7 +19,7 @@ mod verify;
 use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::Draw;
 use crate::checkpoint::{self, Header, Held, Moment};
-use crate::checkpointer::{Checkpointer, Kept, Summary};
+use crate::checkpointer::{Checkpointer, SegmentInfo, Summary};
 use crate::compaction::COLD_END;
 use crate::error::JournalError;
 use crate::fold::Fold;
@@ -36,10 +36,10 @@ use bytes::Bytes;
 use files::Files;
 use packhorse_model::{LargeId, Now};
 use packhorse_store::{Predecessor, RESERVE, Remember, UncleanExit};
-use scan::{Scan, SegmentEnd, Window, content_at, refusal, unknown_record};
+use scan::{Scan, SegmentEnd, Window, apply_error, content_at, unknown_record};
 use std::collections::BTreeMap;
 
-pub(crate) use mend::{POLYNOMIAL, flipped_bit};
+pub(crate) use bit_flip::{POLYNOMIAL, flipped_bit};
 pub(crate) use space::TRIM_MARGIN;
 pub(crate) use verify::{Replayed, replay_as_start};
 
@@ -152,7 +152,7 @@ pub fn recover_after(
     }
     let Replay { kept, summary, mut found, held, covered, tail_at, log_head, mut fold, end } =
         replay(&mut disk, store, options.remember, CHECKED_BYTES)?;
-    let LogEnd { number, chain, time, stopped, torn, mended, blocks, ends } = end;
+    let LogEnd { number, chain, time, stopped, torn, corrected, blocks, ends } = end;
 
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
     let run = found.run.max(covered.map_or(0, |h| h.moment.run)).max(inherited_runs) + 1;
@@ -170,7 +170,7 @@ pub fn recover_after(
     let read = &mut |extent| disk.read_page(extent);
     fold.apply_with(&meta, Place::default(), read)
         .and_then(|()| if safeguards.paged { Ok(()) } else { fold.list_pages(read) })
-        .map_err(|refused| refusal(refused, found.next_id, 0, number, &fold))?;
+        .map_err(|refused| apply_error(refused, found.next_id, 0, number, &fold))?;
     verify::check_large_files(&mut disk, &fold, store, safeguards.verify_large_files)?;
 
     // Everything is verified. Only from here on may a file be reused or deleted.
@@ -180,32 +180,32 @@ pub fn recover_after(
     let monitor = volume.map(|volume| SpaceMonitor::new(options, volume, safeguards.min_free_bytes));
     let next = (found.next_id, found.next_pool);
     let mut supply = Supply::new(store, run, draw.next(), options.segment_bytes, options.spare_segments, next);
-    supply.covers(found.covers());
+    supply.set_covered_block(found.covers());
     if let Some(volume) = volume {
         if run == inherited_runs + 1 {
             space::check_volume(volume, options.segment_bytes)?;
         }
         supply.set_free_bytes(volume.free_bytes);
     }
-    found.spares.iter().for_each(|(name, size)| supply.spare(*name, *size));
+    found.spares.iter().for_each(|(name, size)| supply.adopt_spare(*name, *size));
     let is_used = |segment: &Found| {
         let id = segment.header.id;
         segment.blocks
             || segment.cold
-            || mended.iter().any(|(segment, _)| *segment == id)
+            || corrected.iter().any(|(segment, _)| *segment == id)
             || held.iter().any(|held| held.id == id)
             || covered.is_some_and(|header| header.moment.place.segment == id)
     };
     // An empty cut stays until this start's cut replaces it.
     let is_recycled_early = |segment: &Found| volume.is_some() && !is_used(segment) && !segment.header.cut;
     if let Some(monitor) = &monitor {
-        found.segments.iter().filter(|s| is_recycled_early(s)).for_each(|s| supply.give_back(s.header.id, s.size));
-        found.give_back_unused(&mut supply);
+        found.segments.iter().filter(|s| is_recycled_early(s)).for_each(|s| supply.recycle(s.header.id, s.size));
+        found.recycle_unused(&mut supply);
         let is_end_certain = log_head.is_some() && torn.is_none();
         let tail = found.segments[tail_at..]
             .iter_mut()
             .zip(ends.iter().map(|end| (end.offset, is_end_certain || end.block < number)));
-        space::make_room(&mut disk, &mut supply, monitor, options.segment_bytes, tail)?;
+        space::make_space(&mut disk, &mut supply, monitor, options.segment_bytes, tail)?;
     }
 
     // Write the cut. It voids this block number and all later ones in the older segments.
@@ -236,7 +236,7 @@ pub fn recover_after(
     space::write_head(&mut disk, LogHead { store, block: number, segment: active.id })?;
 
     let mut segments = BTreeMap::new();
-    segments.insert(active.id, Kept { size: active.size, salt: active.salt, end: u64::MAX });
+    segments.insert(active.id, SegmentInfo { size: active.size, salt: active.salt, end: u64::MAX });
     for (at, segment) in found.segments.iter().enumerate() {
         let SegmentHeader { id, salt, .. } = segment.header;
         let size = segment.size;
@@ -245,16 +245,16 @@ pub fn recover_after(
                 Some(at) => ends.get(at).map_or(number, |end| number.min(end.block)),
                 None => held.iter().find(|held| held.id == id).map_or(0, |held| held.end),
             };
-            segments.insert(id, Kept { size, salt, end });
+            segments.insert(id, SegmentInfo { size, salt, end });
         } else if !is_recycled_early(segment) {
-            supply.give_back(id, size);
+            supply.recycle(id, size);
         }
     }
     let bytes = segments.values().map(|kept| kept.size).sum();
     // Untrimmed sizes, so that many short runs also bring on the checkpoint that frees their files.
     let tail_bytes = found.segments[tail_at..].iter().filter(|s| is_used(s)).map(|s| s.header.size).sum();
-    found.give_back_unused(&mut supply);
-    supply.end_give_back();
+    found.recycle_unused(&mut supply);
+    supply.end_recycling();
     let orphans = set_aside_orphans(&mut disk, &fold)?;
     let attic = disk.list(Dir::Attic)?.into_iter().map(|(name, _)| name).collect();
     let (preallocated, volume) = match volume {
@@ -269,8 +269,8 @@ pub fn recover_after(
     let pages = safeguards.paged.then(|| fold.pages().map(|(queue, page)| (queue, page.clone())).collect());
     let (queues, suspects) = (fold.names().len() as u64, fold.suspects());
     let (recovered, messages) = fold.finish(&mut index, options.shards, started_at_ms);
-    let mended = mended.iter().map(|(id, at)| (FileName::Segment(*id).to_string(), *at)).collect();
-    let report = Report { messages, suspects, queues, blocks, bytes, torn, mended, orphans };
+    let corrected = corrected.iter().map(|(id, at)| (FileName::Segment(*id).to_string(), *at)).collect();
+    let report = Report { messages, suspects, queues, blocks, bytes, torn, mended: corrected, orphans };
     let seed = draw.next();
     let checkpoints =
         Checkpointer::new(options.checkpoints, seed, summary, kept.exist, preallocated, tail_bytes, now.mono_us);
@@ -317,7 +317,7 @@ struct LogEnd {
     time: Option<(u64, i64)>,
     stopped: bool,
     torn: Option<(String, u64)>,
-    mended: Vec<(u32, u64)>,
+    corrected: Vec<(u32, u64)>,
     blocks: u64,
     ends: Vec<SegmentEnd>,
 }
@@ -334,7 +334,7 @@ fn replay(
     let newest = kept.newest.take();
     let summary = newest.as_ref().map(Newest::summary);
     let found = Files::find(disk, store, summary.as_ref())?;
-    kept.judge(&found, summary.as_ref())?;
+    kept.check_coverage(&found, summary.as_ref())?;
     let (mut fold, held, covered) = match newest {
         Some(Newest { fold, held, header, .. }) => (fold, held, Some(header)),
         None => (Fold::new(remember), Vec::new(), None),
@@ -356,7 +356,7 @@ fn replay(
     let log_head = verify::read_head(disk, store)?;
     let mut scan = Scan::new(disk, &found.segments[tail_at..], fold, covered.as_ref(), log_head);
     scan.run()?;
-    let Scan { fold, number, chain, time, stopped, torn, mended, blocks, ends, .. } = scan;
+    let Scan { fold, number, chain, time, stopped, torn, corrected, blocks, ends, .. } = scan;
     if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
         && ends[0].offset > u64::from(place.offset)
         && held.iter().all(|held| held.id != place.segment)
@@ -366,7 +366,7 @@ fn replay(
         let segment = Held { id: place.segment, salt, end: block + 1, listed: 0, whole: 0 };
         find_listed(disk, &found.segments, &segment, true, is_small, &mut Fold::default())?;
     }
-    let end = LogEnd { number, chain, time, stopped, torn, mended, blocks, ends };
+    let end = LogEnd { number, chain, time, stopped, torn, corrected, blocks, ends };
     Ok(Replay { kept, summary, found, held, covered, tail_at, log_head, fold, end })
 }
 
@@ -552,7 +552,7 @@ impl Checkpoint {
     }
 
     /// Fails if freed segments require a checkpoint that is missing.
-    fn judge(&self, files: &Files, newest: Option<&Summary>) -> Result<(), JournalError> {
+    fn check_coverage(&self, files: &Files, newest: Option<&Summary>) -> Result<(), JournalError> {
         let covers = files.covers();
         let first = files.segments.first().map(|s| &s.header);
         let lost = match newest {
@@ -630,7 +630,7 @@ fn find_listed(
         if !BlockHeader::meta_holds(&bytes, &meta, salt) || offset + u64::from(header.length) > segment.size {
             return damage(offset, "a block that the checkpoint covers cannot be read", fold);
         }
-        window.expect(&header);
+        window.adapt_to(&header);
         let content = content_at(held.id, offset, &header);
         if held.listed > 0 {
             found += fold.fill(&meta, content).map_err(|_| unknown_record(held.id, header.number))?;

@@ -78,7 +78,7 @@ impl<'a> Inspection<'a> {
         strict.take_if(|replayed| {
             !replayed.fold.take_damaged_pages(&mut |extent| layout.read_page(&mut source, extent)).is_empty()
         });
-        let Replayed { mut fold, time, torn, mended } = match strict {
+        let Replayed { mut fold, time, torn, corrected } = match strict {
             Some(replayed) => replayed,
             None => replay::replay(&mut source, &layout, &mut findings)?,
         };
@@ -87,7 +87,7 @@ impl<'a> Inspection<'a> {
                 .warnings
                 .push(format!("{file} ends with an incomplete write at byte {offset}, which recovery discards"));
         }
-        for (id, offset) in mended {
+        for (id, offset) in corrected {
             let file = FileName::Segment(id);
             findings
                 .problems

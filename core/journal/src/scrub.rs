@@ -7,7 +7,7 @@ use crate::index::{Place, Stored};
 use crate::io::{BlockingDisk, FileName};
 use crate::page::{Extent, Page, PageKey};
 use crate::repair::content::{self, LargeHeader};
-use crate::transactions::Kept;
+use crate::transactions::StoredWork;
 use packhorse_model::{QueueId, QueueName, Sequence, TxnId};
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub(crate) enum Stage {
 pub(crate) enum Subject {
     Entries(Vec<(Sequence, Stored)>),
     Page(Page),
-    Branch(TxnId, Vec<Arc<Vec<Kept>>>),
+    Branch(TxnId, Vec<Arc<Vec<StoredWork>>>),
 }
 
 /// One step of the scrub: some messages of one queue, or no work.
@@ -101,7 +101,7 @@ impl ScrubStep {
             }
             Subject::Branch(txn, lists) => {
                 let added = lists.iter().flat_map(|list| list.iter()).filter_map(|work| match *work {
-                    Kept::Add { index, content, .. } => Some((index.into(), content)),
+                    StoredWork::Add { index, content, .. } => Some((index.into(), content)),
                     _ => None,
                 });
                 (Some(txn), added.collect())

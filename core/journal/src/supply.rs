@@ -50,7 +50,7 @@ impl Segment {
     }
 
     /// Returns whether it is time to prepare the next segment.
-    pub(crate) fn half_full(&self) -> bool {
+    pub(crate) fn is_half_full(&self) -> bool {
         self.offset * 2 >= self.size
     }
 }
@@ -92,11 +92,11 @@ enum Fill {
         running: bool,
         next_at_us: u64,
     },
-    Naming {
+    Renaming {
         number: u32,
         job: Job,
     },
-    Giving {
+    Discarding {
         job: Job,
     },
 }
@@ -106,7 +106,7 @@ enum Fill {
 pub(crate) enum Part {
     Next,
     Fill,
-    Back,
+    Recycling,
     Reserve,
 }
 
@@ -131,9 +131,9 @@ pub(crate) struct Supply {
     reserve: Option<Reserve>,
     fill: Fill,
     /// Renames freed segments into the pool, and deletes useless files.
-    back: Job,
-    /// The spare files that exist once `back` is complete.
-    coming: Vec<u32>,
+    recycling: Job,
+    /// The spare files that exist once `recycling` is complete.
+    recycled: Vec<u32>,
 }
 
 impl Supply {
@@ -159,13 +159,13 @@ impl Supply {
             unwritten: VecDeque::new(),
             reserve: None,
             fill: Fill::Idle { not_before_us: 0 },
-            back: Job::default(),
-            coming: Vec::new(),
+            recycling: Job::default(),
+            recycled: Vec::new(),
         }
     }
 
     /// Keeps or discards a file that a start found in the pool.
-    pub(crate) fn spare(&mut self, name: FileName, size: u64) {
+    pub(crate) fn adopt_spare(&mut self, name: FileName, size: u64) {
         match name {
             _ if size != self.segment_bytes => self.discard(name),
             FileName::Pool(number) => self.pool.push_back(number),
@@ -175,42 +175,42 @@ impl Supply {
     }
 
     /// Records that segments were freed which only a checkpoint of this block replaces. New segment headers state it.
-    pub(crate) fn covers(&mut self, block: u64) {
+    pub(crate) fn set_covered_block(&mut self, block: u64) {
         self.covers = self.covers.max(block);
     }
 
     /// Moves a segment that holds nothing needed to the pool. Deletes it instead if the pool is full or its size
     /// differs.
-    pub(crate) fn give_back(&mut self, id: u32, size: u64) {
-        let most = POOL_SURPLUS + self.spares as usize;
-        if size == self.segment_bytes && self.pool.len() + self.coming.len() < most {
+    pub(crate) fn recycle(&mut self, id: u32, size: u64) {
+        let max_spares = POOL_SURPLUS + self.spares as usize;
+        if size == self.segment_bytes && self.pool.len() + self.recycled.len() < max_spares {
             let number = self.next_pool;
             self.next_pool += 1;
-            self.back.steps.push_back(DiskOp::Rename { from: FileName::Segment(id), to: FileName::Pool(number) });
-            self.coming.push(number);
+            self.recycling.steps.push_back(DiskOp::Rename { from: FileName::Segment(id), to: FileName::Pool(number) });
+            self.recycled.push(number);
         } else {
             self.discard(FileName::Segment(id));
         }
     }
 
     /// Syncs the renames before the files are reused. Otherwise a file could have two names after a crash.
-    pub(crate) fn end_give_back(&mut self) {
-        if !self.coming.is_empty() {
-            self.back.steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
-            self.back.steps.push_back(DiskOp::SyncDir { dir: Dir::Journal });
+    pub(crate) fn end_recycling(&mut self) {
+        if !self.recycled.is_empty() {
+            self.recycling.steps.push_back(DiskOp::SyncDir { dir: Dir::Pool });
+            self.recycling.steps.push_back(DiskOp::SyncDir { dir: Dir::Journal });
         }
     }
 
     /// Hands the pending moves and deletions to a caller that runs them before it uses the supply again.
-    pub(crate) fn take_give_back(&mut self) -> VecDeque<DiskOp> {
-        self.end_give_back();
-        self.pool.extend(self.coming.drain(..));
-        std::mem::take(&mut self.back.steps)
+    pub(crate) fn take_recycling_steps(&mut self) -> VecDeque<DiskOp> {
+        self.end_recycling();
+        self.pool.extend(self.recycled.drain(..));
+        std::mem::take(&mut self.recycling.steps)
     }
 
     /// Schedules the deletion of a file.
     pub(crate) fn discard(&mut self, name: FileName) {
-        self.back.steps.push_back(DiskOp::Unlink { name });
+        self.recycling.steps.push_back(DiskOp::Unlink { name });
     }
 
     /// Plans a new segment that fits a block of `bytes`. For `cut`, see [`SegmentHeader`]. With `pre_write`, a file
@@ -267,8 +267,8 @@ impl Supply {
             // This segment's id is never used.
             Next::Ready(segment) => {
                 self.next = Next::Idle;
-                self.give_back(segment.id, segment.size);
-                self.end_give_back();
+                self.recycle(segment.id, segment.size);
+                self.end_recycling();
                 None
             }
             _ => None,
@@ -280,7 +280,7 @@ impl Supply {
     }
 
     /// The free bytes of the ready segment, if there is one.
-    pub(crate) fn ready_room(&self) -> Option<u64> {
+    pub(crate) fn ready_bytes(&self) -> Option<u64> {
         match self.next {
             Next::Ready(segment) => Some(segment.free_bytes()),
             _ => None,
@@ -288,14 +288,14 @@ impl Supply {
     }
 
     /// The size of the largest block that fits in an ordinary segment.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn max_block_bytes(&self) -> u64 {
         self.segment_bytes - UNIT
     }
 
     /// Begins to prepare a segment for a block of `bytes` with the number `first`, unless one is ready or being
     /// prepared.
-    pub(crate) fn want(&mut self, bytes: u64, first: u64, now_us: u64) {
-        let spare_fits = self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.room();
+    pub(crate) fn prepare(&mut self, bytes: u64, first: u64, now_us: u64) {
+        let spare_fits = self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
         let due = match &self.next {
             Next::Idle => true,
             Next::Full { job, retry_at_us } => {
@@ -314,17 +314,17 @@ impl Supply {
     }
 
     /// Returns whether no segment is ready, being prepared or waiting for space.
-    pub(crate) fn idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         matches!(self.next, Next::Idle)
     }
 
     /// Returns whether a segment is ready.
-    pub(crate) fn ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         matches!(self.next, Next::Ready(_))
     }
 
     /// Returns whether the last attempt to prepare a segment found the disk full.
-    pub(crate) fn full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         matches!(self.next, Next::Full { .. })
     }
 
@@ -340,8 +340,8 @@ impl Supply {
         {
             return Some((Part::Next, op));
         }
-        if let Some(op) = self.back.start() {
-            return Some((Part::Back, op));
+        if let Some(op) = self.recycling.start() {
+            return Some((Part::Recycling, op));
         }
         self.allocate_io(now_us).map(|op| (Part::Reserve, op))
     }
@@ -381,7 +381,7 @@ impl Supply {
                     sync: true,
                 })
             }
-            Fill::Naming { job, .. } | Fill::Giving { job } => job.start(),
+            Fill::Renaming { job, .. } | Fill::Discarding { job } => job.start(),
             _ => None,
         }
     }
@@ -406,11 +406,11 @@ impl Supply {
             Part::Next => self.next_done(result, now_us),
             Part::Fill => self.fill_done(result, now_us),
             Part::Reserve => self.allocate_done(result, now_us),
-            Part::Back => {
-                self.back.running = false;
+            Part::Recycling => {
+                self.recycling.running = false;
                 result?;
-                if self.back.steps.is_empty() {
-                    self.pool.extend(self.coming.drain(..));
+                if self.recycling.steps.is_empty() {
+                    self.pool.extend(self.recycled.drain(..));
                 }
                 Ok(())
             }
@@ -429,7 +429,7 @@ impl Supply {
                     // No block is in the file yet, so it is deleted under whichever name it has.
                     Err(error) if error.kind == IoErrorKind::NoSpace && job.steps.len() >= 2 => {
                         let (segment, source) = (*segment, *source);
-                        let released = self.spares_can_make_room(segment.size).then(|| self.take_spare()).flatten();
+                        let released = self.spares_can_make_space(segment.size).then(|| self.take_spare()).flatten();
                         let names = [Some(FileName::Segment(segment.id)), source, released];
                         let steps = names.into_iter().flatten().map(|name| DiskOp::Unlink { name }).collect();
                         let retry_at_us = if released.is_some() { now_us } else { now_us + RETRY_US };
@@ -464,7 +464,7 @@ impl Supply {
                 match result {
                     Err(error) if error.kind == IoErrorKind::NoSpace => {
                         let steps = VecDeque::from([DiskOp::Unlink { name: FileName::PoolTemp(number) }]);
-                        self.fill = Fill::Giving { job: Job { steps, running: false } };
+                        self.fill = Fill::Discarding { job: Job { steps, running: false } };
                     }
                     Err(error) => return Err(error),
                     Ok(_) if *written == self.segment_bytes => {
@@ -472,12 +472,12 @@ impl Supply {
                             DiskOp::Rename { from: FileName::PoolTemp(number), to: FileName::Pool(number) },
                             DiskOp::SyncDir { dir: Dir::Pool },
                         ]);
-                        self.fill = Fill::Naming { number, job: Job { steps, running: false } };
+                        self.fill = Fill::Renaming { number, job: Job { steps, running: false } };
                     }
                     Ok(_) => {}
                 }
             }
-            Fill::Naming { number, job } => {
+            Fill::Renaming { number, job } => {
                 job.running = false;
                 result?;
                 if job.steps.is_empty() {
@@ -485,7 +485,7 @@ impl Supply {
                     self.fill = idle;
                 }
             }
-            Fill::Giving { job } => {
+            Fill::Discarding { job } => {
                 job.running = false;
                 result?;
                 self.fill = Fill::Idle { not_before_us: now_us + 10 * RETRY_US };
@@ -572,10 +572,10 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_ready_when_all_its_steps_are_safe() {
+    fn a_segment_is_ready_when_all_its_steps_are_durable() {
         let mut supply = supply(1 << 20, 0);
-        supply.want(UNIT, 5, 0);
-        supply.want(UNIT, 5, 0);
+        supply.prepare(UNIT, 5, 0);
+        supply.prepare(UNIT, 5, 0);
         let mut kinds = Vec::new();
         while let Some((part, op)) = supply.next_io(0) {
             assert!(supply.next_io(0).is_none(), "one step after another");
@@ -586,23 +586,23 @@ mod tests {
         assert_eq!(kinds, ["create", "write", "sync"]);
         let segment = supply.take(UNIT).expect("it is ready");
         assert_eq!((segment.id, segment.offset, segment.size), (1, UNIT, 1 << 20));
-        assert!(supply.idle());
+        assert!(supply.is_idle());
     }
 
     #[test]
-    fn a_full_disk_is_asked_again_and_other_errors_are_final() {
+    fn a_full_disk_is_retried_and_other_errors_are_final() {
         let error = |kind| Err(IoError { kind, text: "error".into() });
         let mut supply = supply(1 << 20, 0);
-        supply.want(UNIT, 5, 0);
+        supply.prepare(UNIT, 5, 0);
         let (part, _) = supply.next_io(0).unwrap();
         supply.on_io(part, error(IoErrorKind::NoSpace), 100).unwrap();
         let (part, op) = supply.next_io(100).unwrap();
         assert!(matches!(op, DiskOp::Unlink { name: FileName::Segment(1) }));
         supply.on_io(part, Ok(IoDone::Done), 100).unwrap();
-        supply.want(UNIT, 5, 101);
+        supply.prepare(UNIT, 5, 101);
         assert!(supply.next_io(101).is_none(), "not at once");
         let at = supply.next_deadline().unwrap();
-        supply.want(UNIT, 5, at);
+        supply.prepare(UNIT, 5, at);
         let (part, op) = supply.next_io(at).unwrap();
         assert!(matches!(op, DiskOp::Create { name: FileName::Segment(2), .. }));
         assert!(supply.on_io(part, error(IoErrorKind::Other), at).is_err());
@@ -611,7 +611,7 @@ mod tests {
     #[test]
     fn a_block_that_no_ordinary_segment_holds_gets_its_own() {
         let mut supply = supply(1 << 20, 0);
-        supply.want(5 << 20, 1, 0);
+        supply.prepare(5 << 20, 1, 0);
         run(&mut supply, 0, 0);
         assert_eq!(supply.take(5 << 20).map(|s| s.size - s.offset), Some(5 << 20));
     }

@@ -85,7 +85,7 @@ mod tests {
         tally.take(3, 2, 0);
         tally.take(9, 1, 0);
         assert_eq!((tally.get(3), tally.get(7), tally.get(8), tally.get(9), tally.get(100)), (0, 2, 0, 3, 0));
-        assert_eq!(tally.first, 7, "what is empty in front takes no room");
+        assert_eq!(tally.first, 7, "leading empty counts are dropped");
         tally.take(7, 2, 0);
         tally.take(9, 3, 0);
         assert_eq!(tally.iter().count(), 0);

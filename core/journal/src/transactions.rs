@@ -41,12 +41,12 @@ impl From<Malformed> for Refused {
 }
 
 /// A transaction's operation, with the absolute location of the message that it adds.
-pub(crate) type Kept = Work<Stored>;
+pub(crate) type StoredWork = Work<Stored>;
 
 impl Work<Where> {
     /// Resolves the location of the content, for a batch whose content begins at `batch`.
     #[inline]
-    pub(crate) fn at(self, batch: Place) -> Result<Kept, Malformed> {
+    pub(crate) fn at(self, batch: Place) -> Result<StoredWork, Malformed> {
         Ok(match self {
             Work::Add { index, head, content } => Work::Add { index, head, content: content.at(batch)? },
             Work::Remove { sequence, deliveries, attempts, redelivery } => {
@@ -73,14 +73,14 @@ impl Where {
 }
 
 /// Resolves the locations in a list of operations, for a batch whose content begins at `batch`.
-pub(crate) fn placed(works: Vec<Work<Where>>, batch: Place) -> Result<Vec<Kept>, Malformed> {
+pub(crate) fn placed(works: Vec<Work<Where>>, batch: Place) -> Result<Vec<StoredWork>, Malformed> {
     works.into_iter().map(|work| work.at(batch)).collect()
 }
 
 /// A transaction's operations in one queue, as one list for each record.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Part {
-    pub(crate) lists: Vec<Arc<Vec<Kept>>>,
+    pub(crate) lists: Vec<Arc<Vec<StoredWork>>>,
     /// Whether the lists contain producer numbers or duplicate ids.
     pub(crate) numbered: bool,
     /// The lowest and highest sequence that a commit returns to the queue.
@@ -88,7 +88,7 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    pub(crate) fn push(&mut self, works: Vec<Kept>) {
+    pub(crate) fn push(&mut self, works: Vec<StoredWork>) {
         if !works.is_empty() {
             for work in &works {
                 match work {
@@ -105,7 +105,7 @@ impl Part {
     }
 
     /// All operations, in order.
-    pub(crate) fn works(&self) -> impl Iterator<Item = &Kept> {
+    pub(crate) fn works(&self) -> impl Iterator<Item = &StoredWork> {
         self.lists.iter().flat_map(|list| list.iter())
     }
 
@@ -124,7 +124,7 @@ pub(crate) struct Open {
 }
 
 impl Open {
-    pub(crate) fn push(&mut self, works: Vec<Kept>) {
+    pub(crate) fn push(&mut self, works: Vec<StoredWork>) {
         self.ops += works.iter().filter(|work| work.counts()).count() as u64;
         self.part.push(works);
     }
@@ -153,7 +153,7 @@ pub(crate) struct Branch {
 
 /// A part that is committed, rolled back or discarded.
 #[derive(Debug)]
-pub(crate) struct Leaving {
+pub(crate) struct EndedPart {
     pub(crate) queue: QueueId,
     pub(crate) part: Part,
     /// The sequences of the messages that it adds. `None` if it is rolled back.
@@ -227,7 +227,7 @@ impl Transactions {
     }
 
     /// Adds a record of operations that are written ahead of their commit or prepare.
-    pub(crate) fn ahead(&mut self, txn: TxnId, queue: QueueId, works: Vec<Kept>) {
+    pub(crate) fn ahead(&mut self, txn: TxnId, queue: QueueId, works: Vec<StoredWork>) {
         let key = (txn, queue);
         if self.open.get(&key).is_none() {
             self.open.insert(key, Open::default());
@@ -248,7 +248,7 @@ impl Transactions {
         &mut self,
         commit: Commit,
         exists: impl Fn(QueueId) -> bool,
-    ) -> Result<(Vec<Committed>, Vec<Leaving>), Refused> {
+    ) -> Result<(Vec<Committed>, Vec<EndedPart>), Refused> {
         let Commit { txn, parts, token, xid, at_ms } = commit;
         let mut committed = Vec::with_capacity(parts.len());
         for recorded in parts {
@@ -262,7 +262,7 @@ impl Transactions {
             self.expire(at_ms);
             self.sessions.commit(token.session, token.counter, at_ms, &self.remember);
         }
-        Ok((committed, self.give_up(txn)))
+        Ok((committed, self.take_unreferenced(txn)))
     }
 
     /// Applies a prepare record whose batch has its content at `batch`. Returns the parts written ahead that it does
@@ -272,60 +272,60 @@ impl Transactions {
         prepare: Prepare,
         batch: Place,
         exists: impl Fn(QueueId) -> bool,
-    ) -> Result<Vec<Leaving>, Refused> {
+    ) -> Result<Vec<EndedPart>, Refused> {
         let Prepare { txn, xid, client, parts, wall_ms, at_ms } = prepare;
         if let Some(before) = self.names.get(&xid) {
             return Err(Refused::Missing(format!("branch {xid} is already prepared as transaction {before}")));
         }
         let (mut volatile, mut kept) = (0, BTreeMap::new());
         for mut recorded in parts {
-            let there = exists(recorded.queue);
-            let mut part = self.close(txn, &recorded, "prepare", there)?;
+            let queue_exists = exists(recorded.queue);
+            let mut part = self.close(txn, &recorded, "prepare", queue_exists)?;
             let all = recorded.figures.adds + recorded.figures.removes;
             let here = recorded.works.iter().filter(|work| work.counts()).count() as u64;
             volatile += all.saturating_sub(recorded.ahead.ops + here);
             part.push(placed(std::mem::take(&mut recorded.works), batch)?);
-            if there && !part.is_empty() {
+            if queue_exists && !part.is_empty() {
                 kept.insert(recorded.queue, part);
             }
         }
         let facts = Arc::new(Facts { xid, client, wall_ms, at_ms });
         self.restore(txn, Branch { facts, parts: kept, lost: Vec::new(), volatile, decided: None });
-        Ok(self.give_up(txn))
+        Ok(self.take_unreferenced(txn))
     }
 
     /// Removes and returns the operations written ahead of `part`. They must be those that `part` expects.
     fn close(&mut self, txn: TxnId, part: &Recorded, what: &str, exists: bool) -> Result<Part, Refused> {
         let key = (txn, part.queue);
-        let there = self.open.get(&key).map_or((0, 0), |open| (open.records, open.ops));
-        let named = (part.ahead.records, part.ahead.ops);
+        let found = self.open.get(&key).map_or((0, 0), |open| (open.records, open.ops));
+        let expected = (part.ahead.records, part.ahead.ops);
         // Deleting a queue has also deleted the operations written ahead in it.
-        if there != named && exists {
+        if found != expected && exists {
             return Err(Refused::Missing(format!(
                 "the {what} of transaction {txn} expects {} earlier records with {} operations in queue {}, but found \
                  {} with {}",
-                named.0, named.1, part.queue, there.0, there.1
+                expected.0, expected.1, part.queue, found.0, found.1
             )));
         }
         Ok(self.open.remove(&key).map(|open| open.part).unwrap_or_default())
     }
 
     /// Removes the parts written ahead that the transaction's commit or prepare did not refer to.
-    fn give_up(&mut self, txn: TxnId) -> Vec<Leaving> {
+    fn take_unreferenced(&mut self, txn: TxnId) -> Vec<EndedPart> {
         let left = self.open.keys_from((txn, QueueId(0))).take_while(|(t, _)| *t == txn).copied();
         let left: Vec<(TxnId, QueueId)> = left.collect();
         left.into_iter().filter_map(|key| self.drop_open(&key)).collect()
     }
 
     /// Removes a part that was written ahead, as a rollback.
-    pub(crate) fn drop_open(&mut self, key: &(TxnId, QueueId)) -> Option<Leaving> {
+    pub(crate) fn drop_open(&mut self, key: &(TxnId, QueueId)) -> Option<EndedPart> {
         let part = self.open.remove(key)?.part;
-        Some(Leaving { queue: key.1, part, numbers: None, commit: false, at_ms: 0 })
+        Some(EndedPart { queue: key.1, part, numbers: None, commit: false, at_ms: 0 })
     }
 
     /// Applies the start of a run. Drops the open parts, which can never be committed now, and the removals of entries
     /// that no longer exist.
-    pub(crate) fn start(&mut self, there: impl Fn(QueueId, Sequence) -> bool) {
+    pub(crate) fn start(&mut self, exists: impl Fn(QueueId, Sequence) -> bool) {
         let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).collect();
         open.iter().for_each(|key| drop(self.open.remove(key)));
         let branches: Vec<TxnId> = self.branches.iter().map(|(txn, _)| *txn).collect();
@@ -334,7 +334,8 @@ impl Transactions {
             let mut lost = 0;
             for (queue, list) in branch.parts.iter_mut().flat_map(|(id, part)| part.lists.iter_mut().map(|l| (*id, l)))
             {
-                let gone = |work: &Kept| matches!(work, Work::Remove { sequence, .. } if !there(queue, *sequence));
+                let gone =
+                    |work: &StoredWork| matches!(work, Work::Remove { sequence, .. } if !exists(queue, *sequence));
                 if list.iter().any(gone) {
                     let before = list.len();
                     Arc::make_mut(list).retain(|work| !gone(work));
@@ -346,17 +347,17 @@ impl Transactions {
     }
 
     /// Applies the transaction manager's decision of a branch. Returns the branch's parts.
-    pub(crate) fn decide(&mut self, decide: Decide) -> Result<Vec<Leaving>, Refused> {
+    pub(crate) fn decide(&mut self, decide: Decide) -> Result<Vec<EndedPart>, Refused> {
         let Decide { xid, commit, numbers, at_ms } = decide;
         let txn = self.in_doubt(&xid, "decision")?;
         self.names.remove(&xid);
         let parts = self.branches.remove(&txn).map(|branch| branch.parts);
         self.complete(xid, commit, at_ms);
-        Ok(leaving(parts.unwrap_or_default(), commit, &numbers, at_ms))
+        Ok(ended_parts(parts.unwrap_or_default(), commit, &numbers, at_ms))
     }
 
     /// Applies an operator's decision of a branch or of one part. Returns the parts that it decides.
-    pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<Leaving>, Refused> {
+    pub(crate) fn heuristic(&mut self, heuristic: Heuristic) -> Result<Vec<EndedPart>, Refused> {
         let txn = self.in_doubt(&heuristic.xid, "heuristic decision")?;
         let Some(branch) = self.branches.get_mut(&txn) else { return Ok(Vec::new()) };
         Ok(match heuristic.outcome {
@@ -364,11 +365,11 @@ impl Transactions {
                 let Heuristic { who, reason, wall_ms, .. } = heuristic;
                 branch.lost.push(LostPart { queue, who, reason, wall_ms });
                 let part = branch.parts.remove(&queue).map(|part| (queue, part));
-                leaving(part.into_iter().collect(), false, &[], heuristic.at_ms)
+                ended_parts(part.into_iter().collect(), false, &[], heuristic.at_ms)
             }
             _ => {
                 let parts = std::mem::take(&mut branch.parts);
-                let left = leaving(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
+                let left = ended_parts(parts, heuristic.commit, &heuristic.numbers, heuristic.at_ms);
                 branch.decided = Some(Box::new(heuristic));
                 left
             }
@@ -388,16 +389,16 @@ impl Transactions {
     }
 
     /// Drops the producers, duplicate ids and parts of a deleted queue. Returns the parts.
-    pub(crate) fn queue_gone(&mut self, queue: QueueId) -> Vec<Leaving> {
-        self.producers.queue_gone(queue);
-        self.ids.queue_gone(queue);
+    pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) -> Vec<EndedPart> {
+        self.producers.on_queue_deleted(queue);
+        self.ids.on_queue_deleted(queue);
         let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).filter(|key| key.1 == queue).collect();
-        let mut gone: Vec<Leaving> = open.iter().filter_map(|key| self.drop_open(key)).collect();
+        let mut gone: Vec<EndedPart> = open.iter().filter_map(|key| self.drop_open(key)).collect();
         let with = self.branches.iter().filter(|(_, branch)| branch.parts.contains_key(&queue));
         let with: Vec<TxnId> = with.map(|(txn, _)| *txn).collect();
         for txn in with {
             let part = self.branches.get_mut(&txn).and_then(|branch| branch.parts.remove(&queue));
-            gone.extend(part.map(|part| Leaving { queue, part, numbers: None, commit: false, at_ms: 0 }));
+            gone.extend(part.map(|part| EndedPart { queue, part, numbers: None, commit: false, at_ms: 0 }));
         }
         gone
     }
@@ -429,14 +430,19 @@ impl Transactions {
     }
 
     /// Records the producer numbers and duplicate ids among committed operations. The queue must exist.
-    pub(crate) fn number_all<'a>(&mut self, queue: QueueId, works: impl Iterator<Item = &'a Kept>, at_ms: u64) {
+    pub(crate) fn record_deduplication<'a>(
+        &mut self,
+        queue: QueueId,
+        works: impl Iterator<Item = &'a StoredWork>,
+        at_ms: u64,
+    ) {
         for work in works {
             match *work {
                 Work::Number { producer, number, floor } => {
                     let key = (queue, producer);
-                    self.numbered(Numbering { key, floor, stored: Some(number), at_ms }, true);
+                    self.record_producer(Numbering { key, floor, stored: Some(number), at_ms }, true);
                 }
-                Work::DuplicateId(id) => self.identified((queue, id), at_ms, true),
+                Work::DuplicateId(id) => self.record_duplicate_id((queue, id), at_ms, true),
                 Work::Add { .. } | Work::Remove { .. } => {}
             }
         }
@@ -444,20 +450,20 @@ impl Transactions {
 
     /// Records a producer's floor and number if its queue `exists`. Expires old producers in any case.
     #[cold]
-    pub(crate) fn numbered(&mut self, told: Numbering, exists: bool) {
-        let Numbering { key, floor, stored, at_ms } = told;
+    pub(crate) fn record_producer(&mut self, numbering: Numbering, exists: bool) {
+        let Numbering { key, floor, stored, at_ms } = numbering;
         self.producers.expire(at_ms, &self.remember);
         if exists {
-            self.producers.take(key, floor, stored, at_ms, &self.remember);
+            self.producers.record(key, floor, stored, at_ms, &self.remember);
         }
     }
 
     /// Records a message's duplicate id if its queue `exists`. Expires old ids in any case.
     #[cold]
-    pub(crate) fn identified(&mut self, key: IdKey, at_ms: u64, exists: bool) {
+    pub(crate) fn record_duplicate_id(&mut self, key: IdKey, at_ms: u64, exists: bool) {
         self.ids.expire(at_ms, &self.remember);
         if exists {
-            self.ids.take(key, at_ms, &self.remember);
+            self.ids.record(key, at_ms, &self.remember);
         }
     }
 
@@ -477,9 +483,14 @@ impl Transactions {
     }
 }
 
-fn leaving(parts: BTreeMap<QueueId, Part>, commit: bool, numbers: &[(QueueId, Numbers)], at_ms: u64) -> Vec<Leaving> {
+fn ended_parts(
+    parts: BTreeMap<QueueId, Part>,
+    commit: bool,
+    numbers: &[(QueueId, Numbers)],
+    at_ms: u64,
+) -> Vec<EndedPart> {
     let of = |queue| numbers.iter().find(|(q, _)| *q == queue).map(|(_, numbers)| *numbers);
-    parts.into_iter().map(|(queue, part)| Leaving { queue, part, numbers: of(queue), commit, at_ms }).collect()
+    parts.into_iter().map(|(queue, part)| EndedPart { queue, part, numbers: of(queue), commit, at_ms }).collect()
 }
 
 /// The sequence of the message that a commit adds at this index.

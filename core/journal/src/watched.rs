@@ -10,9 +10,9 @@ use std::ops::Bound;
 #[derive(Debug)]
 pub(crate) struct Watched<K, V> {
     /// Each value with the generation in which it last changed.
-    things: BTreeMap<K, (u64, V)>,
+    entries: BTreeMap<K, (u64, V)>,
     /// The number of snapshots begun so far.
-    moment: u64,
+    generation: u64,
     watch: Option<Watch<K, V>>,
 }
 
@@ -22,90 +22,90 @@ struct Watch<K, V> {
     /// Entries up to this key have been returned or saved.
     after: Option<K>,
     /// The old values of entries that have changed since the snapshot began.
-    aside: Vec<(K, V)>,
+    saved: Vec<(K, V)>,
 }
 
 impl<K, V> Default for Watched<K, V> {
     fn default() -> Watched<K, V> {
-        Watched { things: BTreeMap::new(), moment: 0, watch: None }
+        Watched { entries: BTreeMap::new(), generation: 0, watch: None }
     }
 }
 
 impl<K: Ord + Clone, V: Clone> Watched<K, V> {
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        self.things.get(key).map(|(_, value)| value)
+        self.entries.get(key).map(|(_, value)| value)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
-        self.things.iter().map(|(key, (_, value))| (key, value))
+        self.entries.iter().map(|(key, (_, value))| (key, value))
     }
 
     /// The entries from this key on, or all entries.
     pub(crate) fn iter_from(&self, from: Option<K>) -> impl Iterator<Item = (&K, &V)> {
         let from = from.map_or(Bound::Unbounded, Bound::Included);
-        self.things.range((from, Bound::Unbounded)).map(|(key, (_, value))| (key, value))
+        self.entries.range((from, Bound::Unbounded)).map(|(key, (_, value))| (key, value))
     }
 
     /// Keys from this one on.
     pub(crate) fn keys_from(&self, from: K) -> impl Iterator<Item = &K> {
-        self.things.range(from..).map(|(key, _)| key)
+        self.entries.range(from..).map(|(key, _)| key)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.things.len()
+        self.entries.len()
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        self.keep_aside(&key);
-        self.things.insert(key, (self.moment, value));
+        self.save_for_snapshot(&key);
+        self.entries.insert(key, (self.generation, value));
     }
 
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.keep_aside(key);
-        let (changed, value) = self.things.get_mut(key)?;
-        *changed = self.moment;
+        self.save_for_snapshot(key);
+        let (changed, value) = self.entries.get_mut(key)?;
+        *changed = self.generation;
         Some(value)
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        self.keep_aside(key);
-        self.things.remove(key).map(|(_, value)| value)
+        self.save_for_snapshot(key);
+        self.entries.remove(key).map(|(_, value)| value)
     }
 
-    fn keep_aside(&mut self, key: &K) {
+    fn save_for_snapshot(&mut self, key: &K) {
         let Some(watch) = &mut self.watch else { return };
         if watch.after.as_ref().is_none_or(|after| after < key)
-            && let Some((changed, value)) = self.things.get(key)
-            && *changed < self.moment
+            && let Some((changed, value)) = self.entries.get(key)
+            && *changed < self.generation
         {
-            watch.aside.push((key.clone(), value.clone()));
+            watch.saved.push((key.clone(), value.clone()));
         }
     }
 
-    /// Begins a snapshot for [`Watched::tell`], or ends it.
+    /// Begins a snapshot for [`Watched::next_in_snapshot`], or ends it.
     pub(crate) fn watch(&mut self, watch: bool) {
-        self.moment += u64::from(watch);
-        self.watch = watch.then_some(Watch { after: None, aside: Vec::new() });
+        self.generation += u64::from(watch);
+        self.watch = watch.then_some(Watch { after: None, saved: Vec::new() });
     }
 
-    /// Returns the snapshot's next entry. Each entry that is visited decrements `looks`. `None` means that the snapshot
-    /// is complete if `looks` is still positive, and that `looks` has run out otherwise.
-    pub(crate) fn tell(&mut self, looks: &mut usize) -> Option<(K, V)> {
+    /// Returns the snapshot's next entry. Each entry that is visited decrements `budget`. `None` means that the snapshot
+    /// is complete if `budget` is still positive, and that `budget` has run out otherwise.
+    pub(crate) fn next_in_snapshot(&mut self, budget: &mut usize) -> Option<(K, V)> {
         let watch = self.watch.as_mut()?;
-        while *looks > 0 {
-            *looks -= 1;
-            if let Some(aside) = watch.aside.pop() {
-                return Some(aside);
+        while *budget > 0 {
+            *budget -= 1;
+            if let Some(saved) = watch.saved.pop() {
+                return Some(saved);
             }
             let from = watch.after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let Some((key, (changed, value))) = self.things.range((from, Bound::Unbounded)).next() else {
+            let Some((key, (changed, value))) = self.entries.range((from, Bound::Unbounded)).next() else {
                 self.watch = None;
-                // This step visited nothing. The refund also keeps `looks` positive for a complete snapshot.
-                *looks += 1;
+                // This step visited nothing. The refund also keeps `budget` positive for a complete snapshot.
+                *budget += 1;
                 return None;
             };
             watch.after = Some(key.clone());
-            if *changed < self.moment {
+            if *changed < self.generation {
                 return Some((key.clone(), value.clone()));
             }
         }
@@ -119,8 +119,8 @@ mod tests {
     use crate::bytes_io::Draw;
 
     #[test]
-    fn what_is_told_is_what_was_there_at_the_moment() {
-        let (mut draw, mut aside) = (Draw::new(5), 0);
+    fn a_snapshot_returns_the_state_at_its_beginning() {
+        let (mut draw, mut saved) = (Draw::new(5), 0);
         for _ in 0..500 {
             let mut map: Watched<u64, u64> = Watched::default();
             let change = |map: &mut Watched<u64, u64>, draw: &mut Draw| {
@@ -136,30 +136,30 @@ mod tests {
                 (0..draw.next() % 30).for_each(|_| change(&mut map, &mut draw));
                 map.watch(true);
                 let expected: BTreeMap<u64, u64> = map.iter().map(|(k, v)| (*k, *v)).collect();
-                let mut told = BTreeMap::new();
+                let mut returned = BTreeMap::new();
                 loop {
-                    let mut looks = (draw.next() % 5) as usize;
+                    let mut budget = (draw.next() % 5) as usize;
                     let mut all = false;
-                    while looks > 0 && !all {
-                        match map.tell(&mut looks) {
-                            Some((key, value)) => assert_eq!(told.insert(key, value), None, "told once"),
-                            None => all = looks > 0,
+                    while budget > 0 && !all {
+                        match map.next_in_snapshot(&mut budget) {
+                            Some((key, value)) => assert_eq!(returned.insert(key, value), None, "returned once"),
+                            None => all = budget > 0,
                         }
                     }
                     if all || ended {
                         break;
                     }
                     (0..draw.next() % 4).for_each(|_| change(&mut map, &mut draw));
-                    aside += map.watch.as_ref().map_or(0, |watch| watch.aside.len());
+                    saved += map.watch.as_ref().map_or(0, |watch| watch.saved.len());
                 }
                 if ended {
                     map.watch(false);
-                    assert_eq!(map.tell(&mut 10), None);
+                    assert_eq!(map.next_in_snapshot(&mut 10), None);
                 } else {
-                    assert_eq!(told, expected);
+                    assert_eq!(returned, expected);
                 }
             }
         }
-        assert!(aside > 500, "{aside}");
+        assert!(saved > 500, "{saved}");
     }
 }

@@ -5,7 +5,7 @@ use crate::bytes_io::{Malformed, Reader, put_u32, put_u64};
 use crate::index::{Facts, Marks, Note, Place, Stored, Suspect};
 use crate::page::{self, Page, Paged};
 use crate::record::{self, Ranges, close, open, put_overlay};
-use crate::transactions::{Branch, IdKey, Kept, Outcome, ProducerKey, Session};
+use crate::transactions::{Branch, IdKey, Outcome, ProducerKey, Session, StoredWork};
 use packhorse_model::{ClientSession, EntryKey, Head, LaneId, LargeId, QueueId, TxnId, Xid};
 use packhorse_store::{Blame, LaneOp, Meta, OriginRun};
 
@@ -93,7 +93,7 @@ pub(crate) enum Item<'a> {
     Operations {
         txn: TxnId,
         queue: QueueId,
-        works: Vec<Kept>,
+        works: Vec<StoredWork>,
         in_doubt: bool,
     },
     Completed {

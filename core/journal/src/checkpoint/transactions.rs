@@ -10,7 +10,7 @@ use crate::record::transactions::{
 };
 use crate::record::{Ranges, close, open, put_ranges};
 use crate::tally::Tally;
-use crate::transactions::{Branch, Facts, Kept, Outcome, Session, Transactions};
+use crate::transactions::{Branch, Facts, Outcome, Session, StoredWork, Transactions};
 use packhorse_model::{ClientSession, DuplicateId, Overlay, ProducerId, QueueId, TxnId};
 use packhorse_store::LostPart;
 use std::collections::{BTreeMap, VecDeque};
@@ -92,7 +92,7 @@ struct List {
     txn: TxnId,
     queue: QueueId,
     in_doubt: bool,
-    works: Arc<Vec<Kept>>,
+    works: Arc<Vec<StoredWork>>,
     from: usize,
 }
 
@@ -127,38 +127,38 @@ impl TransactionWriter {
     /// Writes the next item, and queues its operations for later. Returns false if the budget is used up or no item is
     /// left.
     fn next(&mut self, transactions: &mut Transactions, budget: &mut usize, out: &mut Vec<u8>) -> bool {
-        if let Some((txn, branch)) = transactions.branches.tell(budget) {
+        if let Some((txn, branch)) = transactions.branches.next_in_snapshot(budget) {
             *budget = budget.saturating_sub(BRANCH_COST);
             put_branch(out, txn, &branch);
             for (queue, part) in branch.parts {
                 self.add(txn, queue, true, part.lists);
             }
-        } else if let Some(((txn, queue), ahead)) = transactions.open.tell(budget) {
+        } else if let Some(((txn, queue), ahead)) = transactions.open.next_in_snapshot(budget) {
             let start = open(out, code::AHEAD, 0, 0, 0);
             put_txn(out, txn);
             put_u64(out, queue.0);
             put_u32(out, ahead.records);
             close(out, start);
             self.add(txn, queue, false, ahead.part.lists);
-        } else if let Some((xid, outcome)) = transactions.completed.outcomes.tell(budget) {
+        } else if let Some((xid, outcome)) = transactions.completed.outcomes.next_in_snapshot(budget) {
             let start = open(out, code::COMPLETED, if outcome.committed { COMMITTED } else { 0 }, 0, 0);
             [outcome.at_ms, outcome.order].into_iter().for_each(|n| put_u64(out, n));
             put_xid(out, &xid);
             close(out, start);
-        } else if let Some((id, session)) = transactions.sessions.sessions.tell(budget) {
+        } else if let Some((id, session)) = transactions.sessions.sessions.next_in_snapshot(budget) {
             let start = open(out, code::SESSION, 0, 0, 0);
             out.extend_from_slice(&id.0);
             [session.floor, session.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, session.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, producer), known)) = transactions.producers.producers.tell(budget) {
+        } else if let Some(((queue, producer), known)) = transactions.producers.producers.next_in_snapshot(budget) {
             let start = open(out, code::PRODUCER, 0, 0, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
             [known.floor, known.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, known.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, id), at_ms)) = transactions.ids.ids.tell(budget) {
+        } else if let Some(((queue, id), at_ms)) = transactions.ids.ids.next_in_snapshot(budget) {
             let start = open(out, code::DUPLICATE_ID, 0, 0, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
@@ -170,7 +170,7 @@ impl TransactionWriter {
         true
     }
 
-    fn add(&mut self, txn: TxnId, queue: QueueId, in_doubt: bool, lists: Vec<Arc<Vec<Kept>>>) {
+    fn add(&mut self, txn: TxnId, queue: QueueId, in_doubt: bool, lists: Vec<Arc<Vec<StoredWork>>>) {
         self.lists.extend(lists.into_iter().map(|works| List { txn, queue, in_doubt, works, from: 0 }));
     }
 }
@@ -179,7 +179,7 @@ impl List {
     /// Writes as many operations as fit in the slice. Returns true if the list is complete.
     fn write_slice(&mut self, budget: &mut usize, out: &mut Vec<u8>, whole: &mut Tally) -> bool {
         let mut free_bytes = SLICE_BYTES.saturating_sub(out.len());
-        let fits = |work: &&Kept| {
+        let fits = |work: &&StoredWork| {
             let fits = free_bytes > 0;
             free_bytes = free_bytes.saturating_sub(bytes(work));
             fits
@@ -213,7 +213,7 @@ impl List {
 }
 
 /// Estimates the encoded size of an operation.
-fn bytes(work: &Kept) -> usize {
+fn bytes(work: &StoredWork) -> usize {
     let overlay = match work {
         Work::Remove { redelivery: Some(back), .. } => back.overlay.as_deref(),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,

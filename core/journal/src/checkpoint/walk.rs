@@ -126,7 +126,7 @@ impl Walk {
 
     fn queue(&mut self, index: &mut Index, id: QueueId, out: &mut Vec<u8>) {
         let queue = index.queue(id).expect("ids are those of queues");
-        queue.tidy_marks();
+        queue.normalize_marks();
         let Facts { name, settings, next, reserved, marks } = &queue.facts;
         let start = open(out, code::QUEUE, 0, 0, 0);
         [id.0, *next, *reserved].into_iter().for_each(|n| put_u64(out, n));

@@ -38,7 +38,7 @@ impl ColdSegment {
     }
 
     /// Bytes left for blocks.
-    pub(super) fn room(&self) -> u64 {
+    pub(super) fn free_bytes(&self) -> u64 {
         self.segment.free_bytes()
     }
 
@@ -50,7 +50,7 @@ impl ColdSegment {
     /// Returns the write that appends a block with one batch and makes it durable.
     pub(super) fn append(&mut self, meta: &[u8], content: Vec<u8>) -> DiskOp {
         let length = (HEADER + meta.len() + content.len()) as u64;
-        assert!(block::padded(length) <= self.room(), "a step is planned to fit its cold segment");
+        assert!(block::padded(length) <= self.free_bytes(), "a step is planned to fit its cold segment");
         self.blocks += 1;
         let header = BlockHeader {
             run: COLD_RUN,

@@ -26,7 +26,7 @@ type BodyId = (Place, u32);
 pub(super) type Copies = BTreeMap<BodyId, Place>;
 
 fn body_id(entry: &Entry) -> BodyId {
-    (entry.place, entry.plain().length)
+    (entry.place, entry.without_flags().length)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +53,8 @@ pub(super) struct Step {
     is_closed: bool,
     is_written: bool,
     /// Bytes for records and content in the cold segment, and in a new one.
-    room: usize,
-    segment_room: usize,
+    capacity: usize,
+    segment_capacity: usize,
     bytes: usize,
     entries: usize,
     references: Vec<Reference>,
@@ -81,15 +81,15 @@ impl Step {
         self.entries == 0
     }
 
-    pub(super) fn set_room(&mut self, room: u64, segment_room: u64) {
-        let usable = |room: u64| (room as usize).saturating_sub(HEADER + BATCH_BYTES);
-        (self.room, self.segment_room) = (usable(room), usable(segment_room));
+    pub(super) fn set_capacity(&mut self, capacity: u64, segment_capacity: u64) {
+        let usable = |capacity: u64| (capacity as usize).saturating_sub(HEADER + BATCH_BYTES);
+        (self.capacity, self.segment_capacity) = (usable(capacity), usable(segment_capacity));
     }
 
     /// Reserves bytes. `needed` includes the bytes that must be in the same block.
     fn admit(&mut self, bytes: usize, needed: usize) -> Admission {
-        let limit = if self.is_empty() { self.room } else { self.room.min(MAX_BYTES) };
-        if needed > self.segment_room {
+        let limit = if self.is_empty() { self.capacity } else { self.capacity.min(MAX_BYTES) };
+        if needed > self.segment_capacity {
             Admission::TooLarge
         } else if self.bytes + bytes > limit {
             self.close();
@@ -218,7 +218,7 @@ impl Step {
         let start = place;
         for (_, entry) in &self.verified {
             copies.insert(body_id(entry), place);
-            place.offset += entry.plain().length;
+            place.offset += entry.without_flags().length;
         }
         let mut extents = Vec::with_capacity(self.pages.len());
         for page in &mut self.pages {

@@ -152,8 +152,8 @@ impl Fold {
         for (&(queue, producer), known) in self.index.transactions.producers.producers.iter() {
             let runs = known.runs.iter().map(|(first, last)| (*first, *last)).collect();
             let (floor, used_ms) = (known.floor, known.used_ms);
-            let told = RecoveredProducer { queue, producer, floor, runs, used_ms };
-            ops[usize::from(queue.owner(shards).0)].push(Recovered::Producer(Box::new(told)));
+            let recovered = RecoveredProducer { queue, producer, floor, runs, used_ms };
+            ops[usize::from(queue.owner(shards).0)].push(Recovered::Producer(Box::new(recovered)));
         }
         for (&(queue, id), &at_ms) in self.index.transactions.ids.ids.iter() {
             ops[usize::from(queue.owner(shards).0)].push(Recovered::DuplicateId { queue, id, at_ms });

@@ -5,7 +5,7 @@ use super::{Fold, ReadPage};
 use crate::index::{Place, Stored};
 use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
-use crate::transactions::Kept;
+use crate::transactions::StoredWork;
 use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueKind, Sequence, TxnId};
 use packhorse_store::{Handover, LaneOp, Meta, RESERVE};
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +125,7 @@ impl Fold {
             parts
                 .extend(self.index.transactions.branches.get_mut(&txn).and_then(|b| Some((txn, b.parts.remove(&id)?))));
         }
-        self.index.transactions.queue_gone(id);
+        self.index.transactions.on_queue_deleted(id);
         self.index.lanes.on_queue_deleted(id);
         let values = self.index.values.iter_after(None).filter(|value| value.key[..] == id.0.to_be_bytes());
         for value in values.cloned().collect::<Vec<_>>() {
@@ -148,8 +148,7 @@ impl Fold {
         let mut held = BTreeSet::new();
         for txn in txns.iter().rev() {
             for (queue, part) in self.index.transactions.branches.get_mut(txn).into_iter().flat_map(|b| &mut b.parts) {
-                let mut is_first =
-                    |work: &Kept| !matches!(work, Work::Remove { sequence, .. } if !held.insert((*queue, *sequence)));
+                let mut is_first = |work: &StoredWork| !matches!(work, Work::Remove { sequence, .. } if !held.insert((*queue, *sequence)));
                 part.lists.iter_mut().for_each(|list| Arc::make_mut(list).retain(&mut is_first));
             }
         }

@@ -28,7 +28,7 @@ impl Fold {
             queue.facts.reserved = queue.facts.reserved.saturating_add(jump);
             // Marks take effect once. The next run uses higher sequences, and marks older entries again.
             let mut marks = std::mem::take(&mut queue.facts.marks);
-            marks.tidy(0);
+            marks.normalize(0);
             for paged in restart_pages(queue, end, &marks.ranges, &moving, read)? {
                 self.index.restore(id, paged);
             }

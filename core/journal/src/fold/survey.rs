@@ -4,7 +4,7 @@ use super::finish::recovered_queue;
 use super::{Fold, ReadPage};
 use crate::index::{Note, QueueIndex, Stored};
 use crate::page::Paged;
-use crate::transactions::{Kept, Refused};
+use crate::transactions::{Refused, StoredWork};
 use packhorse_model::{LargeId, QueueId, QueueName, Sequence, TxnId, Xid};
 use packhorse_store::{Recovered, RecoveredOp};
 use std::collections::BTreeMap;
@@ -58,8 +58,13 @@ impl Fold {
 
     /// Counts entries and the messages that transactions add.
     pub(crate) fn message_count(&self) -> u64 {
-        let added =
-            self.index.transactions.parts().flat_map(|(_, part, _)| part.works()).filter_map(Kept::content).count();
+        let added = self
+            .index
+            .transactions
+            .parts()
+            .flat_map(|(_, part, _)| part.works())
+            .filter_map(StoredWork::content)
+            .count();
         added as u64 + self.entry_count()
     }
 
@@ -102,7 +107,7 @@ impl Fold {
             _ => None,
         });
         let parts = self.index.transactions.branches.iter().flat_map(|(_, branch)| branch.parts.values());
-        ops.zip(parts.flat_map(|part| part.works()).map(Kept::content)).collect()
+        ops.zip(parts.flat_map(|part| part.works()).map(StoredWork::content)).collect()
     }
 
     /// The queues and the next queue id, as a start recovers them.

@@ -6,7 +6,7 @@
 use super::{Entry, Index, Place, Stored};
 use crate::page::{Extent, Page, PageKey, Paged};
 use crate::record::transactions::Work;
-use crate::transactions::{Kept, Part};
+use crate::transactions::{Part, StoredWork};
 use packhorse_model::{QueueId, Sequence, TxnId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -182,7 +182,7 @@ impl Index {
     /// Makes a reference point to a copy of its body, unless it has gone or changed since it was found.
     pub(crate) fn move_body(&mut self, reference: &Reference, to: Place) {
         let Reference { queue, entry, work } = *reference;
-        let (from, length) = (entry.place, entry.plain().length);
+        let (from, length) = (entry.place, entry.without_flags().length);
         let found = match work {
             Some((txn, position)) => match self.work_mut(txn, queue, position) {
                 Some(Work::Add { content: Stored::Body { place, length, .. }, .. }) => Some((place, *length)),
@@ -190,7 +190,7 @@ impl Index {
             },
             None => self.queues.get_mut(&queue).and_then(|index| {
                 let own = index.levels.iter_mut().find_map(|(_, line)| line.get_mut(entry.sequence))?;
-                let length = own.plain().length;
+                let length = own.without_flags().length;
                 Some((&mut own.place, length))
             }),
         };
@@ -201,7 +201,7 @@ impl Index {
         }
     }
 
-    fn work_mut(&mut self, txn: TxnId, queue: QueueId, (list, at): Position) -> Option<&mut Kept> {
+    fn work_mut(&mut self, txn: TxnId, queue: QueueId, (list, at): Position) -> Option<&mut StoredWork> {
         let part = match self.transactions.branches.get_mut(&txn) {
             Some(branch) => branch.parts.get_mut(&queue)?,
             None => &mut self.transactions.open.get_mut(&(txn, queue))?.part,

@@ -68,7 +68,7 @@ impl Lookup {
     /// Adds ascending entries to the result. Returns whether it can take more.
     fn extend(&mut self, entries: Vec<Paged>) -> bool {
         for Paged { entry, note } in entries {
-            let entry = entry.plain();
+            let entry = entry.without_flags();
             self.bytes_left -= i64::from(entry.length);
             if self.found.len() == self.count || (self.bytes_left < 0 && !self.found.is_empty()) {
                 return false;

@@ -153,13 +153,13 @@ impl QueueIndex {
     }
 
     /// The oldest entries that can share a page.
-    fn pageable(&self, most: usize, max_bytes: usize) -> Vec<Entry> {
+    fn pageable(&self, max_entries: usize, max_bytes: usize) -> Vec<Entry> {
         let mut by_volatility = [Vec::new(), Vec::new()];
         for entry in self.entries_from(0, None) {
             if self.note(entry.sequence).is_none_or(|note| note.is_pageable(max_bytes)) {
                 let entries = &mut by_volatility[usize::from(entry.volatile())];
                 entries.push(*entry);
-                if entries.len() == most {
+                if entries.len() == max_entries {
                     break;
                 }
             }
@@ -208,9 +208,14 @@ impl Index {
         pager.resident - pager.resident / 4 > pager.rules.resident_entries && pager.lagging && self.can_page()
     }
 
-    /// Takes about `budget` entries out of memory, as pages that fit in `room` bytes with their records.
-    pub(crate) fn draft_pages(&mut self, mut budget: usize, mut room: usize, segment_room: usize) -> Vec<Draft> {
-        let (rules, max_bytes) = (self.pager.rules, MAX_PAGE_BYTES.min(segment_room / 2));
+    /// Takes about `budget` entries out of memory, as pages that fit in `free_bytes` bytes with their records.
+    pub(crate) fn draft_pages(
+        &mut self,
+        mut budget: usize,
+        mut free_bytes: usize,
+        segment_capacity: usize,
+    ) -> Vec<Draft> {
+        let (rules, max_bytes) = (self.pager.rules, MAX_PAGE_BYTES.min(segment_capacity / 2));
         let mut drafts = Vec::new();
         while budget > 0
             && self.can_page()
@@ -230,14 +235,14 @@ impl Index {
             }
             self.pager.candidates.push_back(id);
             let bytes = queue.encode(&mut entries, max_bytes);
-            let Some(rest) = room.checked_sub(bytes.len() + PAGE_BYTES) else { break };
+            let Some(rest) = free_bytes.checked_sub(bytes.len() + PAGE_BYTES) else { break };
             let extent = Extent { place: Place::default(), length: bytes.len() as u32, crc: crc(0, &bytes) };
             let page = Page::new(extent, &entries);
             queue.evict(&page);
             page.usage.iter().for_each(|used| self.live.take(used.segment, used.bodies.into(), used.bytes));
             self.pager.resident -= entries.len();
             self.pager.replay_cost += entries.len();
-            (room, budget) = (rest, budget.saturating_sub(entries.len()));
+            (free_bytes, budget) = (rest, budget.saturating_sub(entries.len()));
             drafts.push(Draft { queue: id, page, bytes });
         }
         self.pager.lagging = !self.pager.candidates.is_empty();

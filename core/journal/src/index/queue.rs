@@ -154,9 +154,9 @@ impl QueueIndex {
     }
 
     /// Sorts and merges the marks, drops those below all entries, and returns the rest.
-    pub(crate) fn tidy_marks(&mut self) -> &[(Sequence, Sequence)] {
+    pub(crate) fn normalize_marks(&mut self) -> &[(Sequence, Sequence)] {
         let floor = self.floor();
-        self.facts.marks.tidy(floor);
+        self.facts.marks.normalize(floor);
         &self.facts.marks.ranges
     }
 }

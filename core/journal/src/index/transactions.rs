@@ -1,11 +1,11 @@
 //! Applies the records of transactions to the index. An added message counts as live from its record on, so that its
 //! segment is kept.
 
-use super::behind::Fate;
+use super::backlog::Resolution;
 use super::{Index, Place, Stored, refer, release};
 use crate::page::Paged;
 use crate::record::transactions::{Transactional, Work};
-use crate::transactions::{Committed, Kept, Leaving, Part, Refused, Transactions, number, placed};
+use crate::transactions::{Committed, EndedPart, Part, Refused, StoredWork, Transactions, number, placed};
 use packhorse_model::{LargeId, QueueId};
 use packhorse_store::Numbers;
 
@@ -31,25 +31,26 @@ impl Index {
                 }
             }
             Transactional::TxDrop { txn, queue } => {
-                let left = self.transactions.drop_open(&(txn, queue));
-                left.into_iter().for_each(|left| self.later(queue, left.part, Fate::Drop));
+                let ended = self.transactions.drop_open(&(txn, queue));
+                ended.into_iter().for_each(|ended| self.defer(queue, ended.part, Resolution::Drop));
             }
             Transactional::Commit(commit) => {
-                let (committed, left) = self.transactions.commit(commit, |id| self.queues.contains_key(&id))?;
+                let (committed, ended) = self.transactions.commit(commit, |id| self.queues.contains_key(&id))?;
                 for Committed { ahead, at_ms, recorded } in committed {
                     let (queue, numbers) = (recorded.queue, recorded.numbers);
                     let works = placed(recorded.works, batch)?;
                     self.count(&works);
-                    self.later(queue, ahead, Fate::Commit { numbers, at_ms });
-                    let mut told = Part::default();
-                    told.push(works);
-                    self.later(queue, told, Fate::Commit { numbers, at_ms });
+                    self.defer(queue, ahead, Resolution::Commit { numbers, at_ms });
+                    let mut inline = Part::default();
+                    inline.push(works);
+                    self.defer(queue, inline, Resolution::Commit { numbers, at_ms });
                 }
-                self.give_up(left);
+                self.discard_parts(ended);
             }
             Transactional::Prepare(prepare) => {
                 for part in &prepare.parts {
-                    let works: Result<Vec<Kept>, _> = part.works.iter().map(|work| work.clone().at(batch)).collect();
+                    let works: Result<Vec<StoredWork>, _> =
+                        part.works.iter().map(|work| work.clone().at(batch)).collect();
                     let works = works?;
                     self.count(&works);
                     if !self.queues.contains_key(&part.queue) {
@@ -57,20 +58,20 @@ impl Index {
                     }
                 }
                 let txn = prepare.txn;
-                let left = self.transactions.prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
-                self.give_up(left);
+                let ended = self.transactions.prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
+                self.discard_parts(ended);
                 let parts = self.transactions.branches.get(&txn).map(|branch| branch.parts.clone());
                 for (queue, part) in parts.into_iter().flatten() {
-                    self.later(queue, part, Fate::Hold);
+                    self.defer(queue, part, Resolution::Hold);
                 }
             }
             Transactional::Decide(decide) => {
-                let left = self.transactions.decide(decide)?;
-                left.into_iter().for_each(|left| self.decided(left));
+                let ended = self.transactions.decide(decide)?;
+                ended.into_iter().for_each(|ended| self.defer_decided(ended));
             }
             Transactional::Heuristic(heuristic) => {
-                let left = self.transactions.heuristic(heuristic)?;
-                left.into_iter().for_each(|left| self.decided(left));
+                let ended = self.transactions.heuristic(heuristic)?;
+                ended.into_iter().for_each(|ended| self.defer_decided(ended));
             }
             Transactional::Forget { xid } => self.transactions.forget(&xid)?,
         }
@@ -78,12 +79,12 @@ impl Index {
     }
 
     /// Drops operations that no decision refers to, or whose queue is deleted.
-    pub(super) fn give_up(&mut self, left: Vec<Leaving>) {
-        left.into_iter().for_each(|left| self.later(left.queue, left.part, Fate::Drop));
+    pub(super) fn discard_parts(&mut self, ended: Vec<EndedPart>) {
+        ended.into_iter().for_each(|ended| self.defer(ended.queue, ended.part, Resolution::Drop));
     }
 
     /// Counts the content that these operations add as live.
-    fn count(&mut self, works: &[Kept]) {
+    fn count(&mut self, works: &[StoredWork]) {
         for work in works {
             match work {
                 Work::Add { content: Stored::Body { place, length, .. }, .. } => {
@@ -96,7 +97,7 @@ impl Index {
     }
 
     /// Releases the content that these operations would have added.
-    pub(super) fn drop_works<'a>(&mut self, works: impl Iterator<Item = &'a Kept>, unlinks: &mut Vec<LargeId>) {
+    pub(super) fn drop_works<'a>(&mut self, works: impl Iterator<Item = &'a StoredWork>, unlinks: &mut Vec<LargeId>) {
         for work in works {
             match work {
                 Work::Add { content: Stored::Body { place, length, .. }, .. } => {
@@ -112,7 +113,7 @@ impl Index {
     pub(super) fn add(
         &mut self,
         id: QueueId,
-        works: &[Kept],
+        works: &[StoredWork],
         numbers: Option<Numbers>,
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
@@ -131,10 +132,10 @@ impl Index {
     }
 
     /// Queues the commit or rollback of one part of a branch.
-    fn decided(&mut self, left: Leaving) {
-        let Leaving { queue, part, numbers, commit, at_ms } = left;
-        let fate = if commit { Fate::Commit { numbers, at_ms } } else { Fate::Rollback };
-        self.later(queue, part, fate);
+    fn defer_decided(&mut self, ended: EndedPart) {
+        let EndedPart { queue, part, numbers, commit, at_ms } = ended;
+        let resolution = if commit { Resolution::Commit { numbers, at_ms } } else { Resolution::Rollback };
+        self.defer(queue, part, resolution);
     }
 
     /// Adopts the recovered transactions. All queues and entries must have been restored.

@@ -40,15 +40,15 @@ impl CompactionContext<'_> {
     fn has_space_for_cold_segment(&self) -> bool {
         let needed = self.supply.segment_bytes() * 3 / 2 + self.segments.active().free_bytes();
         self.space.report(self.supply).is_none_or(|space| space.free_bytes >= needed)
-            && self.supply.ready_room().is_none_or(|bytes| bytes >= self.supply.room())
+            && self.supply.ready_bytes().is_none_or(|bytes| bytes >= self.supply.max_block_bytes())
     }
 
     /// Takes the supply's next segment unless the log is about to need it, and moves the log past it.
     fn open_cold_segment(&mut self) -> Option<ColdSegment> {
-        let (active, capacity) = (self.segments.active(), self.supply.room());
+        let (active, capacity) = (self.segments.active(), self.supply.max_block_bytes());
         let log_can_wait = self.writer.is_drained() || active.free_bytes() * 8 >= active.size;
         // An oversized segment was made for a block that waits.
-        if !log_can_wait || self.supply.ready_room() != Some(capacity) {
+        if !log_can_wait || self.supply.ready_bytes() != Some(capacity) {
             return None;
         }
         let segment = self.supply.take(capacity)?;
@@ -128,7 +128,7 @@ impl Compactor {
             Occupancy { id, size: kept.size, bodies, bytes }
         });
         let victims = self.selector.select(candidates, cx.supply.segment_bytes());
-        self.pass = (!victims.is_empty()).then(|| Pass::new(victims, cx.supply.room(), slice_entries));
+        self.pass = (!victims.is_empty()).then(|| Pass::new(victims, cx.supply.max_block_bytes(), slice_entries));
         self.pass.is_none() && self.selector.is_unsettled
     }
 
@@ -144,7 +144,7 @@ impl Compactor {
         if self.next_deadline().is_none_or(|at_us| at_us > now_us) {
             return Progress::None;
         }
-        if cx.writer.is_closing() || cx.supply.full() || (self.wants_segment && !cx.has_space_for_cold_segment()) {
+        if cx.writer.is_closing() || cx.supply.is_full() || (self.wants_segment && !cx.has_space_for_cold_segment()) {
             return self.abandon_pass(cx, now_us);
         }
         self.not_before_us = now_us + YIELD_US;

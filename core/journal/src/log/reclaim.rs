@@ -75,7 +75,7 @@ impl Reclaimer {
     /// The last block that both checkpoints cover, if segments may be freed now.
     pub(super) fn covered_block(&self, checkpoints: &Checkpointer) -> Option<u64> {
         // A running checkpoint may already name a segment that has become empty since.
-        self.older.as_ref().filter(|_| !checkpoints.busy()).map(|older| older.block)
+        self.older.as_ref().filter(|_| !checkpoints.is_running()).map(|older| older.block)
     }
 
     /// Returns whether a start from one of the two checkpoints may read this segment.

@@ -1,7 +1,7 @@
 //! The segments in use, and the log's move from one to the next.
 
 use crate::block::UNIT;
-use crate::checkpointer::Kept;
+use crate::checkpointer::SegmentInfo;
 use crate::compaction::COLD_END;
 use crate::supply::{Segment, Supply};
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub(super) struct Segments {
     active: Segment,
     /// By id, including the active one.
-    all: BTreeMap<u32, Kept>,
+    all: BTreeMap<u32, SegmentInfo>,
     total_bytes: u64,
     /// The next block needs a segment with this many free bytes, and none is ready.
     blocked_bytes: Option<u64>,
@@ -19,7 +19,7 @@ pub(super) struct Segments {
 }
 
 impl Segments {
-    pub(super) fn new(active: Segment, all: BTreeMap<u32, Kept>) -> Segments {
+    pub(super) fn new(active: Segment, all: BTreeMap<u32, SegmentInfo>) -> Segments {
         let total_bytes = all.values().map(|kept| kept.size).sum();
         Segments { active, all, total_bytes, blocked_bytes: None, wants_roll: false }
     }
@@ -28,7 +28,7 @@ impl Segments {
         &self.active
     }
 
-    pub(super) fn all(&self) -> &BTreeMap<u32, Kept> {
+    pub(super) fn all(&self) -> &BTreeMap<u32, SegmentInfo> {
         &self.all
     }
 
@@ -47,7 +47,7 @@ impl Segments {
 
     /// The size of the block that the supply should prepare a segment for, if it should.
     pub(super) fn wanted_bytes(&self, is_wanted_early: bool) -> Option<u64> {
-        self.blocked_bytes.or((self.active.half_full() || self.wants_roll || is_wanted_early).then_some(UNIT))
+        self.blocked_bytes.or((self.active.is_half_full() || self.wants_roll || is_wanted_early).then_some(UNIT))
     }
 
     pub(super) fn request_roll(&mut self) {
@@ -85,7 +85,7 @@ impl Segments {
     }
 
     fn add(&mut self, &Segment { id, size, salt, .. }: &Segment, end: u64) {
-        self.all.insert(id, Kept { size, salt, end });
+        self.all.insert(id, SegmentInfo { size, salt, end });
         self.total_bytes += size;
     }
 
@@ -94,11 +94,11 @@ impl Segments {
         for id in ids {
             let kept = self.all.remove(id).expect("only a segment in use is freed");
             self.total_bytes -= kept.size;
-            supply.covers(covered);
-            supply.give_back(*id, kept.size);
+            supply.set_covered_block(covered);
+            supply.recycle(*id, kept.size);
         }
         if !ids.is_empty() {
-            supply.end_give_back();
+            supply.end_recycling();
         }
     }
 }

@@ -44,7 +44,7 @@ impl Default for Encoder<'_> {
 
 impl<'a> Encoder<'a> {
     pub(crate) fn push(&mut self, entry: &Entry, note: Option<&'a Note>) {
-        let entry = entry.plain();
+        let entry = entry.without_flags();
         let (previous, head) = (std::mem::replace(&mut self.previous, entry), entry.head);
         let (start, out) = (self.bytes.len(), &mut self.bytes);
         out.push(0);

@@ -35,11 +35,11 @@ impl Files {
         self.segments.iter().map(|s| s.header.covers).max().unwrap_or(1)
     }
 
-    pub(super) fn give_back_unused(&mut self, supply: &mut Supply) {
+    pub(super) fn recycle_unused(&mut self, supply: &mut Supply) {
         self.garbage.drain(..).for_each(|name| supply.discard(name));
         for (name, size) in self.unused.drain(..) {
             match name {
-                FileName::Segment(id) => supply.give_back(id, size),
+                FileName::Segment(id) => supply.recycle(id, size),
                 name => supply.discard(name),
             }
         }

@@ -53,7 +53,7 @@ impl Window {
     }
 
     /// Adapts the size of the next reads to the block that was just read.
-    pub(super) fn expect(&mut self, header: &BlockHeader) {
+    pub(super) fn adapt_to(&mut self, header: &BlockHeader) {
         let metadata = block::padded(u64::from(header.meta) + u64::from(header.meta) / 4 + UNIT) as u32;
         self.stride = if header.padded() > 2 * u64::from(metadata) { metadata } else { WINDOW.max(metadata) };
     }
@@ -89,7 +89,7 @@ pub(super) struct Scan<'a, 'd> {
     pub(super) stop: (usize, u64),
     pub(super) torn: Option<(String, u64)>,
     /// The segment and offset of each block in which a flipped bit was corrected.
-    pub(super) mended: Vec<(u32, u64)>,
+    pub(super) corrected: Vec<(u32, u64)>,
     pub(super) blocks: u64,
     pub(super) ends: Vec<SegmentEnd>,
     pub(super) head: Option<LogHead>,
@@ -129,7 +129,7 @@ impl<'a, 'd> Scan<'a, 'd> {
             stopped: moment.is_some_and(|m| m.stopped),
             stop: (0, first),
             torn: None,
-            mended: Vec::new(),
+            corrected: Vec::new(),
             blocks: 0,
             ends: Vec::new(),
             head,
@@ -139,7 +139,7 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn run(&mut self) -> Result<(), JournalError> {
         loop {
             self.read()?;
-            if !self.judge_tail()? {
+            if !self.check_tail()? {
                 return Ok(());
             }
         }
@@ -190,7 +190,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         {
             return Ok(None);
         }
-        self.window.expect(&header);
+        self.window.adapt_to(&header);
         let previous = self.chain;
         self.unproved.push_back(Unproved { number: header.number, previous, segment: at, offset, header, meta });
         self.number += 1;
@@ -198,16 +198,16 @@ impl<'a, 'd> Scan<'a, 'd> {
         self.durable = self.durable.max(header.durable);
         while self.unproved.front().is_some_and(|block| block.number <= self.durable) {
             let block = self.unproved.pop_front().expect("there is a front");
-            self.take(&block)?;
+            self.apply(&block)?;
         }
         Ok(Some(header.padded()))
     }
 
-    pub(super) fn take(&mut self, block: &Unproved) -> Result<(), JournalError> {
+    pub(super) fn apply(&mut self, block: &Unproved) -> Result<(), JournalError> {
         let id = self.segments[block.segment].header.id;
         self.fold
             .apply_with(&block.meta, content_of(id, block), &mut |extent| self.disk.read_page(extent))
-            .map_err(|refused| refusal(refused, id, block.offset, block.number, &self.fold))?;
+            .map_err(|refused| apply_error(refused, id, block.offset, block.number, &self.fold))?;
         self.time = Some((block.header.broker_ms, block.header.wall_ms));
         self.stopped = block.meta == stop_meta();
         self.blocks += 1;
@@ -216,7 +216,7 @@ impl<'a, 'd> Scan<'a, 'd> {
 
     /// Decides whether the first missing block is damage or a torn tail, and applies the last blocks that are complete.
     /// Returns true if it has corrected the missing block instead, so that reading can continue.
-    fn judge_tail(&mut self) -> Result<bool, JournalError> {
+    fn check_tail(&mut self) -> Result<bool, JournalError> {
         if self.number <= self.durable {
             return Err(self.damage("a confirmed block cannot be read"));
         }
@@ -244,15 +244,15 @@ impl<'a, 'd> Scan<'a, 'd> {
             }
         }
         for at in first..self.segments.len() {
-            if self.number < self.limit(at) && self.mend(at, if at == first { from } else { UNIT })? {
+            if self.number < self.limit(at) && self.correct_flipped_bit(at, if at == first { from } else { UNIT })? {
                 return Ok(true);
             }
         }
         self.check_end()?;
         // A block that nothing proves counts only if all its bodies are intact. Otherwise the torn tail begins with it.
         while let Some(block) = self.unproved.pop_front() {
-            if self.was_flushed(block.number) || self.whole(&block)? {
-                self.take(&block)?;
+            if self.was_flushed(block.number) || self.has_intact_bodies(&block)? {
+                self.apply(&block)?;
                 continue;
             }
             self.number = block.number;
@@ -264,7 +264,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(false)
     }
 
-    pub(super) fn whole(&mut self, block: &Unproved) -> Result<bool, JournalError> {
+    pub(super) fn has_intact_bodies(&mut self, block: &Unproved) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);
         let bodies = Fold::bodies_of(&block.meta, content).map_err(|_| unknown_record(id, block.number))?;
@@ -287,7 +287,7 @@ pub(super) fn content_at(segment: u32, offset: u64, header: &BlockHeader) -> Pla
 }
 
 /// The error for a block that cannot be applied.
-pub(super) fn refusal(refused: Refused, segment: u32, offset: u64, block: u64, fold: &Fold) -> JournalError {
+pub(super) fn apply_error(refused: Refused, segment: u32, offset: u64, block: u64, fold: &Fold) -> JournalError {
     match refused {
         Refused::Malformed => unknown_record(segment, block),
         Refused::Missing(what) => damaged(FileName::Segment(segment), offset, format!("block {block}: {what}"), fold),

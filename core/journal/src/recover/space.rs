@@ -1,4 +1,4 @@
-//! Disk space at a start: room for the start's own segment even on a full disk, and no waste from earlier runs.
+//! Finds space for the first segment of a run even on a full disk, and releases what earlier runs left unused.
 //!
 //! Runs only after the log has been verified.
 
@@ -60,7 +60,7 @@ pub(super) fn check_volume(volume: Volume, segment_bytes: u64) -> Result<(), Jou
 ///
 /// `tail` holds each scanned segment with its used bytes and whether that end is certain. Behind an uncertain end may lie evidence
 /// of a torn write, which is kept if the start can do without its space.
-pub(super) fn make_room<'a>(
+pub(super) fn make_space<'a>(
     disk: &mut Disk<'_>,
     supply: &mut Supply,
     monitor: &SpaceMonitor,
@@ -85,7 +85,7 @@ pub(super) fn make_room<'a>(
 
 /// Recycles or deletes now the files that the supply would otherwise deal with after the start. Returns the free bytes.
 fn reclaim(disk: &mut Disk<'_>, supply: &mut Supply) -> Result<u64, JournalError> {
-    for step in supply.take_give_back() {
+    for step in supply.take_recycling_steps() {
         disk.run(step)?;
     }
     let free_bytes = disk.measure()?.map_or(0, |volume| volume.free_bytes);
@@ -116,7 +116,7 @@ pub(super) fn preallocate(
     Ok(allocated)
 }
 
-/// Writes and syncs `HEAD`, unless the file is new and the disk has no room for it.
+/// Writes and syncs `HEAD`, unless the file is new and the disk has no space for it.
 pub(super) fn write_head(disk: &mut Disk<'_>, head: LogHead) -> Result<(), JournalError> {
     let name = FileName::Head;
     if !disk.exists(name)? {

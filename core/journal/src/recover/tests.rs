@@ -104,13 +104,13 @@ fn a_decision_whose_operations_are_missing_is_damage_at_its_place() {
         (prepare(), "prepare", counts(2, 4)),
     ] {
         let (at, error) = forged(log(|batch| batch.push(op)), &from, &to);
-        let JournalError::Damaged { segment, offset, what: said, queues } = &error else { panic!("{error}") };
+        let JournalError::Damaged { segment, offset, what: text, queues } = &error else { panic!("{error}") };
         let (records, ops) = (u32::from_le_bytes(to[..4].try_into().unwrap()), to[4]);
         let expected = format!(
             "block 3: the {what} of transaction {TXN} expects {records} earlier records with {ops} operations in \
              queue {QUEUE}, but found 1 with 2"
         );
-        assert_eq!((said, *offset, &segment[..]), (&expected, at as u64, "journal/00000001.seg"));
+        assert_eq!((text, *offset, &segment[..]), (&expected, at as u64, "journal/00000001.seg"));
         assert_eq!(queues[..], [QueueName::new("orders").unwrap()]);
         assert_eq!(error.exit_code(), 65);
     }
@@ -139,12 +139,12 @@ fn a_decision_of_a_branch_that_is_not_there_is_damage() {
     sim.settle();
     let (_, error) = forged(sim.disk().crash(CrashMode::Kill, 0), &[1; 5], &[2; 5]);
     let what = "a decision refers to branch 1:0202020202:, which is not in doubt";
-    assert!(matches!(&error, JournalError::Damaged { what: said, .. } if said.ends_with(what)), "{error}");
+    assert!(matches!(&error, JournalError::Damaged { what: text, .. } if text.ends_with(what)), "{error}");
 }
 
 #[test]
 #[should_panic(expected = "earlier records with")]
-fn what_would_be_damage_is_not_written() {
+fn a_commit_that_recovery_would_reject_is_not_written() {
     let numbers = Some(Numbers { first: 7, count: 2 });
     let ahead = Ahead { records: 2, ops: 3, bytes: 8 };
     let parts = vec![(QUEUE, TxnPart { numbers, ahead, ..TxnPart::default() })];

@@ -1,4 +1,4 @@
-//! Checks that tell lost or overwritten files from what an honest crash leaves. None of them changes the disk.
+//! Checks that distinguish lost or overwritten files from what a crash leaves. None of them changes the disk.
 
 use super::{Disk, Found, READ_BYTES, Replay, Scan, damaged, find_store, replay};
 use crate::block::{self, UNIT};
@@ -23,7 +23,7 @@ pub(crate) struct Replayed {
     /// The file and offset of an incomplete last write.
     pub(crate) torn: Option<(String, u64)>,
     /// The segment and offset of each block in which one bit was wrong.
-    pub(crate) mended: Vec<(u32, u64)>,
+    pub(crate) corrected: Vec<(u32, u64)>,
 }
 
 /// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk` must absorb the writes.
@@ -31,7 +31,7 @@ pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, J
     let mut disk = Disk { inner: disk, misnamed: BTreeMap::new() };
     let store = find_store(&mut disk, &mut Draw::new(0), None)?;
     let Replay { fold, end, .. } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
-    Ok(Replayed { fold, time: end.time, torn: end.torn, mended: end.mended })
+    Ok(Replayed { fold, time: end.time, torn: end.torn, corrected: end.corrected })
 }
 
 /// Reads `HEAD`, if it is intact and belongs to this store.
@@ -131,8 +131,9 @@ impl Scan<'_, '_> {
         let end_id = next.map(|segment| segment.header.id).or(head).unwrap_or(last_id);
         let later = (last_id + 1..=end_id).filter(|id| find(*id).is_none_or(|s| s.header.first <= self.number));
         let mut later: Vec<FileName> = later.rev().take(MAX_LISTED).map(FileName::Segment).collect();
-        let has_room = last.is_some_and(|last| offset + UNIT <= last.size || last.is_truncated());
-        let (name, offset) = later.pop_if(|_| !has_room).map_or((FileName::Segment(last_id), offset), |name| (name, 0));
+        let has_space = last.is_some_and(|last| offset + UNIT <= last.size || last.is_truncated());
+        let (name, offset) =
+            later.pop_if(|_| !has_space).map_or((FileName::Segment(last_id), offset), |name| (name, 0));
         if !later.is_empty() {
             let names: Vec<String> = later.iter().rev().map(FileName::to_string).collect();
             what += &format!(" (or the missing or damaged file is {})", names.join(" or "));

@@ -59,7 +59,7 @@ fn replay_once(
     let seen = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
     let mut known = seen.max(layout.head.map_or(0, |head| head.block));
-    let (mut tolerance, mut mended) = (Tolerance::new(&fold), Vec::new());
+    let (mut tolerance, mut corrected) = (Tolerance::new(&fold), Vec::new());
     for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
         known = known.max(file.header.filter(|header| header.cut).map_or(0, |header| header.first - 1));
         let offset = if file.id == start.segment { start.offset.into() } else { UNIT };
@@ -79,7 +79,7 @@ fn replay_once(
                 findings.gaps.push(Gap { first_block, last_block, from_ms, until_ms: Some(header.wall_ms) });
                 tolerance.on_gap(next > seen);
             }
-            mended.extend(block.corrected.then_some((file.id, block.offset)));
+            corrected.extend(block.corrected.then_some((file.id, block.offset)));
             (next, chain, run) = (header.number + 1, block.sum, header.run);
             time = Some((header.broker_ms, header.wall_ms));
             fold.apply_tolerantly(&meta, block.content, &mut |extent| layout.read_page(source, extent), &mut tolerance)
@@ -105,7 +105,7 @@ fn replay_once(
         }
     }
     findings.problems.append(&mut tolerance.problems);
-    Ok(Replayed { fold, time, torn: None, mended })
+    Ok(Replayed { fold, time, torn: None, corrected })
 }
 
 /// Applies what a start applies, so that dispatched messages count a delivery and unfinished transactions are dropped.

@@ -158,7 +158,7 @@ impl Model {
                 Op::QueueDelete { id } => {
                     self.queues.remove(id);
                     self.lanes.on_queue_deleted(*id);
-                    self.transactions.queue_gone(*id);
+                    self.transactions.on_queue_deleted(*id);
                     self.producers.retain(|(queue, _), _| queue != id);
                     self.ids.retain(|(queue, _), _| queue != id);
                     self.entries.retain(|k, _| k.queue != *id);

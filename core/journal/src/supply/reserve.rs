@@ -25,8 +25,8 @@ impl Supply {
 
     /// Spare files in any state.
     pub(crate) fn spare_count(&self) -> u64 {
-        let filling = matches!(self.fill, Fill::Filling { .. } | Fill::Naming { .. });
-        (self.pool.len() + self.coming.len() + self.unwritten.len() + usize::from(filling)) as u64
+        let filling = matches!(self.fill, Fill::Filling { .. } | Fill::Renaming { .. });
+        (self.pool.len() + self.recycled.len() + self.unwritten.len() + usize::from(filling)) as u64
     }
 
     fn missing_spares(&self) -> u64 {
@@ -65,8 +65,8 @@ impl Supply {
         self.segment_bytes.min(half_free)
     }
 
-    /// Returns whether deleting spares can make room for an oversized segment.
-    pub(super) fn spares_can_make_room(&self, size: u64) -> bool {
+    /// Returns whether deleting spares can free enough space for an oversized segment.
+    pub(super) fn spares_can_make_space(&self, size: u64) -> bool {
         let spare_bytes = self.spare_count() * self.segment_bytes;
         size > self.segment_bytes
             && self.reserve.as_ref().is_some_and(|reserve| size <= reserve.free_bytes + spare_bytes)
@@ -98,7 +98,7 @@ impl Supply {
 
     /// Returns whether files are about to be deleted or to join the reserve.
     pub(crate) fn is_reclaiming(&self) -> bool {
-        self.reserve.is_some() && (self.back.running || !self.back.steps.is_empty())
+        self.reserve.is_some() && (self.recycling.running || !self.recycling.steps.is_empty())
     }
 
     /// Returns whether the reserve is down to two spares that free space cannot replace.
@@ -108,7 +108,7 @@ impl Supply {
 
     /// Begins to allocate a spare that the reserve lacks.
     pub(super) fn allocate_io(&mut self, now_us: u64) -> Option<DiskOp> {
-        let wanted = self.missing_spares() > 0 && (self.idle() || self.ready());
+        let wanted = self.missing_spares() > 0 && (self.is_idle() || self.is_ready());
         let reserve =
             self.reserve.as_mut().filter(|r| wanted && r.allocating.is_none() && r.not_before_us <= now_us)?;
         reserve.free_bytes = reserve.free_bytes.checked_sub(self.segment_bytes)?;

@@ -18,7 +18,7 @@ pub(crate) struct Ids {
 
 impl Ids {
     /// Records the id of a stored message.
-    pub(crate) fn take(&mut self, key: Key, at_ms: u64, remember: &Remember) {
+    pub(crate) fn record(&mut self, key: Key, at_ms: u64, remember: &Remember) {
         self.restore(key, at_ms);
         while self.ids.len() > remember.ids_max as usize && self.drop_oldest(|_| true) {}
     }
@@ -33,7 +33,7 @@ impl Ids {
     }
 
     /// Forgets the ids of a deleted queue.
-    pub(crate) fn queue_gone(&mut self, queue: QueueId) {
+    pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) {
         let gone = self.ids.keys_from((queue, DuplicateId([0; 16]))).take_while(|(id, _)| *id == queue).copied();
         for key in gone.collect::<Vec<Key>>() {
             if let Some(at_ms) = self.ids.remove(&key) {

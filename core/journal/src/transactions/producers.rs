@@ -20,7 +20,7 @@ pub(crate) struct Producers {
 
 impl Producers {
     /// Records a use of a producer: raises its floor, and adds the number of a `stored` message.
-    pub(crate) fn take(&mut self, key: Key, floor: u64, stored: Option<u64>, at_ms: u64, remember: &Remember) {
+    pub(crate) fn record(&mut self, key: Key, floor: u64, stored: Option<u64>, at_ms: u64, remember: &Remember) {
         if self.producers.get(&key).is_none() {
             if stored.is_some() {
                 // The producer may have been forgotten, so nothing is known about its other numbers.
@@ -46,7 +46,7 @@ impl Producers {
     }
 
     /// Forgets the producers of a deleted queue.
-    pub(crate) fn queue_gone(&mut self, queue: QueueId) {
+    pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) {
         let gone = self.producers.keys_from((queue, ProducerId([0; 16]))).take_while(|(id, _)| *id == queue).copied();
         for key in gone.collect::<Vec<Key>>() {
             if let Some(producer) = self.producers.remove(&key) {
@@ -80,7 +80,7 @@ mod tests {
         let remember = Remember { gaps_max: 1, ..Remember::default() };
         let mut producers = Producers::default();
         let mut now = |floor, stored, at_ms| {
-            producers.take(KEY, floor, stored, at_ms, &remember);
+            producers.record(KEY, floor, stored, at_ms, &remember);
             producers.producers.get(&KEY).cloned().unwrap()
         };
         let session = |floor, runs: &[(u64, u64)], used_ms| Session {
@@ -96,9 +96,9 @@ mod tests {
         assert_eq!(now(9, None, 7), session(9, &[(10, 10)], 7));
         assert_eq!(now(11, None, 7), session(11, &[], 7));
         assert_eq!(now(u64::MAX, Some(u64::MAX), 7), session(u64::MAX, &[(u64::MAX, u64::MAX)], 7));
-        producers.queue_gone(QueueId(2));
+        producers.on_queue_deleted(QueueId(2));
         assert_eq!((producers.producers.len(), producers.idle.len()), (1, 1));
-        producers.queue_gone(QueueId(1));
+        producers.on_queue_deleted(QueueId(1));
         assert_eq!((producers.producers.len(), producers.idle.len()), (0, 0));
     }
 }

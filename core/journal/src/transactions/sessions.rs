@@ -105,7 +105,7 @@ mod tests {
             sessions.commit(id(1), counter, 5, &remember);
         }
         let session = sessions.sessions.get(&id(1)).unwrap();
-        assert_eq!(session.floor, 7, "the first that was ever seen, and 3 is told all the same");
+        assert_eq!(session.floor, 7, "the first that was ever seen, although 3 is recorded too");
         assert_eq!(session.runs, BTreeMap::from([(3, 3), (7, 9), (20, 20)]));
         sessions.commit(id(1), 30, 6, &remember);
         let session = sessions.sessions.get(&id(1)).unwrap();

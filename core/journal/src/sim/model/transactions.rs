@@ -46,7 +46,7 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    pub(super) fn queue_gone(&mut self, id: QueueId) {
+    pub(super) fn on_queue_deleted(&mut self, id: QueueId) {
         self.ahead.retain(|(_, queue), _| *queue != id);
         self.branches.values_mut().for_each(|branch| drop(branch.parts.remove(&id)));
     }

@@ -3,13 +3,13 @@
 //!
 //! No later block may see the index in between, so none is built while [`Index::is_behind`]. Later records of the same
 //! block can. They rarely depend on the pending operations, because no shard knows the decision yet. A record that does
-//! depend on them first completes them ([`Index::before`]).
+//! depend on them first completes them ([`Index::catch_up_for_entries`]).
 //!
 //! Must not know: blocks, what is durable.
 
 use super::{Index, QueueIndex};
 use crate::record::transactions::Work;
-use crate::transactions::{Kept, Part, Refused};
+use crate::transactions::{Part, Refused, StoredWork};
 use packhorse_model::{LargeId, QueueId, Sequence};
 use packhorse_store::{Numbers, Redelivery};
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// What happens to a list of operations.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Fate {
+pub(super) enum Resolution {
     /// They are committed at this broker time in ms. Added messages get the sequences in `numbers`.
     Commit { numbers: Option<Numbers>, at_ms: u64 },
     /// A prepared branch is rolled back: added messages are dropped, and removed entries return.
@@ -32,43 +32,43 @@ pub(super) enum Fate {
 #[derive(Debug)]
 struct Task {
     queue: QueueId,
-    lists: VecDeque<Arc<Vec<Kept>>>,
+    lists: VecDeque<Arc<Vec<StoredWork>>>,
     /// How many operations of the first list are applied.
     done: usize,
     /// Whether the lists contain producer numbers or duplicate ids.
     numbered: bool,
-    fate: Fate,
+    resolution: Resolution,
     /// The lowest and highest sequence that a commit returns to the queue.
     returned: Option<(Sequence, Sequence)>,
 }
 
 /// The pending tasks, in the order of their records.
 #[derive(Debug, Default)]
-pub(super) struct Behind {
+pub(super) struct Backlog {
     tasks: VecDeque<Task>,
 }
 
 impl Index {
     /// Returns whether operations of transactions are still pending.
     pub(crate) fn is_behind(&self) -> bool {
-        !self.behind.tasks.is_empty()
+        !self.backlog.tasks.is_empty()
     }
 
     /// Returns whether pending operations affect this queue.
     pub(crate) fn is_behind_in(&self, queue: QueueId) -> bool {
-        self.behind.tasks.iter().any(|task| task.queue == queue)
+        self.backlog.tasks.iter().any(|task| task.queue == queue)
     }
 
     /// Queues operations after those that are already pending.
-    pub(super) fn later(&mut self, queue: QueueId, part: Part, fate: Fate) {
-        if let Fate::Commit { numbers: Some(Numbers { first, count }), .. } = fate
+    pub(super) fn defer(&mut self, queue: QueueId, part: Part, resolution: Resolution) {
+        if let Resolution::Commit { numbers: Some(Numbers { first, count }), .. } = resolution
             && let Some(queue) = self.queues.get_mut(&queue)
         {
             queue.facts.reserved = queue.facts.reserved.max(first.saturating_add(u64::from(count)));
         }
         if !part.is_empty() {
             let Part { lists, numbered, returned } = part;
-            self.behind.tasks.push_back(Task { queue, lists: lists.into(), done: 0, numbered, fate, returned });
+            self.backlog.tasks.push_back(Task { queue, lists: lists.into(), done: 0, numbered, resolution, returned });
         }
     }
 
@@ -77,19 +77,19 @@ impl Index {
     #[cold]
     pub(crate) fn catch_up(&mut self, mut limit: usize, unlinks: &mut Vec<LargeId>) -> Result<usize, Refused> {
         while limit > 0
-            && let Some(mut task) = self.behind.tasks.pop_front()
+            && let Some(mut task) = self.backlog.tasks.pop_front()
         {
             let Some(list) = task.lists.front() else { continue };
             let end = list.len().min(task.done.saturating_add(limit));
             limit -= end - task.done;
             let last = end == list.len();
             let works = &list[task.done..end];
-            let done = self.carry_out(task.queue, works, task.fate, unlinks);
+            let done = self.apply_works(task.queue, works, task.resolution, unlinks);
             if task.numbered
-                && let Fate::Commit { at_ms, .. } = task.fate
+                && let Resolution::Commit { at_ms, .. } = task.resolution
                 && self.queues.contains_key(&task.queue)
             {
-                self.transactions.number_all(task.queue, works.iter(), at_ms);
+                self.transactions.record_deduplication(task.queue, works.iter(), at_ms);
             }
             task.done = end;
             if last {
@@ -97,22 +97,22 @@ impl Index {
                 task.done = 0;
             }
             if !task.lists.is_empty() {
-                self.behind.tasks.push_front(task);
+                self.backlog.tasks.push_front(task);
             }
-            done.inspect_err(|_| self.behind.tasks.clear())?;
+            done.inspect_err(|_| self.backlog.tasks.clear())?;
         }
         Ok(limit)
     }
 
     /// Applies all pending operations if they affect one of these entries. Call it before a record that changes the
     /// entries.
-    pub(super) fn before(
+    pub(super) fn catch_up_for_entries(
         &mut self,
         queue: QueueId,
         mut ranges: impl Iterator<Item = (Sequence, Sequence)>,
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
-        if self.is_behind() && ranges.any(|(first, last)| self.concerns(queue, first, last)) {
+        if self.is_behind() && ranges.any(|(first, last)| self.is_pending_for(queue, first, last)) {
             self.catch_up(usize::MAX, unlinks)?;
         }
         Ok(())
@@ -122,8 +122,8 @@ impl Index {
     /// decides which of these are kept or forgotten. Call it before a record about a producer, a duplicate id or a
     /// whole queue.
     #[cold]
-    pub(super) fn before_number(&mut self, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
-        if self.behind.tasks.iter().any(|task| task.numbered) {
+    pub(super) fn catch_up_for_deduplication(&mut self, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
+        if self.backlog.tasks.iter().any(|task| task.numbered) {
             self.catch_up(usize::MAX, unlinks)?;
         }
         Ok(())
@@ -131,31 +131,31 @@ impl Index {
 
     /// Returns whether pending operations may add or return an entry in this inclusive range.
     #[cold]
-    fn concerns(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
-        let mut tasks = self.behind.tasks.iter().filter(|task| task.queue == id);
+    fn is_pending_for(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
+        let mut tasks = self.backlog.tasks.iter().filter(|task| task.queue == id);
         // The entries that a rollback returns are not in `held` yet if their `Hold` is also pending.
-        let holds = tasks.clone().any(|task| matches!(task.fate, Fate::Hold));
+        let holds = tasks.clone().any(|task| matches!(task.resolution, Resolution::Hold));
         let held = |queue: &QueueIndex| first <= last && queue.held.range(first..=last).next().is_some();
-        tasks.any(|task| match task.fate {
-            Fate::Commit { numbers, .. } => {
+        tasks.any(|task| match task.resolution {
+            Resolution::Commit { numbers, .. } => {
                 let added = numbers.map(|n| (n.first, n.first.saturating_add(u64::from(n.count)).saturating_sub(1)));
                 added.into_iter().chain(task.returned).any(|(from, to)| from <= last && first <= to)
             }
-            Fate::Rollback => holds || self.queues.get(&id).is_some_and(|queue| held(queue)),
+            Resolution::Rollback => holds || self.queues.get(&id).is_some_and(|queue| held(queue)),
             _ => false,
         })
     }
 
-    fn carry_out(
+    fn apply_works(
         &mut self,
         id: QueueId,
-        works: &[Kept],
-        fate: Fate,
+        works: &[StoredWork],
+        resolution: Resolution,
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
-        match fate {
-            Fate::Commit { numbers, at_ms: _ } => {
-                self.let_go(id, works);
+        match resolution {
+            Resolution::Commit { numbers, at_ms: _ } => {
+                self.release_held(id, works);
                 self.add(id, works, numbers, unlinks)?;
                 self.acknowledge(id, gone(works), unlinks);
                 works
@@ -163,8 +163,8 @@ impl Index {
                     .filter_map(returns)
                     .for_each(|(sequence, back)| self.redeliver(id, sequence, back.clone()));
             }
-            Fate::Rollback => {
-                self.let_go(id, works);
+            Resolution::Rollback => {
+                self.release_held(id, works);
                 self.drop_works(works.iter(), unlinks);
                 for work in works {
                     if let Work::Remove { sequence, deliveries, attempts, .. } = *work {
@@ -172,8 +172,8 @@ impl Index {
                     }
                 }
             }
-            Fate::Drop => self.drop_works(works.iter(), unlinks),
-            Fate::Hold => {
+            Resolution::Drop => self.drop_works(works.iter(), unlinks),
+            Resolution::Hold => {
                 if let Some(queue) = self.queues.get_mut(&id) {
                     queue.hold(works);
                 }
@@ -183,7 +183,7 @@ impl Index {
     }
 
     /// Stops holding the entries that these operations remove.
-    fn let_go(&mut self, id: QueueId, works: &[Kept]) {
+    fn release_held(&mut self, id: QueueId, works: &[StoredWork]) {
         if let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.held.is_empty()) {
             removed(works).for_each(|(sequence, _)| {
                 queue.held.remove(&sequence);
@@ -194,13 +194,13 @@ impl Index {
 
 impl QueueIndex {
     /// Holds the entries that a prepared branch removes.
-    pub(super) fn hold(&mut self, works: &[Kept]) {
+    pub(super) fn hold(&mut self, works: &[StoredWork]) {
         self.held.extend(removed(works).map(|(sequence, _)| sequence));
     }
 }
 
 /// The entries that these operations remove or return, each as a range.
-fn removed(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
+fn removed(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
     works.iter().filter_map(|work| match work {
         Work::Remove { sequence, .. } => Some((*sequence, *sequence)),
         Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
@@ -208,7 +208,7 @@ fn removed(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
 }
 
 /// The entries that a commit removes. Consecutive sequences form one range, because most are acknowledged in order.
-fn gone(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
+fn gone(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
     let gone = works.iter().filter_map(|work| match work {
         Work::Remove { sequence, redelivery: None, .. } => Some(*sequence),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
@@ -225,7 +225,7 @@ fn gone(works: &[Kept]) -> impl Iterator<Item = (Sequence, Sequence)> {
 }
 
 /// The entry that a commit of this operation returns to its queue, if any.
-fn returns(work: &Kept) -> Option<(Sequence, &Redelivery)> {
+fn returns(work: &StoredWork) -> Option<(Sequence, &Redelivery)> {
     match work {
         Work::Remove { sequence, redelivery: Some(back), .. } => Some((*sequence, back)),
         Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,

@@ -39,7 +39,7 @@ fn flip(bytes: &mut [u8], bit: usize) {
 impl Scan<'_, '_> {
     /// Corrects the missing block if it is at this place and intact except for one bit of its header or metadata.
     /// Returns whether it did.
-    pub(super) fn mend(&mut self, at: usize, offset: u64) -> Result<bool, JournalError> {
+    pub(super) fn correct_flipped_bit(&mut self, at: usize, offset: u64) -> Result<bool, JournalError> {
         let Found { header: segment, size, .. } = self.segments[at];
         let mut head = self.bytes(at, offset, HEADER as u32)?.to_vec();
         if head.len() < HEADER {
@@ -83,7 +83,7 @@ impl Scan<'_, '_> {
         let Some(bit) = bit else { return Ok(false) };
         let previous = self.chain;
         let block = Unproved { number: header.number, previous, segment: at, offset, header, meta: Bytes::from(meta) };
-        if !self.whole(&block)? {
+        if !self.has_intact_bodies(&block)? {
             return Ok(false);
         }
         // Rewrite the unit that holds the bit, changing nothing else.
@@ -94,7 +94,7 @@ impl Scan<'_, '_> {
         let pieces = vec![Bytes::from(bytes)];
         self.disk.run(DiskOp::Write { name, offset: unit, pieces, sync: true })?;
         self.window = super::Window::default();
-        self.mended.push((segment.id, offset));
+        self.corrected.push((segment.id, offset));
         Ok(true)
     }
 }
