@@ -1,7 +1,7 @@
 //! The journal: the durable store, as a state machine over disk operations. It implements records, blocks, segments,
 //! group commit, checkpoints, compaction and recovery.
 //!
-//! [`recover`] opens a [`Log`]. The log takes batches ([`Encoded`]), hands out disk operations ([`DiskOp`]) on three
+//! [`recover()`] opens a [`Log`]. The log takes batches ([`Encoded`]), hands out disk operations ([`DiskOp`]) on three
 //! lanes, takes their results, and releases events in order. Its driver supplies the files, threads and clocks: real
 //! ones in `shell/disk`, simulated ones with the `sim` feature.
 //!

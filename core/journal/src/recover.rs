@@ -110,10 +110,10 @@ pub fn recover(disk: &mut dyn BlockingDisk, options: &Options, now: Now) -> Resu
     recover_with(disk, options, Safeguards::default(), now, UncleanExit::Crash)
 }
 
-/// Like [`recover`], with explicit safeguards. `exit` says how the previous run ended if it did not shut down gracefully.
+/// Like [`recover()`], with explicit safeguards. `exit` says how the previous run ended if it did not shut down gracefully.
 ///
 /// # Errors
-/// See [`recover`].
+/// See [`recover()`].
 ///
 /// # Panics
 /// If [`check_segment_bytes`] rejects the segment size.
@@ -130,7 +130,7 @@ pub fn recover_with(
 /// Like [`recover_with`]. A new journal takes over the id, the runs and the clock of `predecessor`.
 ///
 /// # Errors
-/// See [`recover`].
+/// See [`recover()`].
 pub fn recover_after(
     disk: &mut dyn BlockingDisk,
     options: &Options,
