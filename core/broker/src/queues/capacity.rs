@@ -70,7 +70,7 @@ impl Producers {
     }
 
     /// Lets each blocked client send one message. Relays would otherwise take all capacity that becomes free.
-    fn let_queue_up(&mut self, cx: &mut Context) {
+    fn grant_one_each(&mut self, cx: &mut Context) {
         for (link, _) in self.blocked.extract_if(.., |_, claim| !claim.bridges) {
             cx.outbox.answer(link, Answer::Producer(ProducerSignal::Capacity { share: 1 }));
         }
@@ -171,7 +171,7 @@ impl Capacity {
             producers.unblock(cx, queue);
         }
         if admitted && waiting.has_relays() {
-            producers.let_queue_up(cx);
+            producers.grant_one_each(cx);
         }
         if check_is_due {
             producers.offer_overdraft(cx, queue, waiting);

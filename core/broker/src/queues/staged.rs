@@ -113,13 +113,13 @@ impl Staged {
         topic: Option<&mut Source>,
     ) {
         let queue::Gathered { txn, mut part, persistent, volatile } = gathered;
-        let kept = self.part(queue, txn);
-        kept.stage = Stage::HandedOver;
+        let staged = self.part(queue, txn);
+        staged.stage = Stage::HandedOver;
         if let Some(topic) = topic {
-            topic.note_part(cx, queue, txn, part.numbers, kept.publisher);
+            topic.note_part(cx, queue, txn, part.numbers, staged.publisher);
         }
-        kept.first = part.numbers.map(|numbers| numbers.first).or(kept.first);
-        part.pieces = kept.pieces.share(&mut part.ops);
+        staged.first = part.numbers.map(|numbers| numbers.first).or(staged.first);
+        part.pieces = staged.pieces.share(&mut part.ops);
         cx.outbox.tell_home(HomeInput::Gathered { txn, queue, answer: Gathered::Ready { part, persistent, volatile } });
     }
 

@@ -64,7 +64,7 @@ pub(super) struct Waiting {
     failed: BTreeSet<TxnId>,
     /// Open transactions that filled the queue together with one that has since committed or prepared.
     fillers: BTreeSet<TxnId>,
-    /// The dead-letter queue has a limit, so dropping the oldest messages may not make room.
+    /// The dead-letter queue has a limit, so dropping the oldest messages may not free capacity.
     drops_may_fail: bool,
 }
 
@@ -124,7 +124,7 @@ impl Waiting {
         let is_relayed = matches!(message.completion, Completion::Enqueue { from, .. } if self.relays.contains(&from));
         let can_wait = match queue.on_full() {
             OnFull::Block => !queue.never_fits(length),
-            // A queue within its limits drops nothing, so waiting would not make room.
+            // A queue within its limits drops nothing, so waiting would not free capacity.
             OnFull::DropOldest => self.drops_may_fail && queue.is_over_limit(),
             OnFull::Reject => false,
         };

@@ -1,26 +1,28 @@
-//! Bodies of the messages that a transaction adds to one queue, in pieces. A piece has a number, ascending over the part's life, by
-//! which the queue knows it. Must not know queues, transactions or the ring.
+//! The bodies of the messages that a transaction adds to one queue.
+//!
+//! Bodies are packed into buffers called *pieces*. The queue refers to a body by its offset and the number of its piece.
+//! Piece numbers ascend over the life of the part. This module knows nothing of queues, transactions or the body cache.
 
 use crate::mail::Payload;
 use bytes::Bytes;
 use packhorse_model::{Content, Head, Resident};
 use packhorse_store::{Batch, Body, Stored, TxnOp};
 
-/// A body of at least this many bytes that came in many frames is a piece of its own instead of being copied.
+/// A body of at least this size that arrived in several frames becomes a piece of its own instead of being copied.
 const SHARE_FROM_BYTES: usize = 64 << 10;
 
-/// A piece takes no more bodies from here on: as much as goes ahead at once.
-const FULL_BYTES: usize = 1 << 20;
+/// Maximum capacity of a piece that holds several bodies. It equals the amount that is written ahead at once.
+const MAX_CAPACITY: usize = 1 << 20;
 
-/// The least room of a piece that is not the first of its kind.
-const ROOM_BYTES: usize = 4 << 10;
+/// Minimum capacity of a piece that is not the first of its kind.
+const MIN_CAPACITY: usize = 4 << 10;
 
-/// Whose bodies are in a piece.
+/// The kind of the messages whose bodies a piece holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Of messages that survive a crash: the store gets them.
+    /// The messages survive a crash, so the store gets their bodies.
     Persistent,
-    /// Of others: nothing else has them.
+    /// The piece is the only copy of the bodies.
     Volatile,
 }
 
@@ -33,16 +35,17 @@ impl Kind {
 /// The bytes of a piece.
 #[derive(Debug)]
 pub(super) enum Bodies {
-    /// More may be copied behind them, as far as there is room: what is there is not moved.
+    /// Further bodies may be appended within the capacity, so the buffer is never reallocated.
     Growing(Vec<u8>),
-    Whole(Bytes),
+    /// Nothing more is appended.
+    Sealed(Bytes),
 }
 
 impl Bodies {
     fn len(&self) -> usize {
         match self {
             Bodies::Growing(bytes) => bytes.len(),
-            Bodies::Whole(bytes) => bytes.len(),
+            Bodies::Sealed(bytes) => bytes.len(),
         }
     }
 
@@ -54,7 +57,7 @@ impl Bodies {
                 }
                 Bytes::from(bytes)
             }
-            Bodies::Whole(bytes) => bytes,
+            Bodies::Sealed(bytes) => bytes,
         }
     }
 }
@@ -64,50 +67,47 @@ pub(super) struct Piece {
     number: u64,
     pub(super) kind: Kind,
     pub(super) bytes: Bodies,
-    /// Bodies in it that are not written ahead.
-    left: u32,
-    /// Level and index of the adds, of a volatile one.
+    /// The number of its bodies that have not been written ahead.
+    unwritten: u32,
+    /// For a volatile piece, each message's priority level and its index among the messages of the part.
     pub(super) adds: Vec<(u8, u32)>,
 }
 
 impl Piece {
-    /// The bytes, shared: nothing is copied in any more.
+    /// Closes the piece to further bodies, and returns a shared handle to its bytes.
     fn seal(&mut self) -> Bytes {
         if let Bodies::Growing(bytes) = &mut self.bytes {
-            self.bytes = Bodies::Whole(Bodies::Growing(std::mem::take(bytes)).into_bytes());
+            self.bytes = Bodies::Sealed(Bodies::Growing(std::mem::take(bytes)).into_bytes());
         }
         match &self.bytes {
-            Bodies::Whole(bytes) => bytes.clone(),
-            Bodies::Growing(_) => unreachable!("it was made whole"),
+            Bodies::Sealed(bytes) => bytes.clone(),
+            Bodies::Growing(_) => unreachable!("the piece was just sealed"),
         }
     }
 }
 
-/// See the module.
+/// The pieces of one part.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
-    /// In the order of numbers.
+    /// Sorted by number.
     pieces: Vec<Piece>,
-    /// The last number.
-    last: u64,
+    last_number: u64,
     /// Messages added so far.
     adds: u32,
-    /// Sum over the pieces.
+    /// The total length of the pieces.
     bytes: u64,
 }
 
 impl Pieces {
-    /// Bytes that are kept.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether nothing is kept.
     pub(super) fn is_empty(&self) -> bool {
         self.pieces.is_empty()
     }
 
-    /// Keeps the body of the next message; the content by which the queue knows it.
+    /// Stores the body of the next message. Returns the content by which the queue refers to it.
     pub(super) fn add(&mut self, level: u8, kind: Kind, payload: Payload<'_>) -> Content {
         let index = self.adds;
         self.adds += 1;
@@ -117,8 +117,8 @@ impl Pieces {
             Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => self.copy(kind, &bytes),
             Payload::Shared(bytes) => {
                 let length = bytes.len() as u32;
-                let piece = self.open(kind, Bodies::Whole(bytes));
-                piece.left = 1;
+                let piece = self.open(kind, Bodies::Sealed(bytes));
+                piece.unwritten = 1;
                 Resident { buffer: piece.number, offset: 0, length }
             }
         };
@@ -132,30 +132,30 @@ impl Pieces {
     }
 
     fn copy(&mut self, kind: Kind, bytes: &[u8]) -> Resident {
-        // Numbers ascend over the bodies of a kind, so only the last piece of it takes more.
+        // Piece numbers must ascend over the bodies of one kind, so only the last piece of that kind can grow.
         let last = self.pieces.iter().rposition(|piece| piece.kind == kind);
-        let takes =
-            |held: &Bodies| matches!(held, Bodies::Growing(held) if held.capacity() - held.len() >= bytes.len());
+        let fits = |buffer: &Bodies| matches!(buffer, Bodies::Growing(buffer) if buffer.capacity() - buffer.len() >= bytes.len());
         let piece = match last {
-            Some(at) if takes(&self.pieces[at].bytes) => &mut self.pieces[at],
+            Some(at) if fits(&self.pieces[at].bytes) => &mut self.pieces[at],
             last => {
-                // The first has room for one body, as many transactions have no more; each later one for twice as much as the one before.
-                let before = last.map(|at| self.pieces[at].bytes.len());
-                let room = before.map_or(0, |before| (2 * before).clamp(ROOM_BYTES, FULL_BYTES));
-                self.open(kind, Bodies::Growing(Vec::with_capacity(room.max(bytes.len()))))
+                // The first piece fits exactly one body, because many transactions have no more. Each later piece is
+                // twice as large as the previous one.
+                let previous = last.map(|at| self.pieces[at].bytes.len());
+                let capacity = previous.map_or(0, |length| (2 * length).clamp(MIN_CAPACITY, MAX_CAPACITY));
+                self.open(kind, Bodies::Growing(Vec::with_capacity(capacity.max(bytes.len()))))
             }
         };
-        piece.left += 1;
-        let Bodies::Growing(held) = &mut piece.bytes else { unreachable!("it takes more") };
-        let offset = held.len() as u32;
-        held.extend_from_slice(bytes);
+        piece.unwritten += 1;
+        let Bodies::Growing(buffer) = &mut piece.bytes else { unreachable!("the piece can grow") };
+        let offset = buffer.len() as u32;
+        buffer.extend_from_slice(bytes);
         Resident { buffer: piece.number, offset, length: bytes.len() as u32 }
     }
 
     fn open(&mut self, kind: Kind, bytes: Bodies) -> &mut Piece {
-        self.last += 1;
-        self.pieces.push(Piece { number: self.last, kind, bytes, left: 0, adds: Vec::new() });
-        self.pieces.last_mut().expect("it was just put in")
+        self.last_number += 1;
+        self.pieces.push(Piece { number: self.last_number, kind, bytes, unwritten: 0, adds: Vec::new() });
+        self.pieces.last_mut().expect("a piece was just pushed")
     }
 
     fn find(&mut self, number: u64) -> Option<&mut Piece> {
@@ -163,33 +163,33 @@ impl Pieces {
         self.pieces.get_mut(at)
     }
 
-    /// The message that was added last is not wanted.
+    /// Undoes the latest [`Pieces::add`].
     pub(super) fn remove_last(&mut self, kind: Kind, content: Content) {
         self.adds -= 1;
         let Content::Body(body) = content else { return };
         let Ok(at) = self.pieces.binary_search_by_key(&body.buffer, |piece| piece.number) else { return };
         let piece = &mut self.pieces[at];
-        if let Bodies::Growing(held) = &mut piece.bytes {
-            held.truncate(body.offset as usize);
+        if let Bodies::Growing(buffer) = &mut piece.bytes {
+            buffer.truncate(body.offset as usize);
         }
         if kind == Kind::Volatile {
             piece.adds.pop();
         }
-        piece.left -= 1;
+        piece.unwritten -= 1;
         self.bytes -= u64::from(body.length);
-        if piece.left == 0 {
+        if piece.unwritten == 0 {
             self.pieces.remove(at);
         }
     }
 
-    /// What these operations refer to, shared, numbered anew from 0.
+    /// Returns shared handles to the pieces that `ops` refer to, and renumbers the references to index that list.
     pub(super) fn share(&mut self, ops: &mut [TxnOp]) -> Vec<Bytes> {
         let mut shared: Vec<Bytes> = Vec::new();
         let mut last = None;
         for body in bodies(ops) {
             let number = u64::from(body.piece);
             if last != Some(number) {
-                let piece = self.find(number).expect("the queue names a piece that is kept");
+                let piece = self.find(number).expect("the queue refers only to existing pieces");
                 shared.push(piece.seal());
                 last = Some(number);
             }
@@ -198,41 +198,40 @@ impl Pieces {
         shared
     }
 
-    /// Puts what these operations refer to into the batch; it is not kept any longer.
+    /// Adds the pieces that `ops` use to the batch, and drops those whose bodies are now all written.
     pub(super) fn hand_over(&mut self, ops: &mut [TxnOp], batch: &mut Batch) {
         let mut last = None;
         for body in bodies(ops) {
             let number = u64::from(body.piece);
-            let piece = self.find(number).expect("the queue names a piece that is kept");
-            piece.left -= 1;
+            let piece = self.find(number).expect("the queue refers only to existing pieces");
+            piece.unwritten -= 1;
             body.piece = match last {
-                Some((before, index)) if before == number => index,
+                Some((previous, index)) if previous == number => index,
                 _ => batch.share_piece(piece.seal()),
             };
             last = Some((number, body.piece));
         }
-        let kept = &mut self.bytes;
+        let total = &mut self.bytes;
         self.pieces.retain(|piece| {
-            let stays = piece.left > 0;
-            *kept -= if stays { 0 } else { piece.bytes.len() as u64 };
-            stays
+            let is_needed = piece.unwritten > 0;
+            *total -= if is_needed { 0 } else { piece.bytes.len() as u64 };
+            is_needed
         });
     }
 
-    /// Takes out those of persistent messages.
+    /// Removes and returns the pieces of persistent messages.
     pub(super) fn take_persistent(&mut self) -> Vec<Piece> {
         let taken: Vec<Piece> = self.pieces.extract_if(.., |piece| piece.kind == Kind::Persistent).collect();
         self.bytes -= taken.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
         taken
     }
 
-    /// All of them.
     pub(super) fn take_all(self) -> Vec<Piece> {
         self.pieces
     }
 }
 
-/// The bodies that operations refer to. Those of a part come in the order of their pieces.
+/// Returns the bodies that `ops` refer to. Within a part, they are ordered by piece.
 fn bodies(ops: &mut [TxnOp]) -> impl Iterator<Item = &mut Body> {
     ops.iter_mut().filter_map(|op| match op {
         TxnOp::Enqueue { content: Stored::Body(body), .. } => Some(body),
