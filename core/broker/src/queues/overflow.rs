@@ -75,6 +75,7 @@ impl Overflow {
         }
     }
 
+    #[cold]
     fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
         // If only open transactions occupy the queue, consumers cannot help, and those may be waiting for an answer.
         let may_deadlock = !self.withheld.is_empty()

@@ -10,6 +10,7 @@
 use super::driver::Driver;
 use super::limits::{Rejection, describe_full};
 use super::notices::Notices;
+use super::overflow::blocks;
 use super::slots::PerSlot;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
@@ -259,7 +260,7 @@ impl WaitingMessages {
     /// Call this before a transaction commits or prepares. Transactions that fill the queue together all keep their
     /// overdraft, so that the result for the others does not depend on which one ends first.
     pub(super) fn remember_fillers(&mut self, slot: usize, queue: &Queue) {
-        if queue.limited() && queue.share(1, 1).is_none() && queue.open_work(0).fills {
+        if blocks(queue) && queue.open_work(0).fills {
             self.queues[slot].fillers = queue.transactions().collect();
         }
     }

@@ -2,7 +2,7 @@
 
 use super::slots::PerSlot;
 use packhorse_model::{OnFull, QueueId};
-use packhorse_queue::{Empty, Queue};
+use packhorse_queue::Queue;
 
 /// The longest time that a consumer's drain waits for messages from other brokers.
 pub(crate) const POLL_WAIT_MS: u64 = 2_000;
@@ -15,24 +15,6 @@ struct Watch {
     holds_drains: bool,
     /// Holds the part that the queue does not know.
     demand: Demand,
-}
-
-impl Empty for Watch {
-    const EMPTY: &'static Watch = &Watch {
-        is_watched: false,
-        holds_drains: false,
-        demand: Demand {
-            consumers: 0,
-            bridges: 0,
-            credit: 0,
-            unwanted: 0,
-            selects: false,
-            credited_ms: None,
-            polls: 0,
-            polled_ms: 0,
-            stopped: false,
-        },
-    };
 }
 
 impl Watch {
@@ -91,7 +73,7 @@ impl Watches {
 
     #[inline]
     pub(super) fn on_dispatched(&mut self, slot: usize, id: QueueId) {
-        if self.queues[slot].is_watched {
+        if self.is_watched(slot) {
             self.changed.push(id);
         }
     }
@@ -101,7 +83,7 @@ impl Watches {
     }
 
     pub(super) fn set(&mut self, slot: usize, is_watched: bool, holds_drains: bool) {
-        let watch = &mut self.queues[slot];
+        let watch = self.queues.get_or_default(slot);
         (watch.is_watched, watch.holds_drains) = (is_watched, holds_drains);
         self.shrink(slot);
     }
@@ -110,21 +92,26 @@ impl Watches {
         self.queues.remove_if(slot, Watch::is_unused);
     }
 
+    #[inline]
+    fn is_watched(&self, slot: usize) -> bool {
+        self.queues.get(slot).is_some_and(|watch| watch.is_watched)
+    }
+
     pub(super) fn holds_drains(&self, slot: usize) -> bool {
-        self.queues[slot].holds_drains
+        self.queues.get(slot).is_some_and(|watch| watch.holds_drains)
     }
 
     /// Returns the part of the demand that the queue does not know, for its subscribers to update.
     pub(super) fn demand_mut(&mut self, slot: usize) -> &mut Demand {
-        &mut self.queues[slot].demand
+        &mut self.queues.get_or_default(slot).demand
     }
 
     /// Records that a consumer has granted credit. A drain is held until the lanes have seen it.
     pub(super) fn note_credit(&mut self, slot: usize, now_ms: u64, drain: bool, has_credit: impl FnOnce() -> bool) {
-        if !((drain || self.queues[slot].is_watched) && has_credit()) {
+        if !((drain || self.is_watched(slot)) && has_credit()) {
             return;
         }
-        let Watch { is_watched, holds_drains, demand } = &mut self.queues[slot];
+        let Watch { is_watched, holds_drains, demand } = self.queues.get_or_default(slot);
         demand.credited_ms = Some(now_ms);
         if drain {
             (demand.polls, demand.polled_ms, *holds_drains) = (demand.polls + 1, now_ms, *is_watched);
@@ -138,7 +125,7 @@ impl Watches {
         }
         let (consumers, credit) = queue.consumer_demand();
         let selects = queue.has_selector_demand() && queue.exclusive_consumer().is_none();
-        let demand = self.queues[slot].demand;
+        let demand = self.queues.get(slot).map(|watch| watch.demand).unwrap_or_default();
         Demand { consumers, selects, credit: credit + demand.credit, unwanted: queue.unwanted(), ..demand }
     }
 }
