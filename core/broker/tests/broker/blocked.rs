@@ -57,6 +57,22 @@ fn a_withheld_receipt_or_commit_blocks_its_producer_until_the_connection_ends() 
 }
 
 #[test]
+fn a_new_queue_does_not_inherit_the_blocked_producers_of_a_deleted_one() {
+    each(|world| {
+        fill_small(world);
+        let c = world.client("c");
+        let s = world[c].sender("small");
+        world[c].send(s, number(3));
+        world.stomp("").expect(world, "SEND destination:small receipt:4|4", "");
+        assert_eq!(blocked(world), ["small 2"]);
+        world.ask(Command::QueueDelete { name: "small".into(), force: true, by: None });
+        // Enough queues that one of them takes the deleted queue's slot, on whichever shard that is.
+        (0..8).for_each(|n| _ = world.declare(&format!("q{n}")));
+        assert!(blocked(world).is_empty());
+    });
+}
+
+#[test]
 fn the_producers_of_a_topic_count_for_its_fullest_subscription() {
     each(|world| {
         set_rules(world, &[("t", "max_messages=2")]);
