@@ -15,7 +15,7 @@
 mod content;
 mod death;
 mod fate;
-mod protocol;
+mod fuse;
 mod serve;
 #[cfg(test)]
 mod tests;
@@ -26,19 +26,12 @@ pub use fate::Cuts;
 
 use crate::random::Random;
 use fate::Drawn;
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use fuse::Mount;
 use serve::{Shared, State};
-use std::ffi::CString;
-use std::fs::File;
 use std::ops::AddAssign;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-/// Number of threads that serve requests. Two flushers, one other writer and a reader may each be waiting for a sync.
-const WORKERS: usize = 5;
 
 /// One write in this many is delayed by [`Options::stall`].
 const STALL_ONE_IN: u64 = 32;
@@ -142,17 +135,12 @@ impl AddAssign for Traffic {
     }
 }
 
-struct Session {
-    workers: Vec<JoinHandle<()>>,
-    /// Keeps the device open, because pending requests fail as soon as it is closed.
-    _device: Arc<File>,
-}
-
 /// A mounted file system that can lose unsynced data. Dropping it unmounts it and discards its contents.
 pub struct Layer {
     at: PathBuf,
     shared: Arc<Shared>,
-    session: Option<Session>,
+    /// `None` only in the middle of a cut.
+    mount: Option<Mount>,
 }
 
 impl Layer {
@@ -163,6 +151,7 @@ impl Layer {
     pub fn mount(at: &Path, options: Options) -> Result<Layer, String> {
         let state = State {
             tree: tree::Tree::new(),
+            mounted: false,
             frozen: false,
             at: None,
             faults: Vec::new(),
@@ -172,11 +161,10 @@ impl Layer {
             next_listing: 0,
             random: Random::new(1),
         };
-        let shared = Arc::new(Shared { state: Mutex::new(state), news: Condvar::new(), options });
+        let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new(), options });
         std::fs::create_dir_all(at).map_err(|e| format!("{}: {e}", at.display()))?;
-        let mut layer = Layer { at: at.into(), shared, session: None };
-        layer.begin()?;
-        Ok(layer)
+        let mount = Some(Mount::new(at, &shared)?);
+        Ok(Layer { at: at.into(), shared, mount })
     }
 
     /// Like [`Layer::mount`], for tests. If mounting is not possible, prints `SKIPPED` and returns `None`, or panics in
@@ -205,23 +193,6 @@ impl Layer {
         tried
     }
 
-    fn begin(&mut self) -> Result<(), String> {
-        let device = File::options().read(true).write(true).open("/dev/fuse");
-        let device = Arc::new(device.map_err(|e| format!("/dev/fuse: {e}"))?);
-        let data = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
-        let data = CString::new(data).expect("without a zero byte");
-        let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        mount("packhorse-power", &self.at, "fuse", flags, Some(data.as_c_str()))
-            .map_err(|e| format!("no file system can be mounted on {}: {e}", self.at.display()))?;
-        let mut session = Session { workers: Vec::new(), _device: Arc::clone(&device) };
-        for _ in 0..WORKERS {
-            let (shared, device) = (Arc::clone(&self.shared), Arc::clone(&device));
-            session.workers.push(std::thread::spawn(move || shared.work(&device)));
-        }
-        self.session = Some(session);
-        Ok(())
-    }
-
     /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.at
@@ -244,7 +215,7 @@ impl Layer {
                 state.at = None;
                 return false;
             }
-            state = self.shared.news.wait_timeout(state, left).expect("no thread panics under this lock").0;
+            state = self.shared.changed.wait_timeout(state, left).expect("no thread panics under this lock").0;
         }
         true
     }
@@ -266,7 +237,7 @@ impl Layer {
 
     fn cut_as(&mut self, mut drawn: Drawn<'_>) -> Cuts {
         self.freeze();
-        self.end();
+        self.mount = None;
         let mut state = self.shared.lock();
         // Resolve the names first, because a file whose name is lost disappears with its contents.
         let names = state.tree.cut(|n| drawn.below(n));
@@ -279,7 +250,7 @@ impl Layer {
         state.at = None;
         state.listings.clear();
         drop(state);
-        self.begin().unwrap_or_else(|why| panic!("after a power cut: {why}"));
+        self.mount = Some(Mount::new(&self.at, &self.shared).unwrap_or_else(|why| panic!("after a power cut: {why}")));
         effects
     }
 
@@ -298,7 +269,7 @@ impl Layer {
     /// Waits until a fault has triggered. Returns the time of the first failure, or `None` after `timeout`.
     pub fn until_failed(&self, timeout: Duration) -> Option<Instant> {
         let state = self.shared.lock();
-        let waited = self.shared.news.wait_timeout_while(state, timeout, |state| state.failed.is_none());
+        let waited = self.shared.changed.wait_timeout_while(state, timeout, |state| state.failed.is_none());
         waited.expect("no thread panics under this lock").0.failed.map(|(since, _)| since)
     }
 
@@ -319,21 +290,10 @@ impl Layer {
         let (writes, bytes) = files.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1));
         (writes, bytes, state.tree.unsynced())
     }
-
-    fn end(&mut self) {
-        if let Some(session) = self.session.take() {
-            // A forced unmount aborts the pending requests, and ends the threads.
-            let _unmounted = unmount(&self.at, UnmountFlags::FORCE | UnmountFlags::DETACH);
-            for worker in session.workers {
-                worker.join().expect("a worker does not panic");
-            }
-        }
-    }
 }
 
 impl Drop for Layer {
     fn drop(&mut self) {
         self.freeze();
-        self.end();
     }
 }

@@ -1,78 +1,62 @@
-//! Answers the kernel's requests: what the layer holds, its faults, and the moment at which it freezes.
+//! The state of a layer, and the rules by which its requests take effect, fail or freeze it.
 //!
-//! A few threads each take a request, work on the state under one lock, and answer. A sync takes time, without the lock, so that
-//! there is something unsynced at any moment. A frozen layer answers nothing and changes nothing; its threads end.
+//! Several threads serve requests, each working on the state under one lock. A sync sleeps without the lock, so that
+//! some data is unsynced at almost any moment. A frozen layer changes nothing and answers nothing: each thread that
+//! meets it waits until the layer is unmounted.
 
 use super::content::Content;
 use super::fate::Drawn;
-use super::protocol::{Answer, BUFFER, Head, Looks, Request, decode, errno};
-use super::tree::{Body, Folder, Node, Refused, Tree};
+use super::tree::{Body, Node, Refused, Tree};
 use super::{Fault, Faulty, Moment, Options, Pages, STALL_ONE_IN, Side, Traffic};
 use crate::random::Random;
-use rustix::io::Errno;
+use fuser::{Errno, FileType};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
 use std::sync::{Condvar, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
-/// The names of an opened folder, as they were then.
-type Listing = Vec<(Vec<u8>, Node, bool)>;
+/// The entries of an open directory, as they were when it was opened.
+type Listing = Vec<(Vec<u8>, Node, FileType)>;
 
 pub(crate) struct State {
     pub(crate) tree: Tree,
+    pub(crate) mounted: bool,
     pub(crate) frozen: bool,
-    /// Where to freeze, and after how many more of these.
+    /// The request at which to freeze, and how many more of its kind pass first.
     pub(crate) at: Option<(Moment, Side, u32)>,
     pub(crate) faults: Vec<Fault>,
-    /// When a fault first struck, and how often any did.
+    /// The time of the first failed request, and the number of failed requests.
     pub(crate) failed: Option<(Instant, u64)>,
     pub(crate) traffic: Traffic,
+    /// The open directories, by file handle.
     pub(crate) listings: BTreeMap<u64, Listing>,
     pub(crate) next_listing: u64,
-    /// For what a failed sync leaves.
+    /// Decides which pages a failed sync has written.
     pub(crate) random: Random,
 }
 
 pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
-    /// Told when the layer freezes, and when a fault strikes.
-    pub(crate) news: Condvar,
+    /// Notified when the layer freezes, when a request fails, and when the layer is unmounted.
+    pub(crate) changed: Condvar,
     pub(crate) options: Options,
 }
 
-/// No answer, now or ever: the layer is frozen.
-struct Frozen;
+type Guard<'a> = MutexGuard<'a, State>;
 
-type Outcome = Result<Result<Answer, i32>, Frozen>;
-
-impl From<Refused> for i32 {
-    fn from(refused: Refused) -> i32 {
+impl From<Refused> for Errno {
+    fn from(refused: Refused) -> Errno {
         match refused {
-            Refused::NotFound => errno::ENOENT,
-            Refused::Exists => errno::EEXIST,
-            Refused::NotFolder => errno::ENOTDIR,
-            Refused::IsFolder => errno::EISDIR,
-            Refused::NotEmpty => errno::ENOTEMPTY,
+            Refused::NotFound => Errno::ENOENT,
+            Refused::Exists => Errno::EEXIST,
+            Refused::NotFolder => Errno::ENOTDIR,
+            Refused::IsFolder => Errno::EISDIR,
+            Refused::NotEmpty => Errno::ENOTEMPTY,
         }
     }
 }
 
 impl State {
-    /// A request of that kind is to be done, or was: freezes if its time has come.
-    fn pass(&mut self, moment: Moment, side: Side) -> bool {
-        if let Some((of, at, more)) = &mut self.at
-            && (*of, *at) == (moment, side)
-        {
-            match more.checked_sub(1) {
-                Some(fewer) => *more = fewer,
-                None => self.frozen = true,
-            }
-        }
-        self.frozen
-    }
-
-    /// The fault that strikes this request, if one does.
+    /// Returns the effect of the fault that makes this request fail, if there is one.
     fn fault(&mut self, op: Faulty, node: Node) -> Option<Pages> {
         let path = self.tree.item(node).map(|item| item.path.clone()).unwrap_or_default();
         let fault = self.faults.iter_mut().find(|fault| fault.op == op && path.contains(&fault.path))?;
@@ -86,35 +70,30 @@ impl State {
         Some(fault.pages)
     }
 
-    fn looks(&self, node: Node) -> Result<Looks, Refused> {
-        let item = self.tree.item(node)?;
-        let written = item.written.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let (size, is_folder) = match &item.body {
-            Body::File(content) => (content.size() as u64, false),
-            Body::Folder(_) => (4096, true),
-        };
-        Ok(Looks { node, size, is_folder, written })
-    }
-
-    fn used(&self) -> usize {
+    /// Returns the total size of all files.
+    pub(crate) fn used(&self) -> usize {
         self.tree.files().map(Content::size).sum()
     }
 
-    fn opened(&mut self, node: Node) -> Result<(), Refused> {
-        self.tree.item_mut(node)?.opens += 1;
-        Ok(())
-    }
-
-    fn list(&mut self, node: Node) -> Result<u64, Refused> {
-        let live: Vec<(Vec<u8>, Node)> = self.tree.folder(node)?.live.clone().into_iter().collect();
-        let is_folder = |node| self.tree.item(node).is_ok_and(|item| matches!(item.body, Body::Folder(_)));
-        let listing = live.into_iter().map(|(name, node)| (name, node, is_folder(node))).collect();
+    /// Takes a snapshot of a directory, and returns its file handle.
+    pub(crate) fn list(&mut self, node: Node) -> Result<u64, Errno> {
+        let live = self.tree.folder(node)?.live.clone();
+        let kind = |node| match self.tree.item(node).map(|item| &item.body) {
+            Ok(Body::Folder(_)) => FileType::Directory,
+            _ => FileType::RegularFile,
+        };
+        let listing = live.into_iter().map(|(name, node)| (name, node, kind(node))).collect();
         self.next_listing += 1;
         self.listings.insert(self.next_listing, listing);
         Ok(self.next_listing)
     }
 
-    fn release(&mut self, node: Node) {
+    pub(crate) fn open(&mut self, node: Node) -> Result<(), Errno> {
+        self.tree.item_mut(node)?.opens += 1;
+        Ok(())
+    }
+
+    pub(crate) fn release(&mut self, node: Node) {
         if let Ok(item) = self.tree.item_mut(node) {
             item.opens = item.opens.saturating_sub(1);
             if item.opens == 0 {
@@ -125,216 +104,117 @@ impl State {
 }
 
 impl Shared {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> Guard<'_> {
         self.state.lock().expect("no thread panics under this lock")
     }
 
-    /// Takes requests and answers them, until the layer is frozen or unmounted.
-    pub(crate) fn work(&self, device: &File) {
-        let mut buffer = vec![0; BUFFER];
-        loop {
-            let bytes = match rustix::io::read(device, &mut buffer[..]) {
-                Ok(length) => &buffer[..length],
-                // Whoever asked is gone; a signal.
-                Err(Errno::NOENT | Errno::INTR | Errno::AGAIN) => continue,
-                Err(_unmounted) => return,
-            };
-            let Some((head, request)) = decode(bytes) else { continue };
-            if matches!(request, Request::Silent) {
-                continue;
-            }
-            let answer = match self.answer(head, &request) {
-                Ok(Ok(answer)) => answer.finish(head.unique),
-                Ok(Err(errno)) => Answer::error(errno, head.unique),
-                Err(Frozen) => return,
-            };
-            // It fails when whoever asked was killed meanwhile.
-            let _gone = (&*device).write(&answer);
-        }
+    /// Locks the state for a request.
+    ///
+    /// If the layer is frozen, this blocks until it is unmounted, because `fuser` answers any request that its handler
+    /// drops. The error that it then returns reaches no caller: the kernel has already aborted the request.
+    pub(crate) fn enter(&self) -> Result<Guard<'_>, Errno> {
+        self.unless_frozen(self.lock())
     }
 
-    fn answer(&self, head: Head, request: &Request<'_>) -> Outcome {
-        let mut state = self.lock();
-        let moment = match request {
-            Request::Write { .. } => Some(Moment::Write),
-            Request::Sync | Request::SyncFolder => Some(Moment::Sync),
-            Request::Create { .. } | Request::Rename { .. } | Request::Remove { .. } => Some(Moment::Name),
-            _ => None,
-        };
-        if state.frozen || moment.is_some_and(|moment| state.pass(moment, Side::Before)) {
-            self.news.notify_all();
-            return Err(Frozen);
+    fn unless_frozen<'a>(&self, state: Guard<'a>) -> Result<Guard<'a>, Errno> {
+        if !state.frozen {
+            return Ok(state);
         }
-        let (mut state, answer) = match request {
-            Request::Sync | Request::SyncFolder => self.sync(state, head.node)?,
-            Request::Create { .. } | Request::Rename { .. } | Request::Remove { .. }
-                if state.fault(Faulty::Name, head.node).is_some() =>
-            {
-                self.news.notify_all();
-                (state, Err(errno::EIO))
-            }
-            request => {
-                let answer = self.change(&mut state, head, request);
-                (state, answer)
-            }
-        };
-        // Both flushers also write the few bytes of HEAD, without a sync; that is no flush.
-        let is_block = matches!(request, Request::Write { bytes, .. } if bytes.len() >= 512);
-        let overlaps = is_block && state.tree.file(head.node).is_ok_and(|file| file.overlaps());
-        if moment.is_some_and(|moment| state.pass(moment, Side::After))
-            || (overlaps && state.pass(Moment::Overlap, Side::After))
+        self.changed.notify_all();
+        drop(self.changed.wait_while(state, |state| state.mounted));
+        Err(Errno::EIO)
+    }
+
+    /// Passes a point at which the power may be cut. If it is the chosen one, freezes the layer and blocks as `enter`
+    /// does.
+    fn pass<'a>(&self, mut state: Guard<'a>, moment: Moment, side: Side) -> Result<Guard<'a>, Errno> {
+        if let Some((of, at, more)) = &mut state.at
+            && (*of, *at) == (moment, side)
         {
-            self.news.notify_all();
-            return Err(Frozen);
+            match more.checked_sub(1) {
+                Some(fewer) => *more = fewer,
+                None => state.frozen = true,
+            }
         }
-        let stalls = moment == Some(Moment::Write) && state.traffic.writes % STALL_ONE_IN == 0;
+        self.unless_frozen(state)
+    }
+
+    /// Fails with `EIO` if a fault matches this request.
+    fn check_fault(&self, state: &mut State, op: Faulty, node: Node) -> Result<(), Errno> {
+        if state.fault(op, node).is_some() {
+            self.changed.notify_all();
+            return Err(Errno::EIO);
+        }
+        Ok(())
+    }
+
+    /// Fails with `ENOSPC` if a file cannot grow to `size`.
+    pub(crate) fn check_space(&self, state: &mut State, node: Node, size: usize) -> Result<(), Errno> {
+        let more = size.saturating_sub(state.tree.file(node)?.size());
+        if more > 0 && state.used().saturating_add(more) > self.options.bytes { Err(Errno::ENOSPC) } else { Ok(()) }
+    }
+
+    /// Serves a request that creates, renames or removes an entry of the directory `folder`.
+    pub(crate) fn change_name<T>(
+        &self,
+        folder: Node,
+        change: impl FnOnce(&mut State) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        let mut state = self.pass(self.enter()?, Moment::Name, Side::Before)?;
+        let result = self.check_fault(&mut state, Faulty::Name, folder).and_then(|()| change(&mut state));
+        self.pass(state, Moment::Name, Side::After).and(result)
+    }
+
+    /// Serves a write by the thread with the id `thread`.
+    pub(crate) fn write(&self, node: Node, offset: usize, bytes: &[u8], thread: u32) -> Result<(), Errno> {
+        let mut state = self.pass(self.enter()?, Moment::Write, Side::Before)?;
+        let result = self.check_fault(&mut state, Faulty::Write, node).and_then(|()| {
+            self.check_space(&mut state, node, offset + bytes.len())?;
+            state.tree.file(node)?.write(offset, bytes, thread);
+            state.tree.item_mut(node)?.written = SystemTime::now();
+            state.traffic.writes += 1;
+            state.traffic.bytes += bytes.len() as u64;
+            Ok(())
+        });
+        state = self.pass(state, Moment::Write, Side::After)?;
+        // Both flushers also write the few bytes of `HEAD` without a sync, which is not an overlap of flushes.
+        if bytes.len() >= 512 && state.tree.file(node).is_ok_and(|file| file.overlaps()) {
+            state = self.pass(state, Moment::Overlap, Side::After)?;
+        }
+        let stalls = state.traffic.writes.is_multiple_of(STALL_ONE_IN);
         drop(state);
         if stalls {
-            wait(self.options.stall);
+            sleep(self.options.stall);
         }
-        Ok(answer)
+        result
     }
 
-    /// What was written before a sync begins is safe when it ends.
-    fn sync<'a>(
-        &'a self,
-        mut state: MutexGuard<'a, State>,
-        node: Node,
-    ) -> Result<(MutexGuard<'a, State>, Result<Answer, i32>), Frozen> {
+    /// Serves a sync of a file or directory. A file's sync covers only the writes that preceded its start.
+    pub(crate) fn sync(&self, node: Node) -> Result<(), Errno> {
+        let mut state = self.pass(self.enter()?, Moment::Sync, Side::Before)?;
         state.traffic.syncs += 1;
         let begun = state.tree.file(node).map(|content| content.number());
         let fault = state.fault(if begun.is_ok() { Faulty::Sync } else { Faulty::SyncFolder }, node);
         drop(state);
-        wait(self.options.sync);
-        let mut guard = self.lock();
-        if guard.frozen {
-            return Err(Frozen);
+        sleep(self.options.sync);
+        let mut state = self.enter()?;
+        let State { tree, random, .. } = &mut *state;
+        match (fault, begun, tree.file(node)) {
+            (None, Ok(begun), Ok(content)) => content.sync(begun),
+            (None, Err(_), _) => tree.sync(node),
+            (Some(Pages::Dropped), Ok(begun), Ok(content)) => content.drop_pages(begun, &mut Drawn::some(random)),
+            // The sync fails and leaves its changes unsynced, or the file was unlinked and closed in the meantime.
+            _ => {}
         }
-        let state = &mut *guard;
-        let answer = match (fault, begun) {
-            (Some(pages), _) => {
-                if let (Pages::Dropped, Ok(begun), Ok(content)) = (pages, begun, state.tree.file(node)) {
-                    content.drop_pages(begun, &mut Drawn::some(&mut state.random));
-                }
-                self.news.notify_all();
-                Err(errno::EIO)
-            }
-            (None, Ok(begun)) => {
-                // It may have been unlinked and closed meanwhile.
-                if let Ok(content) = state.tree.file(node) {
-                    content.sync(begun);
-                }
-                Ok(Answer::empty())
-            }
-            (None, Err(_)) => {
-                state.tree.sync(node);
-                Ok(Answer::empty())
-            }
-        };
-        Ok((guard, answer))
-    }
-
-    fn change(&self, state: &mut State, head: Head, request: &Request<'_>) -> Result<Answer, i32> {
-        let node = head.node;
-        let full = |state: &State, more: usize| state.used() + more > self.options.bytes;
-        match *request {
-            Request::Init => Ok(Answer::init()),
-            Request::Lookup { name } => {
-                let node = state.tree.lookup(node, name)?;
-                Ok(Answer::entry(state.looks(node)?))
-            }
-            Request::Attributes | Request::SetOther => Ok(Answer::attributes(state.looks(node)?)),
-            Request::Resize { size } => {
-                let size = usize::try_from(size).map_err(|_| errno::EINVAL)?;
-                let more = size.saturating_sub(state.tree.file(node)?.size());
-                if full(state, more) {
-                    return Err(errno::ENOSPC);
-                }
-                state.tree.file(node)?.resize(size);
-                Ok(Answer::attributes(state.looks(node)?))
-            }
-            Request::MakeFolder { name } => {
-                let node = state.tree.add(node, name, Body::Folder(Folder::default()))?;
-                Ok(Answer::entry(state.looks(node)?))
-            }
-            Request::Create { name } => {
-                let node = state.tree.add(node, name, Body::File(Content::default()))?;
-                state.opened(node)?;
-                Ok(Answer::entry(state.looks(node)?).opened(0, true))
-            }
-            Request::Remove { name, is_folder } => {
-                state.tree.remove(node, name, is_folder)?;
-                Ok(Answer::empty())
-            }
-            Request::Rename { from, folder, to } => {
-                state.tree.rename((node, from), (folder, to))?;
-                Ok(Answer::empty())
-            }
-            Request::Open => {
-                state.opened(node)?;
-                Ok(Answer::empty().opened(0, true))
-            }
-            Request::Release => {
-                state.release(node);
-                Ok(Answer::empty())
-            }
-            Request::Read { offset, size } => {
-                Ok(Answer::bytes(state.tree.file(node)?.read(offset as usize, size as usize)))
-            }
-            Request::Write { offset, bytes } => {
-                let offset = usize::try_from(offset).map_err(|_| errno::EINVAL)?;
-                if state.fault(Faulty::Write, node).is_some() {
-                    self.news.notify_all();
-                    return Err(errno::EIO);
-                }
-                let more = (offset + bytes.len()).saturating_sub(state.tree.file(node)?.size());
-                if more > 0 && full(state, more) {
-                    return Err(errno::ENOSPC);
-                }
-                state.tree.file(node)?.write(offset, bytes, head.thread);
-                state.tree.item_mut(node)?.written = SystemTime::now();
-                state.traffic.writes += 1;
-                state.traffic.bytes += bytes.len() as u64;
-                Ok(Answer::written(bytes.len()))
-            }
-            Request::Allocate { other: true, .. } => Err(errno::EOPNOTSUPP),
-            Request::Allocate { end, keep_size, .. } => {
-                let end = usize::try_from(end).map_err(|_| errno::EINVAL)?;
-                let more = end.saturating_sub(state.tree.file(node)?.size());
-                if full(state, more) {
-                    return Err(errno::ENOSPC);
-                }
-                if more > 0 && !keep_size {
-                    state.tree.file(node)?.resize(end);
-                }
-                Ok(Answer::empty())
-            }
-            Request::Space => {
-                let (all, used) = (self.options.bytes / 4096, state.used().div_ceil(4096));
-                Ok(Answer::space(all as u64, all.saturating_sub(used) as u64))
-            }
-            Request::OpenFolder => Ok(Answer::empty().opened(state.list(node)?, false)),
-            Request::ReadFolder { handle, offset, size } => {
-                let mut answer = Answer::empty();
-                let listing = state.listings.get(&handle).ok_or(errno::EINVAL)?;
-                for (at, (name, node, is_folder)) in listing.iter().enumerate().skip(offset as usize) {
-                    if !answer.name(size as usize, *node, at as u64 + 1, *is_folder, name) {
-                        break;
-                    }
-                }
-                Ok(answer)
-            }
-            Request::ReleaseFolder { handle } => {
-                state.listings.remove(&handle);
-                Ok(Answer::empty())
-            }
-            Request::Sync | Request::SyncFolder | Request::Silent | Request::Other => Err(errno::ENOSYS),
+        if fault.is_some() {
+            self.changed.notify_all();
         }
+        self.pass(state, Moment::Sync, Side::After).and(fault.map_or(Ok(()), |_| Err(Errno::EIO)))
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a real disk takes time, and in that time the power fails")]
-fn wait(time: Duration) {
+#[expect(clippy::disallowed_methods, reason = "a real disk takes time, during which the power can fail")]
+fn sleep(time: Duration) {
     if !time.is_zero() {
         std::thread::sleep(time);
     }

@@ -2,8 +2,9 @@
 
 use super::*;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock};
+use rustix::io::Errno;
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 /// Options without delays, because these tests do not depend on timing.
@@ -72,7 +73,7 @@ fn the_layer_supports_the_file_operations_of_the_broker() {
     let space = rustix::fs::statvfs(layer.path()).unwrap();
     assert_eq!(space.f_blocks * space.f_frsize, QUICK.bytes as u64);
     let error = fallocate(&file, FallocateFlags::empty(), 0, 65 << 20).unwrap_err();
-    assert_eq!(error, rustix::io::Errno::NOSPC);
+    assert_eq!(error, Errno::NOSPC);
 }
 
 #[test]
@@ -203,7 +204,7 @@ fn a_failing_sync_returns_eio_and_leaves_its_pages_dirty_or_drops_them() {
         file.write_all_at(&[2; 65536], 0).unwrap();
         assert_eq!(layer.failures(), 0);
         let error = file.sync_data().unwrap_err();
-        assert_eq!(error.raw_os_error(), Some(protocol::errno::EIO));
+        assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
         assert!(layer.failures() == 1 && layer.until_failed(Duration::ZERO).is_some());
         // As on real systems, the next sync succeeds and the page cache still shows the new data.
         file.sync_data().unwrap();
@@ -228,7 +229,7 @@ fn a_failing_write_writes_nothing_until_it_is_healed() {
     let file = create(&broken);
     layer.fail(Fault { op: Faulty::Write, path: "ckpt".into(), after: 0, times: u64::MAX, pages: Pages::Dirty });
     for _ in 0..3 {
-        assert_eq!(file.write_at(b"x", 0).unwrap_err().raw_os_error(), Some(protocol::errno::EIO));
+        assert_eq!(file.write_at(b"x", 0).unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
     }
     fs::write(&other, b"fine").unwrap();
     layer.heal();
@@ -247,10 +248,10 @@ fn directory_syncs_and_directory_changes_may_fail() {
     create(&folder.join("1"));
     layer.fail(Fault { op: Faulty::SyncFolder, path: "journal".into(), after: 0, times: 1, pages: Pages::Dirty });
     let error = File::open(&folder).unwrap().sync_all().unwrap_err();
-    assert_eq!(error.raw_os_error(), Some(protocol::errno::EIO));
+    assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()));
     layer.fail(Fault { op: Faulty::Name, path: "journal".into(), after: 0, times: 2, pages: Pages::Dirty });
     for failed in [fs::rename(folder.join("1"), folder.join("2")), fs::remove_file(folder.join("1"))] {
-        assert_eq!(failed.unwrap_err().raw_os_error(), Some(protocol::errno::EIO));
+        assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
     }
     assert_eq!((layer.failures(), names(&folder)), (3, vec!["1".into()]));
     assert_eq!(layer.lose().names_undone, 1, "it was not synced");
