@@ -211,7 +211,7 @@ impl Forwarders {
             ways.keys().for_each(|audience| self.require(cx, topology, queues, topic, *audience));
             let is_missing =
                 |(audience, way): (&Audience, &Way<'_>)| way.durable && self.find(topic, *audience).is_none();
-            queues.topics_mut().set_lacks_forwarder(source, ways.iter().any(is_missing));
+            queues.topics_mut().set_lacks_forwarder(source, interests.is_incomplete() || ways.iter().any(is_missing));
         }
         let mut changed = Vec::new();
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {

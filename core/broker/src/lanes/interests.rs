@@ -119,21 +119,30 @@ impl Way<'_> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Interests(BTreeMap<Neighbor, Table>);
+pub(super) struct Interests {
+    tables: BTreeMap<Neighbor, Table>,
+    /// Nodes whose durable subscriptions exceed the limits on hearsay. `None` stands for those that exceed this set's.
+    untracked: BTreeSet<Option<BrokerId>>,
+}
 
 impl Interests {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.tables.is_empty() && self.untracked.is_empty()
+    }
+
+    /// Returns whether a durable subscription is missing from the tables, so that no message can be routed.
+    pub(super) fn is_incomplete(&self) -> bool {
+        !self.untracked.is_empty()
     }
 
     pub(super) fn neighbors(&self) -> impl Iterator<Item = &Neighbor> {
-        self.0.keys()
+        self.tables.keys()
     }
 
     pub(super) fn recover(&mut self, meta: &Meta) {
         let received = Received::decode(meta.value.as_deref().unwrap_or_default());
         let table = received.ok().map(|received| Table { received, session: None, expires_ms: None });
-        self.0.extend(Neighbor::decode(&meta.key).ok().zip(table));
+        self.tables.extend(Neighbor::decode(&meta.key).ok().zip(table));
     }
 
     /// Replaces a neighbor's interests, and returns the topics that this may affect.
@@ -147,45 +156,52 @@ impl Interests {
         sort(&mut interests);
         let neighbor = Neighbor::of(from);
         let user = from.principal.user().map(ToString::to_string);
-        let (old, new) = (self.0.remove(&neighbor), Received { terms: from.terms.clone(), user, interests });
+        let (old, new) = (self.tables.remove(&neighbor), Received { terms: from.terms.clone(), user, interests });
         if old.as_ref().and_then(|old| old.received.stored()) != new.stored() {
             cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
         }
         let before: BTreeSet<_> =
             old.iter().flat_map(|old| old.received.interests.iter().map(|it| (old.session, it))).collect();
         let after = new.interests.iter().map(|interest| (Some(from.id), interest)).collect();
-        let changed =
+        let mut changed: BTreeSet<_> =
             before.symmetric_difference(&after).map(|(_, interest)| Pattern::of_topic(&interest.topic)).collect();
+        if neighbor.bridge.is_none() && self.untracked.remove(&Some(neighbor.peer)) {
+            changed = [Pattern::any()].into();
+        }
         if !new.interests.is_empty() {
-            self.0.insert(neighbor, Table { received: new, session: Some(from.id), expires_ms: None });
+            self.tables.insert(neighbor, Table { received: new, session: Some(from.id), expires_ms: None });
         }
         changed
     }
 
-    /// Adds to the interests of a node of the cluster. Returns whether any was new.
+    /// Adds to the interests of a node of the cluster. Returns whether routes may have changed.
     pub(super) fn add(&mut self, cx: &mut Context, node: BrokerId, mut interests: Vec<Interest>) -> bool {
         let neighbor = Neighbor { peer: node, bridge: None, is_local: false };
-        let known = self.0.get(&neighbor).into_iter().flat_map(|table| &table.received.interests);
+        let known = self.tables.get(&neighbor).into_iter().flat_map(|table| &table.received.interests);
         let known: BTreeSet<_> = known.map(subject).collect();
         interests.iter_mut().for_each(|interest| move_to_own_cluster(cx, interest));
         interests.retain(|it| it.durable && !it.path.contains(&own_tag(cx)) && !known.contains(&subject(it)));
         if interests.is_empty() {
             return false;
         }
-        let table = self.0.get(&neighbor);
+        let table = self.tables.get(&neighbor);
         interests.extend(table.into_iter().flat_map(|table| &table.received.interests).cloned());
         let interests = condense(interests);
-        if table.is_none() && self.0.len() >= MAX_NEIGHBORS || interests.encode().len() > MAX_HEARSAY_BYTES {
+        if table.is_none() && self.tables.len() >= MAX_NEIGHBORS || interests.encode().len() > MAX_HEARSAY_BYTES {
             let text = format!(
-                "subscriptions of a node that is not connected are ignored, so they miss this node's messages: the \
+                "topic messages are refused, because the subscriptions of a node that is not connected do not fit: the \
                  limits are {MAX_NEIGHBORS} brokers and {MAX_HEARSAY_BYTES} bytes of subscriptions per node; start \
-                 that node, or run `packhorse cluster abandon-peer` for nodes that are gone"
+                 that node, or run `packhorse cluster abandon-peer` for nodes that are gone and restart this one"
             );
-            cx.outbox.log(Level::Warn, None, text);
-            return false;
+            let is_listed = self.untracked.len() < MAX_NEIGHBORS || self.untracked.contains(&Some(node));
+            let is_new = self.untracked.insert(is_listed.then_some(node));
+            if is_new {
+                cx.outbox.log(Level::Warn, None, text);
+            }
+            return is_new;
         }
         let received = Received { terms: cluster_terms(), user: None, interests: Vec::new() };
-        let table = self.0.entry(neighbor.clone()).or_insert(Table { received, session: None, expires_ms: None });
+        let table = self.tables.entry(neighbor.clone()).or_insert(Table { received, session: None, expires_ms: None });
         table.received.interests = interests;
         sort(&mut table.received.interests);
         cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), table.received.stored());
@@ -194,13 +210,13 @@ impl Interests {
 
     /// Returns the durable interests of each node of the cluster.
     pub(super) fn durable_of_nodes(&self) -> impl Iterator<Item = (BrokerId, Vec<Interest>)> {
-        let nodes = self.0.iter().filter(|(neighbor, _)| neighbor.bridge.is_none());
+        let nodes = self.tables.iter().filter(|(neighbor, _)| neighbor.bridge.is_none());
         nodes.map(|(neighbor, table)| (neighbor.peer, table.received.durable()))
     }
 
     /// Applies the cluster's current name to the subscriptions of its nodes.
     pub(super) fn rename_cluster(&mut self, cx: &Context) {
-        let nodes = self.0.iter_mut().filter(|(neighbor, _)| neighbor.bridge.is_none());
+        let nodes = self.tables.iter_mut().filter(|(neighbor, _)| neighbor.bridge.is_none());
         nodes.flat_map(|(_, table)| &mut table.received.interests).for_each(|it| move_to_own_cluster(cx, it));
     }
 
@@ -211,21 +227,23 @@ impl Interests {
             let is_dialed = neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
             is_dialed && neighbor.peer == session.peer() && up.is_none() && terms() == session.terms
         };
-        self.0.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()).collect()
+        self.tables.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()).collect()
     }
 
     /// Returns whether any neighbor was forgotten.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: impl Fn(&Neighbor) -> bool) -> bool {
-        let before = self.0.len();
-        for (neighbor, _) in self.0.extract_if(.., |neighbor, _| is_gone(neighbor)) {
+        self.untracked
+            .retain(|node| node.is_none_or(|peer| !is_gone(&Neighbor { peer, bridge: None, is_local: false })));
+        let before = self.tables.len();
+        for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
             cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), None);
         }
-        self.0.len() < before
+        self.tables.len() < before
     }
 
     /// Notes lost sessions, and drops the non-durable interests of those that have stayed away.
     pub(super) fn expire(&mut self, now_ms: u64, is_up: impl Fn(SessionRef) -> bool) {
-        self.0.retain(|_, table| {
+        self.tables.retain(|_, table| {
             if table.session.take_if(|session| !is_up(*session)).is_some() {
                 table.expires_ms = Some(now_ms + GRACE_MS);
             }
@@ -237,7 +255,7 @@ impl Interests {
     }
 
     pub(super) fn next_expiry_ms(&self) -> Option<u64> {
-        self.0.values().filter_map(|table| table.expires_ms).min()
+        self.tables.values().filter_map(|table| table.expires_ms).min()
     }
 
     /// Returns the audiences of a topic at other brokers, as far as usable neighbors lead to them.
@@ -249,7 +267,7 @@ impl Interests {
     ) -> BTreeMap<Audience, Way<'a>> {
         let mut ways = BTreeMap::new();
         for (neighbor, table) in
-            self.0.iter().filter(|(from, table)| is_usable(from) && table.received.allows(cx, topic))
+            self.tables.iter().filter(|(from, table)| is_usable(from) && table.received.allows(cx, topic))
         {
             for interest in table.received.matching(topic) {
                 let rank = (table.is_interrupted(interest), interest.path.len(), neighbor.peer);
@@ -301,7 +319,7 @@ impl Interests {
     /// Nodes of a cluster reach each other directly, and no interest returns to a broker that it came through.
     fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
         let (peer, mut relayed) = (Tag::from(session.peer()).value, Vec::new());
-        for (_, table) in self.0.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster()) {
+        for (_, table) in self.tables.iter().filter(|(from, _)| from.bridge.is_some() || !session.is_cluster()) {
             let onward = table.received.interests.iter().filter(|interest| {
                 !interest.path.contains(&peer)
                     && (has_wildcards(interest) || table.received.allows(cx, &interest.topic))

@@ -91,7 +91,8 @@ impl Lanes {
         pattern: &Pattern,
     ) {
         self.topics.is_outdated |= !self.shared.outlets.is_empty();
-        if self.topics.interests.is_empty() && self.shared.forwarders.is_empty() {
+        if self.topics.interests.is_empty() && self.shared.forwarders.is_empty() && !queues.topics().lacks_forwarders()
+        {
             return;
         }
         let names: BTreeSet<QueueName> = if pattern.has_wildcards() {

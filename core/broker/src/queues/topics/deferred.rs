@@ -25,7 +25,7 @@ pub(super) struct Deferred {
     bytes: u64,
     /// The producers of `messages`, whose later messages must not overtake them.
     links: BTreeSet<LinkRef>,
-    /// Topics that cannot reach a durable subscription at another broker, because there are too many forwarders.
+    /// Topics that cannot reach a durable subscription at another broker, because a limit is reached.
     without_forwarder: BTreeSet<QueueId>,
 }
 
@@ -52,6 +52,10 @@ impl Topics {
 impl TopicView<'_> {
     pub(crate) fn awaits_routes(self, id: QueueId) -> bool {
         self.topics.awaits_routes(id)
+    }
+
+    pub(crate) fn lacks_forwarders(self) -> bool {
+        self.topics.deferred.lacks_forwarders()
     }
 }
 
@@ -123,7 +127,10 @@ impl Publisher<'_> {
 
 fn describe(routing: Routing, topic: &QueueName) -> Error {
     if routing == Routing::Open {
-        let text = format!("topic \"{topic}\" cannot be forwarded to another broker; raise limits.max_queues");
+        let text = format!(
+            "topic \"{topic}\" cannot be forwarded to another broker; raise limits.max_queues, unless the broker's log \
+             names another limit"
+        );
         return Error::new(ErrorKind::Limit, text);
     }
     let text = format!(

@@ -163,7 +163,7 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
 }
 
 #[test]
-fn hearsay_adds_a_limited_number_of_nodes() {
+fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
     let node = |number: u128, name: u8| OtherNode {
         broker: BrokerId((number << 64 | number).to_be_bytes()),
         subscriptions: vec![[&b"\x01\0\0\0\0\x01"[..], &[name], b"\x01\x01\0\0\0\x01t\0\0"].concat()],
@@ -174,13 +174,19 @@ fn hearsay_adds_a_limited_number_of_nodes() {
         1,
         |_, _| {},
         |mesh| {
-            let nodes = (1..4096).map(|number| node(number, b'x')).chain([node(4096, b'y'), node(4097, b'z')]);
             join(mesh, A, &[]);
             let mut network = mesh.options[A].network.clone();
-            network.other_nodes = nodes.collect();
-            mesh.ask(A, NetworkCommand::Configure(Box::new(network))).unwrap();
+            network.other_nodes = (1..4096).map(|number| node(number, b'x')).chain([node(4096, b'y')]).collect();
+            mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone()))).unwrap();
             mesh[A].fill(TOPIC, [0]);
             assert_eq!(topic(&mut mesh[A]).forwarding, 2);
+            network.other_nodes.push(node(4097, b'z'));
+            mesh.ask(A, NetworkCommand::Configure(Box::new(network))).unwrap();
+            let c = mesh[A].client("late");
+            let s = mesh[A][c].sender(TOPIC);
+            mesh[A][c].send(s, crate::world::number(1));
+            mesh.run();
+            assert_eq!((mesh[A][c].confirmed(s).len(), topic(&mut mesh[A]).forwarding), (0, 2));
             assert!(mesh[A].logs.iter().any(|(_, line)| line.contains("4096 brokers")));
         },
     );
