@@ -7,19 +7,28 @@ use bytes::Bytes;
 
 /// How the content's bytes are to be read. Only `core/content` interprets it; stores and lanes carry its code.
 ///
-/// The default is the format that AMQP 1.0 consumers get without conversion. It also serves as a placeholder.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The default is the format that AMQP 1.0 consumers get without conversion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ContentFormat {
     /// Sections of an AMQP 1.0 message from message-annotations on (header and delivery-annotations are not kept);
     /// with a `message_format` other than 0, the delivery's bytes as they came.
-    #[default]
     Amqp10 = 1,
     /// An OpenWire message with its body moved behind the other fields (`docs/formats/openwire.md`).
     OpenWire = 2,
 }
 
+impl Default for ContentFormat {
+    #[inline]
+    fn default() -> ContentFormat {
+        ContentFormat::DEFAULT
+    }
+}
+
 impl ContentFormat {
+    /// The default, for use in constants. Stored index pages rely on it, so it must not change.
+    pub const DEFAULT: ContentFormat = ContentFormat::Amqp10;
+
     /// Returns the format that is stored as `code`.
     pub fn from_code(code: u8) -> Option<ContentFormat> {
         [ContentFormat::Amqp10, ContentFormat::OpenWire].into_iter().find(|format| *format as u8 == code)

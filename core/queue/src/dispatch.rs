@@ -178,8 +178,8 @@ fn give(
     let epoch = entries.next_epoch();
     let slot = *entries.slot(level, place);
     let mut history = slot.packed.history;
-    // The file of a large one goes with the entry, so it stays until all of it is sent. An OpenWire message
-    // stays until it is converted.
+    // The file of a large message is removed with its entry, so the entry stays until all of it is sent. A message in
+    // any format but the default stays until the link has converted it, which may fail.
     if pre_settled
         && !matches!(slot.packed.content(), Content::Large { .. })
         && slot.packed.head().format == ContentFormat::default()

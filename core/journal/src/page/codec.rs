@@ -25,7 +25,7 @@ const ORIGIN: Entry = Entry {
         message_format: 0,
         priority: 0,
         flags: HeadFlags(0),
-        format: ContentFormat::Amqp10,
+        format: ContentFormat::DEFAULT,
     },
 };
 
