@@ -8,17 +8,17 @@ use crate::codec::{DecodeError, Fault, List};
 use crate::limits::Limits;
 use alloc::vec::Vec;
 
-/// What became of a commit.
+/// The outcome of a commit.
 //= amqp-xa 3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TxOutcome {
-    /// It is committed.
+    /// The transaction is committed.
     Committed,
-    /// It is not, and never will be.
+    /// The transaction is not committed, and never will be.
     RolledBack,
-    /// It was another broker's.
+    /// The commit was sent to another broker.
     NotMine,
-    /// The client session, or so old a commit of it, is forgotten.
+    /// The broker no longer remembers the client session, or a commit this old.
     #[default]
     Expired,
 }
@@ -53,11 +53,11 @@ impl TxOutcome {
     }
 }
 
-/// The name of a branch.
+/// The xid of a branch.
 //= amqp-xa 2.1
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaXid<'a> {
-    /// Its format; not -1.
+    /// The format id, which must not be -1.
     pub format_id: i32,
     /// The global transaction, at most 64 bytes.
     pub global_id: &'a [u8],
@@ -76,7 +76,7 @@ impl<'a> XaXid<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -88,7 +88,7 @@ impl<'a> XaXid<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -114,15 +114,15 @@ impl<'a> XaXid<'a> {
 //= amqp-xa 2.2
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaStart<'a> {
-    /// The branch: its format.
+    /// The format id of the xid.
     pub format_id: i32,
-    /// The branch: its global transaction.
+    /// The global transaction id of the xid.
     pub global_id: &'a [u8],
-    /// The branch: its qualifier.
+    /// The branch qualifier of the xid.
     pub branch_qualifier: &'a [u8],
     /// 0 start, 0x00200000 join, 0x08000000 resume.
     pub flags: u32,
-    /// Of a branch that starts: milliseconds; 0 as the broker likes.
+    /// The timeout of a new branch in milliseconds; 0 means the broker's default.
     pub timeout: u64,
 }
 
@@ -137,7 +137,7 @@ impl<'a> XaStart<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -149,7 +149,7 @@ impl<'a> XaStart<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -179,11 +179,11 @@ impl<'a> XaStart<'a> {
 //= amqp-xa 2.3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaEnd<'a> {
-    /// The branch: its format.
+    /// The format id of the xid.
     pub format_id: i32,
-    /// The branch: its global transaction.
+    /// The global transaction id of the xid.
     pub global_id: &'a [u8],
-    /// The branch: its qualifier.
+    /// The branch qualifier of the xid.
     pub branch_qualifier: &'a [u8],
     /// 0x04000000 success, 0x02000000 suspend, 0x20000000 fail.
     pub flags: u32,
@@ -200,7 +200,7 @@ impl<'a> XaEnd<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -212,7 +212,7 @@ impl<'a> XaEnd<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -240,11 +240,11 @@ impl<'a> XaEnd<'a> {
 //= amqp-xa 2.3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaPrepare<'a> {
-    /// The branch: its format.
+    /// The format id of the xid.
     pub format_id: i32,
-    /// The branch: its global transaction.
+    /// The global transaction id of the xid.
     pub global_id: &'a [u8],
-    /// The branch: its qualifier.
+    /// The branch qualifier of the xid.
     pub branch_qualifier: &'a [u8],
 }
 
@@ -259,7 +259,7 @@ impl<'a> XaPrepare<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -271,7 +271,7 @@ impl<'a> XaPrepare<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -297,13 +297,13 @@ impl<'a> XaPrepare<'a> {
 //= amqp-xa 2.3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaCommit<'a> {
-    /// The branch: its format.
+    /// The format id of the xid.
     pub format_id: i32,
-    /// The branch: its global transaction.
+    /// The global transaction id of the xid.
     pub global_id: &'a [u8],
-    /// The branch: its qualifier.
+    /// The branch qualifier of the xid.
     pub branch_qualifier: &'a [u8],
-    /// It is not prepared.
+    /// Commit without a prepare.
     pub one_phase: bool,
 }
 
@@ -318,7 +318,7 @@ impl<'a> XaCommit<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -330,7 +330,7 @@ impl<'a> XaCommit<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -358,11 +358,11 @@ impl<'a> XaCommit<'a> {
 //= amqp-xa 2.3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaRollback<'a> {
-    /// The branch: its format.
+    /// The format id of the xid.
     pub format_id: i32,
-    /// The branch: its global transaction.
+    /// The global transaction id of the xid.
     pub global_id: &'a [u8],
-    /// The branch: its qualifier.
+    /// The branch qualifier of the xid.
     pub branch_qualifier: &'a [u8],
 }
 
@@ -377,7 +377,7 @@ impl<'a> XaRollback<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -389,7 +389,7 @@ impl<'a> XaRollback<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -415,11 +415,11 @@ impl<'a> XaRollback<'a> {
 //= amqp-xa 2.3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaForget<'a> {
-    /// The branch: its format.
+    /// The format id of the xid.
     pub format_id: i32,
-    /// The branch: its global transaction.
+    /// The global transaction id of the xid.
     pub global_id: &'a [u8],
-    /// The branch: its qualifier.
+    /// The branch qualifier of the xid.
     pub branch_qualifier: &'a [u8],
 }
 
@@ -434,7 +434,7 @@ impl<'a> XaForget<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -446,7 +446,7 @@ impl<'a> XaForget<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -472,9 +472,9 @@ impl<'a> XaForget<'a> {
 //= amqp-xa 2.4
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct XaRecover<'a> {
-    /// The last one of the page before; none for the first page.
+    /// The last xid of the previous page; null for the first page.
     pub after: Option<XaXid<'a>>,
-    /// Most names in the answer, from 1 on.
+    /// The maximum number of xids in the response, at least 1.
     pub max: u32,
 }
 
@@ -495,7 +495,7 @@ impl<'a> XaRecover<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -507,7 +507,7 @@ impl<'a> XaRecover<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -530,17 +530,17 @@ impl<'a> XaRecover<'a> {
     }
 }
 
-/// Outcome of a request: a code of XA, and what was asked for.
+/// Outcome of a request: an XA return code, and any requested data.
 //= amqp-xa 2.5
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct XaResult<'a> {
-    /// The code, as XA numbers it.
+    /// The XA return code.
     pub code: i32,
-    /// Of a recover: the branches, each an xa-xid.
+    /// For a recover: the branches, each an xa-xid.
     pub xids: Option<List<'a>>,
-    /// Of a recover: there are more after the last of them.
+    /// For a recover: more branches follow the last one listed.
     pub more: bool,
-    /// For people: why.
+    /// The reason, for people.
     pub description: Option<&'a str>,
 }
 
@@ -555,7 +555,7 @@ impl<'a> XaResult<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -567,7 +567,7 @@ impl<'a> XaResult<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -591,7 +591,7 @@ impl<'a> XaResult<'a> {
     }
 }
 
-/// A discharge that commits a local transaction under a name, so that its outcome can be asked for.
+/// A discharge that commits a local transaction under a token, so that its outcome can be queried.
 //= amqp-xa 3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxCommit<'a> {
@@ -616,7 +616,7 @@ impl<'a> TxCommit<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -628,7 +628,7 @@ impl<'a> TxCommit<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -652,7 +652,7 @@ impl<'a> TxCommit<'a> {
     }
 }
 
-/// Asks what became of a commit, and keeps it from becoming anything else.
+/// Asks for the outcome of a commit, and makes that outcome final.
 //= amqp-xa 3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxStatus {
@@ -675,7 +675,7 @@ impl TxStatus {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -687,7 +687,7 @@ impl TxStatus {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -713,7 +713,7 @@ impl TxStatus {
 //= amqp-xa 3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxStatusResult {
-    /// What became of it.
+    /// The outcome of the commit.
     pub outcome: TxOutcome,
 }
 
@@ -728,7 +728,7 @@ impl TxStatusResult {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -740,7 +740,7 @@ impl TxStatusResult {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {

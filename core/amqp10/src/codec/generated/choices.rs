@@ -6,7 +6,7 @@ use crate::codec::error::Fault;
 use crate::codec::fields::Fields;
 use alloc::vec::Vec;
 
-/// Which end of a link speaks.
+/// The role of a link endpoint.
 //= amqp10 2.8.1
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -50,7 +50,7 @@ pub enum SenderSettleMode {
     Unsettled,
     /// Every delivery is sent settled.
     Settled,
-    /// Each delivery as the sender likes.
+    /// The sender chooses for each delivery.
     #[default]
     Mixed,
 }
@@ -120,14 +120,14 @@ impl ReceiverSettleMode {
     }
 }
 
-/// What of a terminus outlives its container.
+/// Which state of a terminus is retained durably.
 //= amqp10 3.5.5
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TerminusDurability {
     /// Nothing.
     #[default]
     None,
-    /// That the terminus exists, and how it is configured.
+    /// The existence and configuration of the terminus.
     Configuration,
     /// The unsettled deliveries too.
     UnsettledState,
@@ -161,7 +161,7 @@ impl TerminusDurability {
     }
 }
 
-/// From which event on a terminus counts down to its expiry.
+/// The event that starts the expiry timer of a terminus.
 //= amqp10 3.5.6
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TerminusExpiryPolicy {
@@ -213,13 +213,13 @@ pub enum SaslCode {
     /// Authenticated.
     #[default]
     Ok,
-    /// Refused: the credentials did not do.
+    /// The credentials were refused.
     Auth,
-    /// A fault of the system.
+    /// A system error.
     Sys,
-    /// A fault of the system that will not go away by itself.
+    /// A permanent system error.
     SysPerm,
-    /// A fault of the system that may go away.
+    /// A transient system error.
     SysTemp,
 }
 

@@ -11,19 +11,19 @@ use crate::codec::value::{Map, Symbols};
 use crate::limits::Limits;
 use alloc::vec::Vec;
 
-/// What a message asks of those who carry it. Defaults are not filled in: what is left out is told apart.
+/// Delivery instructions for a message. Defaults are not filled in, so an omitted field can be told from its default.
 //= amqp10 3.2.1
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// Survives a restart of whoever holds it; the standard's default is false.
+    /// The message survives a restart of an intermediary; the standard's default is false.
     pub durable: Option<bool>,
     /// 0 to 9; the standard's default is 4.
     pub priority: Option<u8>,
-    /// Milliseconds it lives.
+    /// The time to live, in milliseconds.
     pub ttl: Option<u32>,
     /// No other link acquired it before; the standard's default is false.
     pub first_acquirer: Option<bool>,
-    /// Unsuccessful deliveries before; the standard's default is 0.
+    /// Earlier failed delivery attempts; the standard's default is 0.
     pub delivery_count: Option<u32>,
 }
 
@@ -38,7 +38,7 @@ impl Header {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -50,7 +50,7 @@ impl Header {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -80,31 +80,31 @@ impl Header {
 //= amqp10 3.2.4
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Properties<'a> {
-    /// Name of the message.
+    /// The id of the message.
     pub message_id: Option<MessageId<'a>>,
-    /// Who made it.
+    /// The user who produced the message.
     pub user_id: Option<&'a [u8]>,
-    /// The node it is meant for.
+    /// The address of its destination.
     pub to: Option<&'a str>,
-    /// What it is about.
+    /// A summary of its content.
     pub subject: Option<&'a str>,
-    /// The node for answers.
+    /// The address for replies.
     pub reply_to: Option<&'a str>,
-    /// The message it answers.
+    /// The id of a related message, such as the request that it answers.
     pub correlation_id: Option<MessageId<'a>>,
     /// Media type of its data sections.
     pub content_type: Option<&'a str>,
-    /// How that is encoded.
+    /// The encoding of its data sections.
     pub content_encoding: Option<&'a str>,
     /// When it expires, milliseconds since 1970.
     pub absolute_expiry_time: Option<i64>,
-    /// When it was made, milliseconds since 1970.
+    /// When it was created, milliseconds since 1970.
     pub creation_time: Option<i64>,
     /// The group it belongs to.
     pub group_id: Option<&'a str>,
-    /// Its place in the group, serial arithmetic.
+    /// Its position in the group, as a serial number.
     pub group_sequence: Option<u32>,
-    /// The group of answers.
+    /// The group for replies.
     pub reply_to_group_id: Option<&'a str>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Properties<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -131,7 +131,7 @@ impl<'a> Properties<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -177,7 +177,7 @@ impl<'a> Properties<'a> {
 //= amqp10 3.4.1
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Received {
-    /// Sections wholly arrived.
+    /// The number of sections that arrived completely.
     pub section_number: u32,
     /// Bytes of the next section that arrived.
     pub section_offset: u64,
@@ -194,7 +194,7 @@ impl Received {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -206,7 +206,7 @@ impl Received {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -242,7 +242,7 @@ impl Accepted {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -254,7 +254,7 @@ impl Accepted {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
         let fields = Fields::open(cursor, bounds, Self::NAME)?;
         fields.finish(Self::NAME)?;
@@ -272,7 +272,7 @@ impl Accepted {
 //= amqp10 3.4.3
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rejected<'a> {
-    /// Why.
+    /// The error that caused it.
     pub error: Option<Error<'a>>,
 }
 
@@ -287,7 +287,7 @@ impl<'a> Rejected<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -299,7 +299,7 @@ impl<'a> Rejected<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -320,7 +320,7 @@ impl<'a> Rejected<'a> {
     }
 }
 
-/// The message was not and will not be dealt with; its delivery count stays.
+/// The message was not and will not be processed. Its delivery-count is unchanged.
 //= amqp10 3.4.4
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Released;
@@ -336,7 +336,7 @@ impl Released {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -348,7 +348,7 @@ impl Released {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
         let fields = Fields::open(cursor, bounds, Self::NAME)?;
         fields.finish(Self::NAME)?;
@@ -362,13 +362,13 @@ impl Released {
     }
 }
 
-/// The message was not dealt with, and is changed as told.
+/// The message was not processed, and is to be modified as specified.
 //= amqp10 3.4.5
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Modified<'a> {
     /// The attempt counts as an unsuccessful one.
     pub delivery_failed: bool,
-    /// Never again to this link.
+    /// The message must not be redelivered to this link.
     pub undeliverable_here: bool,
     /// Annotations that are merged into the message's.
     pub message_annotations: Option<Map<'a>>,
@@ -385,7 +385,7 @@ impl<'a> Modified<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -397,7 +397,7 @@ impl<'a> Modified<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -425,13 +425,13 @@ impl<'a> Modified<'a> {
 pub struct Source<'a> {
     /// Address of the node.
     pub address: Option<&'a str>,
-    /// What of the terminus is durable.
+    /// Which state of the terminus is durable.
     pub durable: TerminusDurability,
     /// When it expires.
     pub expiry_policy: TerminusExpiryPolicy,
-    /// Seconds it lives on after that event.
+    /// Seconds from that event to its expiry.
     pub timeout: u32,
-    /// Asks for a node to be made.
+    /// Requests the creation of a node.
     pub dynamic: bool,
     /// Properties of that node, keys are symbols.
     pub dynamic_node_properties: Option<Map<'a>>,
@@ -458,7 +458,7 @@ impl<'a> Source<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -470,7 +470,7 @@ impl<'a> Source<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -529,13 +529,13 @@ impl<'a> Source<'a> {
 pub struct Target<'a> {
     /// Address of the node.
     pub address: Option<&'a str>,
-    /// What of the terminus is durable.
+    /// Which state of the terminus is durable.
     pub durable: TerminusDurability,
     /// When it expires.
     pub expiry_policy: TerminusExpiryPolicy,
-    /// Seconds it lives on after that event.
+    /// Seconds from that event to its expiry.
     pub timeout: u32,
-    /// Asks for a node to be made.
+    /// Requests the creation of a node.
     pub dynamic: bool,
     /// Properties of that node, keys are symbols.
     pub dynamic_node_properties: Option<Map<'a>>,
@@ -554,7 +554,7 @@ impl<'a> Target<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -566,7 +566,7 @@ impl<'a> Target<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {

@@ -1,4 +1,4 @@
-//! What the bodies of frames can be. Made by `cargo xtask codegen` from
+//! The performatives that a frame body can hold. Made by `cargo xtask codegen` from
 //! `standard.toml`: change that, not this.
 
 use super::{
@@ -14,17 +14,17 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "decoding must not allocate; the engine matches it where it is made")]
 pub enum Performative<'a> {
-    /// Opens a connection and tells its limits.
+    /// Opens a connection and announces its limits.
     Open(Open<'a>),
     /// Begins a session on a channel, or answers a begin.
     Begin(Begin<'a>),
     /// Attaches a link to a session, or answers an attach.
     Attach(Attach<'a>),
-    /// Tells the state of a session and perhaps of one of its links.
+    /// Updates the flow state of a session, and optionally of one of its links.
     Flow(Flow<'a>),
     /// Carries a message or a part of one; the payload follows it in the frame.
     Transfer(Transfer<'a>),
-    /// Tells the state of a range of deliveries.
+    /// Updates the state of a range of deliveries.
     Disposition(Disposition<'a>),
     /// Detaches a link from its session.
     Detach(Detach<'a>),

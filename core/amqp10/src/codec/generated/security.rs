@@ -29,7 +29,7 @@ impl<'a> SaslMechanisms<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -41,7 +41,7 @@ impl<'a> SaslMechanisms<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -70,7 +70,7 @@ pub struct SaslInit<'a> {
     pub mechanism: &'a str,
     /// First response.
     pub initial_response: Option<&'a [u8]>,
-    /// The virtual host that is meant.
+    /// The virtual host to connect to.
     pub hostname: Option<&'a str>,
 }
 
@@ -85,7 +85,7 @@ impl<'a> SaslInit<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -97,7 +97,7 @@ impl<'a> SaslInit<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -138,7 +138,7 @@ impl<'a> SaslChallenge<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -150,7 +150,7 @@ impl<'a> SaslChallenge<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self { challenge: fields.binary().and_then(required).map_err(at("sasl-challenge", "challenge"))? };
@@ -185,7 +185,7 @@ impl<'a> SaslResponse<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -197,7 +197,7 @@ impl<'a> SaslResponse<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self { response: fields.binary().and_then(required).map_err(at("sasl-response", "response"))? };
@@ -234,7 +234,7 @@ impl<'a> SaslOutcome<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -246,7 +246,7 @@ impl<'a> SaslOutcome<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 //= amqp10 4.5.1
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coordinator<'a> {
-    /// What the coordinator can do, or is asked for.
+    /// The capabilities that the coordinator offers, or that are requested of it.
     pub capabilities: Symbols<'a>,
 }
 
@@ -29,7 +29,7 @@ impl<'a> Coordinator<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -41,7 +41,7 @@ impl<'a> Coordinator<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self { capabilities: fields.symbols().map_err(at("coordinator", "capabilities"))? };
@@ -80,7 +80,7 @@ impl<'a> Declare<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -92,7 +92,7 @@ impl<'a> Declare<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self { global_id: fields.value().map_err(at("declare", "global-id"))? };
@@ -129,7 +129,7 @@ impl<'a> Discharge<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -141,7 +141,7 @@ impl<'a> Discharge<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -180,7 +180,7 @@ impl<'a> Declared<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -192,7 +192,7 @@ impl<'a> Declared<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self { txn_id: fields.binary().and_then(required).map_err(at("declared", "txn-id"))? };
@@ -229,7 +229,7 @@ impl<'a> TransactionalState<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -241,7 +241,7 @@ impl<'a> TransactionalState<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {

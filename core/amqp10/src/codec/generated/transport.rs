@@ -11,27 +11,27 @@ use crate::codec::value::{Map, Symbols};
 use crate::limits::Limits;
 use alloc::vec::Vec;
 
-/// Opens a connection and tells its limits.
+/// Opens a connection and announces its limits.
 //= amqp10 2.7.1
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Open<'a> {
-    /// Name of the container that speaks.
+    /// The id of this endpoint's container.
     pub container_id: &'a str,
-    /// The virtual host that is meant.
+    /// The virtual host to connect to.
     pub hostname: Option<&'a str>,
-    /// Largest frame the speaker takes, in bytes.
+    /// Largest frame that this endpoint accepts, in bytes.
     pub max_frame_size: u32,
-    /// Highest channel number the speaker takes.
+    /// Highest channel number that this endpoint accepts.
     pub channel_max: u16,
-    /// Milliseconds of silence after which the speaker gives up.
+    /// Milliseconds without input after which this endpoint closes the connection.
     pub idle_time_out: Option<u32>,
-    /// Locales the speaker can send texts in.
+    /// Locales in which this endpoint can send text.
     pub outgoing_locales: Symbols<'a>,
-    /// Locales the speaker would like texts in.
+    /// Locales in which this endpoint prefers to receive text.
     pub incoming_locales: Symbols<'a>,
-    /// Extensions the speaker has.
+    /// Extensions that this endpoint supports.
     pub offered_capabilities: Symbols<'a>,
-    /// Extensions the speaker would use.
+    /// Extensions that this endpoint can use if the peer supports them.
     pub desired_capabilities: Symbols<'a>,
     /// Properties of the connection, keys are symbols.
     pub properties: Option<Map<'a>>,
@@ -65,7 +65,7 @@ impl<'a> Open<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -77,7 +77,7 @@ impl<'a> Open<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -135,17 +135,17 @@ impl<'a> Open<'a> {
 pub struct Begin<'a> {
     /// In an answer: the channel of the begin that it answers.
     pub remote_channel: Option<u16>,
-    /// Transfer id of the next transfer frame the speaker sends.
+    /// Transfer id of the next transfer frame this endpoint sends.
     pub next_outgoing_id: u32,
-    /// Transfer frames the speaker can take now.
+    /// Transfer frames that this endpoint can accept now.
     pub incoming_window: u32,
-    /// Transfer frames the speaker may want to send now.
+    /// Transfer frames this endpoint may want to send now.
     pub outgoing_window: u32,
-    /// Highest handle the speaker takes.
+    /// Highest handle that this endpoint accepts.
     pub handle_max: u32,
-    /// Extensions the speaker has.
+    /// Extensions that this endpoint supports.
     pub offered_capabilities: Symbols<'a>,
-    /// Extensions the speaker would use.
+    /// Extensions that this endpoint can use if the peer supports them.
     pub desired_capabilities: Symbols<'a>,
     /// Properties of the session, keys are symbols.
     pub properties: Option<Map<'a>>,
@@ -177,7 +177,7 @@ impl<'a> Begin<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -189,7 +189,7 @@ impl<'a> Begin<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -235,9 +235,9 @@ impl<'a> Begin<'a> {
 pub struct Attach<'a> {
     /// Name of the link.
     pub name: &'a str,
-    /// Number of the link in the speaker's direction of the session.
+    /// The number by which this endpoint refers to the link.
     pub handle: u32,
-    /// Which end of the link the speaker is.
+    /// The role of this endpoint on the link.
     pub role: Role,
     /// When the sender settles.
     pub snd_settle_mode: SenderSettleMode,
@@ -247,17 +247,17 @@ pub struct Attach<'a> {
     pub source: Option<Source<'a>>,
     /// Where messages go to; null: none, or a look-up by name.
     pub target: Option<AttachTarget<'a>>,
-    /// Unsettled deliveries the speaker holds: tag to state.
+    /// Unsettled deliveries this endpoint holds: tag to state.
     pub unsettled: Option<Map<'a>>,
-    /// The map above is not all of it.
+    /// The unsettled map is incomplete.
     pub incomplete_unsettled: bool,
     /// From a sender: where its delivery-count starts.
     pub initial_delivery_count: Option<u32>,
-    /// Largest message the speaker takes, in bytes; 0 and null: any.
+    /// Largest message that this endpoint accepts, in bytes; 0 and null mean no limit.
     pub max_message_size: Option<u64>,
-    /// Extensions the speaker has.
+    /// Extensions that this endpoint supports.
     pub offered_capabilities: Symbols<'a>,
-    /// Extensions the speaker would use.
+    /// Extensions that this endpoint can use if the peer supports them.
     pub desired_capabilities: Symbols<'a>,
     /// Properties of the link, keys are symbols.
     pub properties: Option<Map<'a>>,
@@ -274,7 +274,7 @@ impl<'a> Attach<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -286,7 +286,7 @@ impl<'a> Attach<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -348,23 +348,23 @@ impl<'a> Attach<'a> {
     }
 }
 
-/// Tells the state of a session and perhaps of one of its links.
+/// Updates the flow state of a session, and optionally of one of its links.
 //= amqp10 2.7.4
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flow<'a> {
-    /// Transfer id the speaker expects next; null: it has not seen the peer's begin.
+    /// Transfer id this endpoint expects next; null: it has not seen the peer's begin.
     pub next_incoming_id: Option<u32>,
-    /// Transfer frames the speaker can take now.
+    /// Transfer frames that this endpoint can accept now.
     pub incoming_window: u32,
-    /// Transfer id of the next transfer frame the speaker sends.
+    /// Transfer id of the next transfer frame this endpoint sends.
     pub next_outgoing_id: u32,
-    /// Transfer frames the speaker may want to send now.
+    /// Transfer frames this endpoint may want to send now.
     pub outgoing_window: u32,
-    /// The link the fields below speak of; null: none.
+    /// The link that the following fields describe, if any.
     pub handle: Option<u32>,
-    /// Deliveries sent on the link, as the speaker knows it.
+    /// Deliveries sent on the link, as this endpoint knows it.
     pub delivery_count: Option<u32>,
-    /// Deliveries the receiver takes beyond delivery-count.
+    /// Deliveries that the receiver accepts beyond delivery-count.
     pub link_credit: Option<u32>,
     /// Messages the sender has waiting.
     pub available: Option<u32>,
@@ -387,7 +387,7 @@ impl<'a> Flow<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -399,7 +399,7 @@ impl<'a> Flow<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -457,11 +457,11 @@ pub struct Transfer<'a> {
     pub rcv_settle_mode: Option<ReceiverSettleMode>,
     /// State of the delivery at the sender.
     pub state: Option<DeliveryState<'a>>,
-    /// Takes up a delivery of before the link was detached.
+    /// Resumes a delivery from before the link was detached.
     pub resume: bool,
-    /// The delivery is given up, its payload void.
+    /// The delivery is aborted, and its payload must be discarded.
     pub aborted: bool,
-    /// The peer may wait with its answer.
+    /// The peer may delay its disposition.
     pub batchable: bool,
 }
 
@@ -476,7 +476,7 @@ impl<'a> Transfer<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -488,7 +488,7 @@ impl<'a> Transfer<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -529,21 +529,21 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// Tells the state of a range of deliveries.
+/// Updates the state of a range of deliveries.
 //= amqp10 2.7.6
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disposition<'a> {
-    /// Which end of the links the speaker is.
+    /// The role of this endpoint on the links.
     pub role: Role,
     /// First delivery id of the range.
     pub first: u32,
-    /// Last delivery id of the range; null: as first.
+    /// Last delivery id of the range; null means the same as first.
     pub last: Option<u32>,
-    /// The speaker has settled.
+    /// This endpoint has settled.
     pub settled: bool,
-    /// State of the deliveries at the speaker.
+    /// State of the deliveries at this endpoint.
     pub state: Option<DeliveryState<'a>>,
-    /// The peer may wait with its answer.
+    /// The peer may delay its disposition.
     pub batchable: bool,
 }
 
@@ -558,7 +558,7 @@ impl<'a> Disposition<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -570,7 +570,7 @@ impl<'a> Disposition<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -607,9 +607,9 @@ impl<'a> Disposition<'a> {
 pub struct Detach<'a> {
     /// The link.
     pub handle: u32,
-    /// The link ends for good, its terminus with it.
+    /// The link and its terminus are destroyed.
     pub closed: bool,
-    /// Why.
+    /// The error that caused it.
     pub error: Option<Error<'a>>,
 }
 
@@ -624,7 +624,7 @@ impl<'a> Detach<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -636,7 +636,7 @@ impl<'a> Detach<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -665,7 +665,7 @@ impl<'a> Detach<'a> {
 //= amqp10 2.7.8
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct End<'a> {
-    /// Why.
+    /// The error that caused it.
     pub error: Option<Error<'a>>,
 }
 
@@ -680,7 +680,7 @@ impl<'a> End<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -692,7 +692,7 @@ impl<'a> End<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -717,7 +717,7 @@ impl<'a> End<'a> {
 //= amqp10 2.7.9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Close<'a> {
-    /// Why.
+    /// The error that caused it.
     pub error: Option<Error<'a>>,
 }
 
@@ -732,7 +732,7 @@ impl<'a> Close<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -744,7 +744,7 @@ impl<'a> Close<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
@@ -765,15 +765,15 @@ impl<'a> Close<'a> {
     }
 }
 
-/// An error: a condition for programs, a sentence for people.
+/// An error: a condition for programs, a description for people.
 //= amqp10 2.8.14
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Error<'a> {
     /// What went wrong, as a symbol.
     pub condition: &'a str,
-    /// What went wrong, as a sentence.
+    /// What went wrong, as text.
     pub description: Option<&'a str>,
-    /// Further particulars, keys are symbols.
+    /// Further details, keys are symbols.
     pub info: Option<Map<'a>>,
 }
 
@@ -788,7 +788,7 @@ impl<'a> Error<'a> {
     /// Decodes it from the start of `bytes`; returns what follows it too.
     ///
     /// # Errors
-    /// What is wrong with the bytes, by field.
+    /// The bytes are invalid. The error names the field.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
         let mut cursor = Cursor::new(bytes);
         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
@@ -800,7 +800,7 @@ impl<'a> Error<'a> {
         Self::read_fields(cursor, bounds)
     }
 
-    /// Reads the list behind the descriptor.
+    /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         let mut fields = Fields::open(cursor, bounds, Self::NAME)?;
         let value = Self {
