@@ -276,6 +276,7 @@ impl Lanes {
         if let Subject::Lanes(filter) = &survey.subject {
             return self.list(cx, queues, &filter.clone(), survey);
         }
+        survey.messages += queues.topics().copies_in_transit();
         for queue in queues.iter() {
             let stats = queue.stats();
             survey.messages += stats.depth + stats.staged;

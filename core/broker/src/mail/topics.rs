@@ -142,8 +142,8 @@ pub(crate) enum TopicsMail {
     End(QueueId, DiscardReason),
     /// Ends a durable subscription for a client, and fails if it has a consumer.
     Remove(Box<SubscriptionKey>, Principal, Receipt),
-    /// One of the above, after it has passed through the shards of its link and of its subscription.
-    Synchronized(Box<TopicsMail>),
+    /// One of the above, about this subscription, after it has passed through the shards that had news of that.
+    Synchronized(Box<(SubscriptionKey, TopicsMail)>),
     /// The record of a new queue of a virtual topic is durable.
     CreateVirtual(QueueDefinition),
     /// A consumer has left a subscription.

@@ -40,6 +40,7 @@ struct Mirror {
 /// What a shard has yet to report on.
 #[derive(Debug, Default)]
 struct Unanswered {
+    copies: u64,
     bytes: usize,
     /// The batch that waits for the report.
     held: Option<Ticket>,
@@ -143,7 +144,7 @@ impl Rounds {
             round.messages[message].annotations.get_or_insert_with(|| annotations.clone());
         }
         round.copies.push(RoundCopy { to: id, message: message as u32, is_annotated: annotations.is_some() });
-        unanswered.bytes += bytes;
+        (unanswered.copies, unanswered.bytes) = (unanswered.copies + 1, unanswered.bytes + bytes);
         let head = head.for_queue(id);
         if is_recorded(&head, payload.file().is_some()) {
             let content = keep(cx);
@@ -197,7 +198,7 @@ impl Rounds {
         let mut positions = report.positions.iter().copied();
         for _ in 0..report.rounds {
             let sent = self.destinations[usize::from(report.from.0)].sent.pop_front();
-            let Unanswered { bytes, held, placeholders } = sent.expect("a report answers a round");
+            let Unanswered { bytes, held, placeholders, .. } = sent.expect("a report answers a round");
             self.unanswered_bytes -= bytes;
             if let Some(ticket) = held {
                 let ops = cx.storage.complete_held(ticket);
@@ -212,6 +213,11 @@ impl Rounds {
                 self.queues[queue.0].reported = fill;
             }
         }
+    }
+
+    pub(crate) fn copies_in_transit(&self) -> u64 {
+        let rounds = self.destinations.iter().flat_map(|to| to.sent.iter().chain(to.open.iter().map(|(_, open)| open)));
+        rounds.map(|round| round.copies).sum()
     }
 
     /// Counts the rounds that have not been answered.

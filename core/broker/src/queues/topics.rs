@@ -22,7 +22,7 @@ use super::driver::Driver;
 use super::notices::Notices;
 use crate::command::TopicReport;
 use crate::context::Context;
-use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, TopicsMail};
+use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
 use crate::publish::{RemoteQueue, Rounds};
 use cluster::Elsewhere;
 use deferred::Deferred;
@@ -59,6 +59,8 @@ pub(super) struct Topics {
     backlogged: BTreeSet<usize>,
     /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic milliseconds.
     polls: Vec<(QueueId, u64)>,
+    /// The subscriptions with a request on a detour, and the later requests that must not overtake it.
+    detours: BTreeMap<SubscriptionKey, Vec<TopicsMail>>,
     limited: LimitedSources,
     rounds: Rounds,
     hosted: Hosted,
@@ -78,6 +80,8 @@ struct BoundQueue {
     preceding: Vec<Pattern>,
     /// The links that have joined the subscription, and that its shard has not seen leave.
     consumers: u64,
+    /// The shards of all links that have joined since there was no consumer.
+    consumer_shards: BTreeSet<ShardId>,
     /// Its acknowledgement has waited for the other nodes in this run, and need not do so again.
     is_propagated: bool,
 }
@@ -158,7 +162,7 @@ impl Topics {
     /// Counts what must not outlast the clients.
     pub(super) fn transient_len(&self) -> usize {
         let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
-        transient + self.polls.len() + self.rounds.len() + self.hosted.transient_len()
+        transient + self.detours.len() + self.polls.len() + self.rounds.len() + self.hosted.transient_len()
     }
 }
 
@@ -223,7 +227,15 @@ impl TopicsMut<'_> {
         };
         self.topics.by_pattern.insert(&pattern, id);
         self.topics.by_name.insert((name.clone(), id));
-        let queue = BoundQueue { name, binding, place, preceding: Vec::new(), consumers: 0, is_propagated: false };
+        let queue = BoundQueue {
+            name,
+            binding,
+            place,
+            preceding: Vec::new(),
+            consumers: 0,
+            consumer_shards: BTreeSet::new(),
+            is_propagated: false,
+        };
         self.topics.bound.insert(id, queue);
         for source in self.topics.sources.matching(&pattern) {
             let since =
@@ -363,6 +375,11 @@ impl<'a> TopicView<'a> {
     /// Returns the name of a subscription's queue, and its messages and bytes.
     pub(crate) fn describe(self, id: QueueId) -> Option<(&'a QueueName, (u64, u64))> {
         self.topics.bound.get(&id).map(|queue| (&queue.name, self.occupancy(queue.place)))
+    }
+
+    /// Counts the copies that have left their topic, and may not have reached the shard of their queue.
+    pub(crate) fn copies_in_transit(self) -> u64 {
+        self.topics.rounds.copies_in_transit()
     }
 
     /// Returns a shard that has not yet said how many messages its recovered subscriptions have.

@@ -47,19 +47,15 @@ impl TopicView<'_> {
         Ok(id)
     }
 
-    /// Returns the shards of a request's link and subscription, if a consumer may have left without the registry knowing.
-    ///
-    /// A client may close a consumer and use its subscription in the next command. A request that passes through both
-    /// shards arrives behind the news of that close.
-    fn detour(self, cx: &Context, topology: &Topology, request: &TopicsMail) -> Option<(ShardId, ShardId)> {
-        let by_key = |key| topology.subscriptions().by_key(key).map(|(id, _)| id);
-        let (id, link) = match request {
-            TopicsMail::Join(join) => (by_key(join.binding.key.as_ref()?)?, join.from),
-            TopicsMail::EndUnused(id, link) => (*id, (*link)?),
-            TopicsMail::Remove(key, _, receipt) => (by_key(key)?, receipt.link),
+    /// Returns the named subscription that a client's request is about, and the shard of that client.
+    fn subject(self, request: &TopicsMail) -> Option<(SubscriptionKey, ShardId)> {
+        let (key, link) = match request {
+            TopicsMail::Join(join) => (join.binding.key.as_ref()?, join.from),
+            TopicsMail::EndUnused(id, link) => (self.binding(*id)?.key.as_ref()?, (*link)?),
+            TopicsMail::Remove(key, _, receipt) => (&**key, receipt.link),
             _ => return None,
         };
-        (!cx.owns(id) && self.consumers(id) > 0).then(|| (link.shard, cx.outbox.owner(id)))
+        Some((key.clone(), link.shard))
     }
 }
 
@@ -70,11 +66,25 @@ pub(crate) struct Subscriptions<'a> {
 
 impl Subscriptions<'_> {
     pub(in crate::queues) fn on_topics_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
-        let Some((link_shard, owner)) = self.queues.topics().detour(cx, topology, &mail) else {
+        let Some((key, from)) = self.queues.topics().subject(&mail) else { return self.handle(cx, topology, mail) };
+        let topics = self.queues.topics_mut().topics;
+        if let Some(later) = topics.detours.get_mut(&key) {
+            return later.push(mail);
+        }
+        let id = topology.subscriptions().by_key(&key).map(|(id, _)| id).filter(|id| !cx.owns(*id));
+        let Some((id, queue)) = id.and_then(|id| Some((id, topics.bound.get(&id).filter(|it| it.consumers > 0)?)))
+        else {
             return self.handle(cx, topology, mail);
         };
-        let back = TargetMail::Forward(REGISTRY, Box::new(TopicsMail::Synchronized(Box::new(mail)).into()));
-        cx.outbox.send(link_shard, TargetMail::Forward(owner, Box::new(back.into())).into());
+        // A consumer may have closed just before, on this connection or on one whose client id it has taken over. The
+        // request takes the way of that news, from the link's shard over the queue's, and so arrives behind it.
+        let shares = matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
+        let others = queue.consumer_shards.iter().copied().filter(|shard| !shares && *shard != from);
+        let way = others.chain([from]).flat_map(|shard| [cx.outbox.owner(id), shard]);
+        let arrival = (REGISTRY, TopicsMail::Synchronized(Box::new((key.clone(), mail))).into());
+        let (first, body) = way.fold(arrival, |(to, body), via| (via, TargetMail::Forward(to, Box::new(body)).into()));
+        cx.outbox.send(first, body);
+        topics.detours.insert(key, Vec::new());
     }
 
     fn handle(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
@@ -84,13 +94,13 @@ impl Subscriptions<'_> {
                     if !join.is_lookup {
                         self.queues.topics_mut().set_preceding(id, std::mem::take(&mut join.preceding));
                     }
-                    self.count_consumer(cx, id, 1);
+                    self.count_consumer(cx, id, Some(join.from.shard));
                     self.tell_owner(cx, topology, id, TargetMail::Subscribe(id, join));
                 }
                 Err(error) => cx.outbox.answer(join.from, Answer::Ended(error)),
             },
             TopicsMail::Left(id) => {
-                self.count_consumer(cx, id, -1);
+                self.count_consumer(cx, id, None);
                 if id.is_transient() {
                     self.handle(cx, topology, TopicsMail::EndUnused(id, None));
                 }
@@ -120,7 +130,12 @@ impl Subscriptions<'_> {
                 }
             }
             TopicsMail::End(id, reason) => self.end_subscription(cx, topology, id, reason),
-            TopicsMail::Synchronized(request) => self.handle(cx, topology, *request),
+            TopicsMail::Synchronized(request) => {
+                let (key, request) = *request;
+                let later = self.queues.topics_mut().topics.detours.remove(&key).unwrap_or_default();
+                self.handle(cx, topology, request);
+                later.into_iter().for_each(|request| self.on_topics_mail(cx, topology, request));
+            }
             TopicsMail::CreateVirtual(queue) => {
                 let (id, name) = (queue.id, queue.name.clone());
                 self.tell_owner(cx, topology, id, TargetMail::Create(queue));
@@ -143,10 +158,13 @@ impl Subscriptions<'_> {
         }
     }
 
-    fn count_consumer(&mut self, cx: &mut Context, id: QueueId, change: i64) {
+    /// Counts a consumer that joins from a shard, or with `None` one that has left.
+    fn count_consumer(&mut self, cx: &mut Context, id: QueueId, from: Option<ShardId>) {
         let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else { return };
         let before = queue.consumers;
-        queue.consumers = before.saturating_add_signed(change);
+        queue.consumers = if from.is_some() { before + 1 } else { before.saturating_sub(1) };
+        queue.consumer_shards.retain(|_| queue.consumers > 0);
+        queue.consumer_shards.extend(from);
         if before == 0 || queue.consumers == 0 {
             self.queues.topics().announce_activity(cx, id);
         }

@@ -140,6 +140,21 @@ fn a_client_may_resume_or_remove_its_subscription_in_the_command_after_a_close()
 }
 
 #[test]
+fn a_new_subscription_does_not_overtake_the_removal_of_its_predecessor() {
+    four_shards(|world| {
+        subscribe_all(world);
+        publish(world, [Msg::new(0)]);
+        for client in CLIENTS {
+            let (c, first) = DURABLE.listen(world, client);
+            world[c].detach(first, true);
+            let second = DURABLE.attach(world, c, 10);
+            assert!(world[c].links[second].attached, "{}", world[c].links[second].why);
+            assert_eq!(world[c].numbers(second), NOTHING);
+        }
+    });
+}
+
+#[test]
 fn deleting_one_subscription_in_any_turn_leaves_a_large_message_to_the_others() {
     four_shards(|world| {
         for turns in 0..14 {
