@@ -253,9 +253,11 @@ impl Marks {
         self.ranges.len() > 2 * self.normalized_len + 64
     }
 
-    /// Sorts and merges the ranges, and drops those below `floor`.
+    /// Sorts and merges the ranges, and drops those far below `floor`.
+    ///
+    /// Those just below it stay, because another shard may yet record an entry whose sequence was drawn earlier.
     pub(crate) fn normalize(&mut self, floor: Sequence) {
-        self.ranges.retain(|range| range.1 >= floor);
+        self.ranges.retain(|range| range.1 >= floor.saturating_sub(packhorse_store::RESERVE));
         self.ranges.sort_unstable();
         self.ranges.dedup_by(|next, kept| {
             let joined = next.0 <= kept.1.saturating_add(1);
@@ -684,5 +686,20 @@ fn release(references: &mut BTreeMap<LargeId, u32>, id: LargeId, unlinks: &mut V
             references.remove(&id);
             unlinks.push(id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_outlasts_the_entries_that_were_recorded_before_one_that_it_covers() {
+        let mut marks = Marks::default();
+        marks.add(0, 256);
+        marks.normalize(256);
+        assert_eq!(marks.ranges, [(0, 255)]);
+        marks.normalize(256 + packhorse_store::RESERVE);
+        assert_eq!(marks.ranges, []);
     }
 }

@@ -153,7 +153,7 @@ impl QueueIndex {
         None
     }
 
-    /// Sorts and merges the marks, drops those below all entries, and returns the rest.
+    /// Sorts and merges the marks, drops those far below all entries, and returns the rest.
     pub(crate) fn normalize_marks(&mut self) -> &[(Sequence, Sequence)] {
         let floor = self.floor();
         self.facts.marks.normalize(floor);
