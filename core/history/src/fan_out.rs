@@ -97,7 +97,8 @@ impl FanOut {
             Some(_) if !subscription.received.insert(number) => {
                 (!is_redelivered).then_some("was redelivered without the flag")
             }
-            Some(_) if is_redelivered || self.is_unordered => None,
+            // A message that could not be read is set aside, and may be readable after a restart.
+            Some(_) if is_redelivered || self.is_unordered || self.damaged.contains(&number) => None,
             Some(group) => {
                 let before = subscription.latest.insert((group.link, FanOut::priority(number)), number);
                 (before > Some(number)).then_some("was delivered out of order")
@@ -164,5 +165,15 @@ mod tests {
             assert_eq!(violations(None, [numbers, &[0]]), 1, "{numbers:?}");
         }
         assert_eq!(violations(None, [&[0, 1, 2], &[0, 1]]), 1);
+    }
+
+    #[test]
+    fn a_message_that_was_unreadable_may_come_late() {
+        let mut oracle = FanOut::default();
+        let index = oracle.subscribe(false);
+        oracle.send(0, 3);
+        oracle.note_damaged(1);
+        [0, 2, 1].into_iter().for_each(|number| oracle.receive(index, &FanOut::body(number), false));
+        assert_eq!(oracle.violations(), [""; 0]);
     }
 }

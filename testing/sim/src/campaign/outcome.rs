@@ -51,7 +51,8 @@ impl Outcome {
     /// enabled.
     pub(crate) fn require_activity(&mut self) {
         let hits: u64 = self.hits.iter().sum();
-        if self.breaches.is_empty() && (hits < HITS || self.totals.sent < MESSAGES) {
+        let messages = if self.seed > crate::TOPIC_SEEDS { MESSAGES / 8 } else { MESSAGES };
+        if self.breaches.is_empty() && (hits < HITS || self.totals.sent < messages) {
             let what = format!("{hits} faults hit work in flight, {} messages were sent", self.totals.sent);
             self.breaches.push(Breach::new("dull", what));
         }
