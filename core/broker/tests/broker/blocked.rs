@@ -67,7 +67,7 @@ fn a_new_queue_does_not_inherit_the_blocked_producers_of_a_deleted_one() {
         assert_eq!(blocked(world), ["small 2"]);
         world.ask(Command::QueueDelete { name: "small".into(), force: true, by: None });
         // Enough queues that one of them takes the deleted queue's slot, on whichever shard that is.
-        (0..8).for_each(|n| _ = world.declare(&format!("q{n}")));
+        (0..8).for_each(|n| world.declare(&format!("q{n}")));
         assert!(blocked(world).is_empty());
     });
 }

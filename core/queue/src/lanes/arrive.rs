@@ -125,9 +125,7 @@ impl Arrivals<'_> {
         // The copy that was reclaimed may have been delivered.
         *deliveries = deliveries.saturating_add(u32::from(was_in_doubt));
         match occupant {
-            Some((level, place, State::Moving)) => {
-                _ = self.entries.transition_or_panic(level, place, Event::Left, turn)
-            }
+            Some((level, place, State::Moving)) => self.entries.transition_or_panic(level, place, Event::Left, turn),
             Some((.., state)) if was_in_doubt && state != State::Damaged => return None,
             Some(_) => return Some(Position::Tail),
             None => {}
