@@ -498,7 +498,7 @@ impl Index {
     }
 
     /// Removes the entries of these inclusive ranges.
-    #[inline]
+    #[inline(always)]
     fn acknowledge(
         &mut self,
         id: QueueId,
