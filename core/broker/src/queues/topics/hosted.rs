@@ -20,7 +20,9 @@ pub(in crate::queues) struct Hosted {
     pub(in crate::queues) intake: Intake,
     /// Subscriptions that have ended, until their work in progress is over.
     ended: BTreeMap<QueueId, DiscardReason>,
-    /// The subscriptions that have a name and, if durable, a stored definition. This and the fields below are what the registry has told another shard.
+    /// The subscriptions that have a name and, if durable, a stored definition.
+    ///
+    /// This and the fields below are what the registry has told another shard.
     named: BTreeSet<QueueId>,
     /// For each node whose list has arrived, the subscriptions that have another definition there.
     differing: BTreeMap<BrokerId, BTreeSet<QueueId>>,
@@ -50,6 +52,9 @@ impl Hosted {
         self.intake.remove_queue(slot);
         self.ended.remove(&id);
         self.named.remove(&id);
+        for differing in self.differing.values_mut() {
+            differing.remove(&id);
+        }
         self.blocked.extract_if((id, QueueId(0))..=(id, QueueId(u64::MAX)), |_, _| true).for_each(drop);
     }
 
@@ -165,5 +170,20 @@ impl Host<'_> {
         hosted.named.remove(&id);
         hosted.ended.insert(id, reason);
         driver.subscribers.links_of(slot).for_each(|link| cx.outbox.answer(link, Answer::Ended(Error::deleted())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_subscription_leaves_the_lists_of_all_nodes() {
+        let (deleted, kept, nodes) = (QueueId(1), QueueId(2), [BrokerId([1; 16]), BrokerId([2; 16])]);
+        let differing = [(nodes[0], [deleted, kept].into()), (nodes[1], [deleted].into())].into();
+        let mut hosted = Hosted { named: [deleted, kept].into(), differing, ..Hosted::default() };
+        hosted.remove_queue(0, deleted);
+        assert_eq!(hosted.differing, [(nodes[0], [kept].into()), (nodes[1], [].into())].into());
+        assert_eq!(nodes.map(|node| hosted.may_pair(kept, node)), [false, true]);
     }
 }
