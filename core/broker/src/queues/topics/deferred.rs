@@ -128,8 +128,8 @@ impl Publisher<'_> {
 fn describe(routing: Routing, topic: &QueueName) -> Error {
     if routing == Routing::Open {
         let text = format!(
-            "topic \"{topic}\" cannot be forwarded to another broker; raise limits.max_queues, unless the broker's log \
-             names another limit"
+            "topic \"{topic}\" cannot be forwarded to another broker, because a limit on forwarders or on the \
+             subscriptions of other nodes is reached; the broker's log names the limit"
         );
         return Error::new(ErrorKind::Limit, text);
     }
