@@ -24,6 +24,7 @@ mod station;
 mod stranded;
 mod topics;
 mod transit;
+mod untracked;
 
 pub(crate) use reports::outgoing_lane_id;
 

@@ -6,6 +6,7 @@
 use super::Lanes;
 use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
 use super::outlet::Outlets;
+use super::untracked::Informant;
 use crate::context::Context;
 use crate::mail::{Binding, REGISTRY, Session, SessionRef, stable_hash};
 use crate::queues::QueueSet;
@@ -23,7 +24,7 @@ pub(super) struct Hearsay {
     /// The nodes whose own list has arrived on a session that is still up.
     reporting: BTreeMap<BrokerId, SessionRef>,
     /// The latest hearsay about those, in case their session has failed unnoticed.
-    pending: BTreeMap<BrokerId, Vec<Interest>>,
+    pending: BTreeMap<BrokerId, (Vec<Interest>, Informant)>,
     /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
     abandoned: BTreeSet<BrokerId>,
     exchanges: BTreeMap<SessionRef, Exchange>,
@@ -56,18 +57,20 @@ impl Hearsay {
         known: &mut Interests,
         node: BrokerId,
         list: Vec<Interest>,
+        from: Informant,
     ) -> bool {
         if self.reporting.contains_key(&node) {
-            self.pending.insert(node, list);
+            self.pending.insert(node, (list, from));
             return false;
         }
-        !self.abandoned.contains(&node) && known.add(cx, node, list)
+        !self.abandoned.contains(&node) && known.add(cx, node, list, from)
     }
 
     pub(super) fn end_sessions(&mut self, cx: &mut Context, known: &mut Interests, is_up: impl Fn(SessionRef) -> bool) {
         self.exchanges.retain(|session, _| is_up(*session));
         for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
-            known.add(cx, node, self.pending.remove(&node).unwrap_or_default());
+            let (list, from) = self.pending.remove(&node).unwrap_or_default();
+            known.add(cx, node, list, from);
         }
     }
 
@@ -128,9 +131,10 @@ impl Lanes {
     pub(crate) fn configure_topics(&mut self, cx: &mut Context, topology: &mut Topology) {
         let (network, topics) = (cx.network.clone(), &mut self.topics);
         topics.interests.rename_cluster(cx);
+        topics.interests.untracked.remove_stored();
         for node in network.other_nodes.iter().filter(|_| cx.shard() == REGISTRY).collect::<Vec<_>>() {
             let interests = stored_interests(cx, node);
-            topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests);
+            topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests, None);
             if !topics.hearsay.reporting.contains_key(&node.broker) {
                 node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
             }
@@ -149,7 +153,7 @@ impl Lanes {
         for node in nodes {
             topics.hearsay.abandoned.remove(&node.broker);
             let interests = stored_interests(cx, node);
-            has_changed |= topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests);
+            has_changed |= topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests, None);
             node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
         }
         if has_changed {

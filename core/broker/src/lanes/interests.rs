@@ -2,6 +2,7 @@
 //!
 //! Interests spread as path vectors. The durable ones are stored, so that messages are kept for a peer that is down.
 
+use super::untracked::{Informant, Untracked};
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
@@ -121,8 +122,7 @@ impl Way<'_> {
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     tables: BTreeMap<Neighbor, Table>,
-    /// Nodes whose durable subscriptions exceed the limits on hearsay. `None` stands for those that exceed this set's.
-    untracked: BTreeSet<Option<BrokerId>>,
+    pub(super) untracked: Untracked,
 }
 
 impl Interests {
@@ -165,7 +165,7 @@ impl Interests {
         let after = new.interests.iter().map(|interest| (Some(from.id), interest)).collect();
         let mut changed: BTreeSet<_> =
             before.symmetric_difference(&after).map(|(_, interest)| Pattern::of_topic(&interest.topic)).collect();
-        if neighbor.bridge.is_none() && self.untracked.remove(&Some(neighbor.peer)) {
+        if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
             changed = [Pattern::any()].into();
         }
         if !new.interests.is_empty() {
@@ -175,7 +175,13 @@ impl Interests {
     }
 
     /// Adds to the interests of a node of the cluster. Returns whether routes may have changed.
-    pub(super) fn add(&mut self, cx: &mut Context, node: BrokerId, mut interests: Vec<Interest>) -> bool {
+    pub(super) fn add(
+        &mut self,
+        cx: &mut Context,
+        node: BrokerId,
+        mut interests: Vec<Interest>,
+        from: Informant,
+    ) -> bool {
         let neighbor = Neighbor { peer: node, bridge: None, is_local: false };
         let known = self.tables.get(&neighbor).into_iter().flat_map(|table| &table.received.interests);
         let known: BTreeSet<_> = known.map(subject).collect();
@@ -193,8 +199,7 @@ impl Interests {
                  limits are {MAX_NEIGHBORS} brokers and {MAX_HEARSAY_BYTES} bytes of subscriptions per node; start \
                  that node, or run `packhorse cluster abandon-peer` for nodes that are gone and restart this one"
             );
-            let is_listed = self.untracked.len() < MAX_NEIGHBORS || self.untracked.contains(&Some(node));
-            let is_new = self.untracked.insert(is_listed.then_some(node));
+            let is_new = self.untracked.insert(node, from);
             if is_new {
                 cx.outbox.log(Level::Warn, None, text);
             }
@@ -232,8 +237,7 @@ impl Interests {
 
     /// Returns whether any neighbor was forgotten.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: impl Fn(&Neighbor) -> bool) -> bool {
-        self.untracked
-            .retain(|node| node.is_none_or(|peer| !is_gone(&Neighbor { peer, bridge: None, is_local: false })));
+        self.untracked.remove_nodes(&|peer| is_gone(&Neighbor { peer, bridge: None, is_local: false }));
         let before = self.tables.len();
         for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
             cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), None);

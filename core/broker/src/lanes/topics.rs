@@ -228,8 +228,8 @@ impl Lanes {
                 }
             }
             TopicFrame::Hearsay { node, interests } if from.is_cluster() && node != cx.storage.broker_id() => {
-                let has_changed = self.topics.hearsay.learn(cx, &mut self.topics.interests, node, interests);
-                if has_changed {
+                let informant = Some((from.peer(), from.id));
+                if self.topics.hearsay.learn(cx, &mut self.topics.interests, node, interests, informant) {
                     self.route_topics(cx, topology, queues, &Pattern::any());
                 }
             }
@@ -239,6 +239,10 @@ impl Lanes {
             TopicFrame::Sync { relay } if from.is_cluster() => self.topics.propagation.on_sync(cx, from.id, relay),
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
             TopicFrame::Standing(standing) if from.is_cluster() => {
+                // The standing follows all hearsay that a session begins with.
+                if self.topics.interests.untracked.remove_outdated(from.peer(), from.id) {
+                    self.route_topics(cx, topology, queues, &Pattern::any());
+                }
                 cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, standing)))
             }
             TopicFrame::Advert { audience, advert } => {

@@ -181,13 +181,23 @@ fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
             mesh[A].fill(TOPIC, [0]);
             assert_eq!(topic(&mut mesh[A]).forwarding, 2);
             network.other_nodes.push(node(4097, b'z'));
-            mesh.ask(A, NetworkCommand::Configure(Box::new(network))).unwrap();
+            mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone()))).unwrap();
             let c = mesh[A].client("late");
             let s = mesh[A][c].sender(TOPIC);
             mesh[A][c].send(s, crate::world::number(1));
             mesh.run();
             assert_eq!((mesh[A][c].confirmed(s).len(), topic(&mut mesh[A]).forwarding), (0, 2));
             assert!(mesh[A].logs.iter().any(|(_, line)| line.contains("4096 brokers")));
+
+            // So many nodes do not fit that not even all their ids are kept. Then they leave the database.
+            for (last, is_refused) in [(8200, true), (4097, true), (4096, false)] {
+                network.other_nodes.truncate(4096);
+                network.other_nodes.extend((4097..=last).map(|number| node(number, b'z')));
+                mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone()))).unwrap();
+                mesh[A][c].send(s, crate::world::number(2));
+                mesh.run();
+                assert_eq!(mesh[A][c].confirmed(s).is_empty(), is_refused, "{last} nodes");
+            }
         },
     );
 }
