@@ -17,7 +17,7 @@ mod intake;
 mod rounds;
 
 pub(crate) use intake::{Intake, Targets};
-pub(crate) use rounds::{Copy, RemoteQueue, Rounds};
+pub(crate) use rounds::{RemoteCopy, RemoteQueue, Rounds};
 
 use packhorse_model::Head;
 

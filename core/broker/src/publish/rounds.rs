@@ -16,8 +16,8 @@ const WINDOW_BYTES: usize = 8 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteQueue(usize);
 
-/// One copy of a message.
-pub(crate) struct Copy<'a> {
+/// One copy of a message, for a queue of another shard.
+pub(crate) struct RemoteCopy<'a> {
     /// Differs from that of the previous message.
     pub(crate) serial: u64,
     /// The head of the message, before the target's settings apply.
@@ -117,10 +117,10 @@ impl Rounds {
         &mut self,
         cx: &mut Context,
         to: RemoteQueue,
-        copy: &Copy<'_>,
+        copy: &RemoteCopy<'_>,
         keep: impl FnOnce(&mut Context) -> Stored,
     ) {
-        let Copy { serial, head, payload, applies_defaults, annotations } = *copy;
+        let RemoteCopy { serial, head, payload, applies_defaults, annotations } = *copy;
         let Mirror { id, shard, ref mut sent, .. } = self.queues[to.0];
         *sent = (sent.0 + 1, sent.1 + payload.length());
         let destination = self.destination(shard);

@@ -4,7 +4,7 @@ use super::{Place, Source, Target, TopicsMut};
 use crate::content::{Location, MessageFields, topic_annotation};
 use crate::context::Context;
 use crate::mail::{ClientKey, Message, Payload};
-use crate::publish::Copy;
+use crate::publish::RemoteCopy;
 use crate::queues::publish::enqueue;
 use packhorse_model::{EntryKey, Head, Overlay, Sequence};
 use packhorse_queue::{Enqueue, Input};
@@ -95,7 +95,7 @@ impl TopicsMut<'_> {
             let to = match target.place {
                 Place::Slot(to) => to,
                 Place::Remote(to) => {
-                    let copy = Copy { serial: self.topics.serial, head, payload, applies_defaults, annotations };
+                    let copy = RemoteCopy { serial: self.topics.serial, head, payload, applies_defaults, annotations };
                     self.topics.rounds.add(cx, to, &copy, |cx| keep(cx, true).1.expect("the body is in the batch"));
                     continue;
                 }
