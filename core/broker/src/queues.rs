@@ -216,7 +216,7 @@ impl QueueSet {
     /// Counts the producers that wait for a queue. A topic's producers wait for its fullest subscriptions.
     pub(crate) fn count_blocked(&self, id: QueueId) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else { return 0 };
-        let is_held_up = |source: &usize| self.driver.slots[*source].is_filled_by(&self.driver.slots[slot]);
+        let is_held_up = |source: &usize| self.driver.slots[*source].is_filled_by(self.driver.slots[slot].occupancy());
         let slots = self.topics.sources_feeding(id).filter(is_held_up).chain([slot]);
         slots.map(|slot| self.backpressure.blocked_links(slot).len() as u64).sum::<u64>()
             + self.topics.count_blocked_elsewhere(id)

@@ -180,11 +180,11 @@ impl Capacity {
         (messages + self.downstream.0, bytes + self.downstream.1)
     }
 
-    /// Returns whether this queue is full and `target` is its fullest target.
-    pub fn is_filled_by(&self, target: &Capacity) -> bool {
+    /// Returns whether this queue is full and a target with these messages and bytes is its fullest.
+    pub fn is_filled_by(&self, (messages, bytes): (u64, u64)) -> bool {
         match self.full() {
-            Some(Limit::Messages) => target.occupancy().0 >= self.downstream.0,
-            Some(Limit::Bytes) => target.occupancy().1 >= self.downstream.1,
+            Some(Limit::Messages) => messages >= self.downstream.0,
+            Some(Limit::Bytes) => bytes >= self.downstream.1,
             None => false,
         }
     }

@@ -4,14 +4,12 @@ use super::{Place, TopicView, TopicsMut};
 use crate::context::Context;
 use crate::mail::TargetMail;
 use packhorse_model::{OnFull, QueueId};
-use packhorse_queue::Limit;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The sources whose capacity depends on their targets.
 #[derive(Debug, Default)]
 pub(super) struct LimitedSources {
-    /// By slot, with the occupancy of the fullest target.
-    fullest: BTreeMap<usize, (u64, u64)>,
+    slots: BTreeSet<usize>,
     /// Those that were measured in this turn, if there are other shards.
     measured: BTreeSet<usize>,
     /// What the other shards were told: for each source, how many of its producers wait for which of their queues.
@@ -20,7 +18,7 @@ pub(super) struct LimitedSources {
 
 impl LimitedSources {
     pub(super) fn remove(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
-        self.fullest.remove(&slot);
+        self.slots.remove(&slot);
         self.measured.remove(&slot);
         self.report(cx, slot, id, BTreeMap::new());
     }
@@ -70,16 +68,16 @@ impl TopicsMut<'_> {
             .map(|(_, place)| view.occupancy(place))
             .fold((0, 0), |most, next| (next.0.max(most.0), next.1.max(most.1)));
         self.driver.slots[slot].set_downstream(fullest);
-        self.topics.limited.fullest.insert(slot, fullest);
+        self.topics.limited.slots.insert(slot);
         self.topics.limited.measured.extend((cx.config.shards > 1).then_some(slot));
     }
 
     pub(super) fn wake_limited_sources(&mut self, target: QueueId) {
-        if self.topics.limited.fullest.is_empty() {
+        if self.topics.limited.slots.is_empty() {
             return;
         }
         let sources = self.topics.sources_feeding(target);
-        for source in sources.filter(|source| self.topics.limited.fullest.contains_key(source)) {
+        for source in sources.filter(|source| self.topics.limited.slots.contains(source)) {
             self.driver.slots.wake(source);
         }
     }
@@ -87,17 +85,12 @@ impl TopicsMut<'_> {
     /// Tells the other shards how many producers wait for their queues. `count_blocked` counts those of a source.
     pub(super) fn report_blocked(&mut self, cx: &mut Context, count_blocked: impl Fn(usize) -> u64) {
         while let Some(slot) = self.topics.limited.measured.pop_first() {
-            let (view, source, fullest) = (self.view(), &self.driver.slots[slot], self.topics.limited.fullest[&slot]);
-            let mut blocked = BTreeMap::new();
-            if let Some(limit) = source.full()
+            let (view, source, mut blocked) = (self.view(), &self.driver.slots[slot], BTreeMap::new());
+            if source.full().is_some()
                 && let producers @ 1.. = count_blocked(slot)
             {
-                let fills = |place| match limit {
-                    Limit::Messages => view.occupancy(place).0 >= fullest.0,
-                    Limit::Bytes => view.occupancy(place).1 >= fullest.1,
-                };
-                let targets =
-                    view.targets(slot).filter(|(_, place)| matches!(place, Place::Remote(_)) && fills(*place));
+                let remote = view.targets(slot).filter(|(_, place)| matches!(place, Place::Remote(_)));
+                let targets = remote.filter(|(_, place)| source.is_filled_by(view.occupancy(*place)));
                 blocked.extend(targets.map(|(id, _)| (id, producers)));
             }
             self.topics.limited.report(cx, slot, source.id(), blocked);
