@@ -1,5 +1,9 @@
 //! The services that every call down the module order borrows.
 
+mod notices;
+
+pub(crate) use notices::{Notice, Notices};
+
 use crate::command::Spans;
 use crate::config::Config;
 use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, REGISTRY};
@@ -27,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) javax_exceptions: bool,
     /// Spans that await export. `None` without tracing.
     pub(crate) spans: Option<Spans>,
+    pub(crate) notices: Notices,
     pub(crate) storage: Storage,
     pub(crate) outbox: Outbox,
 }

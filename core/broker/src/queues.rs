@@ -12,7 +12,6 @@ mod driver;
 mod duplicates;
 mod limits;
 mod memory;
-mod notices;
 mod operator;
 mod overflow;
 mod paging;
@@ -49,12 +48,9 @@ use contents::Prefixes;
 use driver::Driver;
 use duplicates::{Duplicates, IdBudget};
 use memory::Memory;
-use notices::Notices;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, QueueName, Seed, Sequence, TxnId};
-use packhorse_queue::{
-    Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Discards, Effect, Input, Queue, Turn, Window,
-};
+use packhorse_queue::{Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window};
 use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
 use paging::Paging;
 use publish::Publisher;
@@ -93,7 +89,6 @@ pub(crate) struct QueueSet {
     memory: Memory,
     meters: Meters,
     retired: Retired,
-    notices: Notices,
     clock: ClockWatch,
 }
 
@@ -111,7 +106,6 @@ impl QueueSet {
             memory: Memory::default(),
             meters: Meters::default(),
             retired: Retired::default(),
-            notices: Notices::default(),
             clock: ClockWatch::default(),
         };
         queues.set_options(&Options::default());
@@ -129,8 +123,8 @@ impl QueueSet {
 
     #[inline]
     pub(crate) fn publisher(&mut self) -> Publisher<'_> {
-        let QueueSet { driver, id_budget, backpressure, topics, prefixes, auto_delete, notices, .. } = self;
-        Publisher { driver, id_budget, backpressure, topics, prefixes, auto_delete, notices }
+        let QueueSet { driver, id_budget, backpressure, topics, prefixes, auto_delete, .. } = self;
+        Publisher { driver, id_budget, backpressure, topics, prefixes, auto_delete }
     }
 
     #[inline]
@@ -143,8 +137,8 @@ impl QueueSet {
     }
 
     pub(crate) fn topics_mut(&mut self) -> TopicsMut<'_> {
-        let QueueSet { topics, driver, prefixes, notices, .. } = self;
-        TopicsMut { topics, driver, prefixes, notices }
+        let QueueSet { topics, driver, prefixes, .. } = self;
+        TopicsMut { topics, driver, prefixes }
     }
 
     pub(crate) fn subscriptions(&mut self) -> Subscriptions<'_> {
@@ -156,7 +150,7 @@ impl QueueSet {
     }
 
     pub(crate) fn relocator(&mut self) -> Relocator<'_> {
-        Relocator { driver: &mut self.driver, notices: &mut self.notices }
+        Relocator { driver: &mut self.driver }
     }
 
     pub(crate) fn operator(&mut self) -> Operator<'_> {
@@ -187,11 +181,6 @@ impl QueueSet {
     /// Returns whether an unflushed transaction record may name this queue. A deletion must not precede that record.
     pub(crate) fn has_record_in_flight(&self, id: QueueId) -> bool {
         self.driver.staged.has_record_in_flight(id)
-    }
-
-    /// Returns this shard's totals since the start of the process.
-    pub(crate) fn discards(&self) -> &Discards {
-        self.notices.discards()
     }
 
     pub(crate) fn retired(&self) -> &Retired {
@@ -353,7 +342,7 @@ impl QueueSet {
     fn delete_explained(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason, why: &str) {
         self.operator().set_paused(cx, id, false);
         let Some(slot) = self.driver.slots.begin_deletion(id) else { return };
-        self.notices.report_deletion(cx, &mut self.driver.slots[slot], reason, why);
+        cx.report_deletion(&mut self.driver.slots[slot], reason, why);
         if id.belongs_to_topics() {
             self.topics_mut().remove_from_topics(cx, slot);
         }
@@ -370,7 +359,7 @@ impl QueueSet {
         self.auto_delete.remove_queue(slot);
         self.watches.remove_queue(slot, id);
         self.backpressure.capacity.remove_queue(slot);
-        self.backpressure.waiting.remove_queue(cx, &mut self.driver, &mut self.notices, slot, id);
+        self.backpressure.waiting.remove_queue(cx, &mut self.driver, slot, id);
         self.driver.subscribers.remove_queue(cx, slot, id);
         self.driver.relocations.remove_queue(cx, id);
         self.driver.staged.remove_queue(cx, id);
@@ -484,28 +473,26 @@ impl QueueSet {
         match request {
             Request::Publish(message) => self.publish(cx, id, message),
             Request::OpenProducer { from, numbering } => {
-                let QueueSet { id_budget: budget, driver, notices, .. } = self;
-                Duplicates { budget, driver, notices }.open_numbered_producer(cx, id, from, numbering);
+                let QueueSet { id_budget: budget, driver, .. } = self;
+                Duplicates { budget, driver }.open_numbered_producer(cx, id, from, numbering);
             }
             Request::Capacity { from, mean_bytes, bridges } => {
                 let claim = Claim { mean_bytes, bridges };
-                self.backpressure.request_capacity(cx, &mut self.driver.slots, &mut self.notices, id, from, claim);
+                self.backpressure.request_capacity(cx, &mut self.driver.slots, id, from, claim);
             }
             Request::OpenRelay { from } => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     self.backpressure.waiting.open_relay(slot, from);
                 }
             }
-            Request::CloseProducer { from } => {
-                self.backpressure.close_producer(cx, &mut self.driver, &mut self.notices, id, from)
-            }
+            Request::CloseProducer { from } => self.backpressure.close_producer(cx, &mut self.driver, id, from),
             Request::WithholdCommit(answer) => {
                 self.backpressure.overflows.withhold_commit(cx, &mut self.driver.slots, id, answer)
             }
             Request::PauseIfExhausted(link) => {
                 if let Some(slot) = self.driver.slots.find(id) {
                     let queue = &self.driver.slots[slot];
-                    self.backpressure.overflows.pause_if_exhausted(cx, &mut self.notices, slot, queue, link);
+                    self.backpressure.overflows.pause_if_exhausted(cx, slot, queue, link);
                 }
             }
             Request::Subscribe { from, subscription, options } => {
@@ -568,7 +555,7 @@ impl QueueSet {
             let queue = &mut self.driver.slots[slot];
             has_more |= self.driver.paging.as_mut().is_some_and(|paging| paging.page(cx, slot, queue));
             if queue.has_discards() {
-                self.notices.report_discards(cx, queue);
+                cx.report_discards(queue);
             }
             self.meters.update(slot, queue, cx.now.mono_us);
             self.memory.update(cx, slot, queue);
@@ -594,9 +581,9 @@ impl QueueSet {
     /// Mails the turn's copies of topic messages, and the reports on those received. The batch must be submitted next.
     pub(crate) fn send_to_shards(&mut self, cx: &mut Context) {
         if cx.config.shards > 1 {
-            let QueueSet { topics, driver, prefixes, notices, backpressure, .. } = self;
+            let QueueSet { topics, driver, prefixes, backpressure, .. } = self;
             let count_blocked = |slot| backpressure.blocked_links(slot).len() as u64;
-            TopicsMut { topics, driver, prefixes, notices }.send_to_shards(cx, count_blocked);
+            TopicsMut { topics, driver, prefixes }.send_to_shards(cx, count_blocked);
         }
     }
 
@@ -658,14 +645,14 @@ impl QueueSet {
     /// Returns when [`QueueSet::tick`] next has work, in monotonic microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let timer = self.driver.slots.next_deadline().map(|at_us| self.clock.limit(at_us));
-        timer.into_iter().chain(self.notices.next_deadline()).chain(self.memory.next_deadline()).min()
+        timer.into_iter().chain(self.memory.next_deadline()).min()
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.topics.begin_turn();
         self.clock.check(cx, self.driver.slots.next_deadline().is_some());
         self.driver.slots.wake_expired(cx.now.mono_us);
-        self.notices.tick(cx);
+        cx.tick_notices();
         self.memory.shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
             self.backpressure.capacity.shrink(slot);
             self.backpressure.waiting.shrink(slot);
@@ -685,11 +672,6 @@ impl QueueSet {
         for slot in self.driver.slots.occupied() {
             self.driver.lend(cx, slot, |queue, turn, _| queue.clear_marks(turn));
         }
-    }
-
-    /// Logs the counts that rate limiting has held back, before a shutdown.
-    pub(crate) fn flush_log(&mut self, cx: &mut Context) {
-        self.notices.flush(cx);
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 4] {

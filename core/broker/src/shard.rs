@@ -307,7 +307,7 @@ impl<S: Store> Shard<S> {
         // Ready queues may still write what rolled-back transactions return.
         if self.phase == Phase::Flushing && !queues.has_ready() && cx.storage.is_all_durable() && !links.has_orphans() {
             self.phase = Phase::Stopped;
-            queues.flush_log(cx);
+            cx.flush_notices();
             cx.outbox.effect(Effect::Stopped);
         }
     }
@@ -326,6 +326,7 @@ impl<S: Store> Shard<S> {
             shutdown,
             self.connections.next_deadline(),
             queues.next_deadline(),
+            self.owners.cx.notices_deadline(),
             transactions.home().next_deadline(),
             lanes.next_deadline(),
             peers.next_deadline(),

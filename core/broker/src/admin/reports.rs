@@ -18,7 +18,7 @@ impl Executor<'_> {
         let mut report = ShardReport {
             queues: self.queues.iter().filter(|queue| is_listed(queue)).count() as u64,
             totals: totals(self.queues),
-            discards: self.queues.discards().clone(),
+            discards: self.cx.discards().clone(),
             memory_bytes: self.cx.storage.cache().bytes(),
             transactions: TxFigures(self.transactions.home().stats(self.cx.broker_ms())),
             ..ShardReport::default()

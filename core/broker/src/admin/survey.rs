@@ -24,7 +24,7 @@ impl Executor<'_> {
                 ranked.push((query.order.rank(&figures), queue));
             }
         }
-        survey.all.matching.superseded_total = self.queues.discards().get(DiscardReason::Superseded);
+        survey.all.matching.superseded_total = self.cx.discards().get(DiscardReason::Superseded);
         survey.matching = ranked.len() as u64;
         query.keep_first(&mut ranked, |(rank, queue)| (*rank, queue.name().as_str()));
         survey.queues.extend(ranked.into_iter().map(|(_, queue)| SurveyedQueue {

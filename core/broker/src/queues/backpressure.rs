@@ -3,12 +3,11 @@
 use super::capacity::{Capacity, Claim};
 use super::driver::Driver;
 use super::limits::describe_full;
-use super::notices::{Notice, Notices};
 use super::overflow::Overflows;
 use super::slots::Slots;
 use super::waiting::WaitingMessages;
 use crate::command::{Blocked, ClientId};
-use crate::context::Context;
+use crate::context::{Context, Notice};
 use crate::mail::LinkRef;
 use packhorse_model::{QueueId, QueueKind};
 use std::collections::BTreeSet;
@@ -28,7 +27,6 @@ impl Backpressure {
         &mut self,
         cx: &mut Context,
         slots: &mut Slots,
-        notices: &mut Notices,
         id: QueueId,
         from: LinkRef,
         claim: Claim,
@@ -40,25 +38,18 @@ impl Backpressure {
         if !self.capacity.request(cx, slot, queue, self.waiting.of(slot), from, claim)
             && let Some(limit) = queue.full()
         {
-            notices.record(cx, Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));
+            cx.record_notice(Some(queue.name()), Notice::Blocked, || describe_full(queue, limit));
         }
     }
 
-    pub(super) fn close_producer(
-        &mut self,
-        cx: &mut Context,
-        driver: &mut Driver,
-        notices: &mut Notices,
-        id: QueueId,
-        link: LinkRef,
-    ) {
+    pub(super) fn close_producer(&mut self, cx: &mut Context, driver: &mut Driver, id: QueueId, link: LinkRef) {
         let Some(slot) = driver.slots.find(id) else { return };
         self.capacity.close_producer(slot, link);
         // A topic tells the shards of its subscriptions how many producers wait.
         if id.kind() == QueueKind::Topic {
             driver.slots.wake(slot);
         }
-        self.waiting.close_producer(cx, driver, notices, slot, link);
+        self.waiting.close_producer(cx, driver, slot, link);
     }
 
     /// Returns whether any producer or message has an interest in the queue's free capacity.

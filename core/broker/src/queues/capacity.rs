@@ -6,7 +6,6 @@
 
 use super::capacity_for_peers;
 use super::driver::Driver;
-use super::notices::Notices;
 use super::slots::PerSlot;
 use super::waiting::{Waiting, WaitingMessages};
 use crate::context::Context;
@@ -157,15 +156,13 @@ impl Capacity {
         &mut self,
         cx: &mut Context,
         driver: &mut Driver,
-        notices: &mut Notices,
         waiting: &mut WaitingMessages,
         slot: usize,
         admitted: bool,
     ) -> bool {
         let (producers, now_us) = (&mut self.0[slot], cx.now.mono_us);
         let check_is_due = producers.check_at_us.take_if(|at_us| *at_us <= now_us).is_some();
-        let rejected =
-            check_is_due && waiting.reject_stalled(cx, driver, notices, slot, |link| producers.links.contains(&link));
+        let rejected = check_is_due && waiting.reject_stalled(cx, driver, slot, |link| producers.links.contains(&link));
         let (queue, waiting) = (&driver.slots[slot], waiting.of(slot));
         if waiting.is_empty() {
             producers.unblock(cx, queue);

@@ -2,9 +2,8 @@
 
 use super::driver::Driver;
 use super::limits::Rejection;
-use super::notices::{Notice, Notices};
 use super::slots::Slots;
-use crate::context::Context;
+use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OpenStep};
 use crate::storage::Due;
@@ -67,7 +66,6 @@ impl IdBudget {
 pub(super) struct Duplicates<'a> {
     pub(super) budget: &'a mut IdBudget,
     pub(super) driver: &'a mut Driver,
-    pub(super) notices: &'a mut Notices,
 }
 
 impl Duplicates<'_> {
@@ -98,7 +96,7 @@ impl Duplicates<'_> {
             Ok(true) => self.drop_duplicate(cx, slot, identity, message),
             Err(rejection) => {
                 let id = self.driver.slots[slot].id();
-                rejection.send(cx, self.driver, self.notices, id, message);
+                rejection.send(cx, self.driver, id, message);
             }
         }
         false
@@ -146,7 +144,7 @@ impl Duplicates<'_> {
     #[cold]
     fn drop_duplicate(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) {
         cx.storage.discard(&message.payload);
-        self.notices.record(cx, Some(self.driver.slots[slot].name()), Notice::Duplicate, || match identity {
+        cx.record_notice(Some(self.driver.slots[slot].name()), Notice::Duplicate, || match identity {
             Identity::Number(_) => "the producer sent the same message number before".into(),
             Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
         });

@@ -1,9 +1,8 @@
 //! Limits on publishing: which messages a queue refuses, and how their producers learn of it.
 
 use super::driver::Driver;
-use super::notices::{Notice, Notices};
 use super::staged::fail_for_deletion;
-use crate::context::Context;
+use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, HomeInput, Message, Pacing};
 use packhorse_model::{QueueId, QueueKind};
@@ -25,21 +24,14 @@ impl Rejection {
 
     /// Drops a message for queue `id`, and tells its producer or its transaction's home.
     #[cold]
-    pub(super) fn send(
-        self,
-        cx: &mut Context,
-        driver: &mut Driver,
-        notices: &mut Notices,
-        id: QueueId,
-        message: &Message<'_>,
-    ) {
+    pub(super) fn send(self, cx: &mut Context, driver: &mut Driver, id: QueueId, message: &Message<'_>) {
         let Rejection { error, cause } = self;
         cx.storage.discard(&message.payload);
         let name = driver.slots.get(id).map(Queue::name);
         if let Completion::Enqueue { confirm: None, .. } = message.completion {
-            notices.record(cx, name, Notice::Dropped, || error.text.clone());
+            cx.record_notice(name, Notice::Dropped, || error.text.clone());
         } else if matches!(error.kind, ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined) {
-            notices.record(cx, name, Notice::Rejected, || error.text.clone());
+            cx.record_notice(name, Notice::Rejected, || error.text.clone());
         }
         match message.completion {
             Completion::Enqueue { from, confirm: Some(tag) } => cx.outbox.answer(from, Answer::Rejected { tag, error }),

@@ -4,10 +4,9 @@
 //! therefore stores the excess, up to an *allowance*, and slows the producer down by withholding its answers.
 
 use super::limits::{Rejection, describe_full};
-use super::notices::{Notice, Notices};
 use super::slots::{PerSlot, Slots};
 use crate::command::{Alarm, ClientId};
-use crate::context::Context;
+use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, Completion, LinkRef, LinksMail, Message, Pacing, Pause, TxnAnswer};
 use packhorse_model::{ConnectionId, QueueId};
@@ -132,7 +131,6 @@ impl Overflows {
         &mut self,
         cx: &mut Context,
         slots: &mut Slots,
-        notices: &mut Notices,
         slot: usize,
         message: &mut Message<'_>,
     ) -> Result<(), Rejection> {
@@ -153,29 +151,22 @@ impl Overflows {
             overflow.withheld.push_back((overflow.total, Withheld::Confirm(*from, tag)));
         }
         overflow.total = (overflow.total.0 + 1, overflow.total.1 + message.payload.length());
-        notices.record(cx, Some(queue.name()), Notice::Overflowed, || describe(queue));
+        cx.record_notice(Some(queue.name()), Notice::Overflowed, || describe(queue));
         if let Completion::Enqueue { from, .. } = message.completion
             && used >= allowance
         {
-            self.pause_if_exhausted(cx, notices, slot, queue, from);
+            self.pause_if_exhausted(cx, slot, queue, from);
         }
         Ok(())
     }
 
-    pub(super) fn pause_if_exhausted(
-        &mut self,
-        cx: &mut Context,
-        notices: &mut Notices,
-        slot: usize,
-        queue: &Queue,
-        link: LinkRef,
-    ) {
+    pub(super) fn pause_if_exhausted(&mut self, cx: &mut Context, slot: usize, queue: &Queue, link: LinkRef) {
         if let Some(overflow) = self.queues.get_mut(slot)
             && overflow.is_exhausted
             && overflow.paused.insert(link.connection, link).is_none()
         {
             cx.outbox.send(link.shard, Body::Links(LinksMail::Pause(link, Pause::Queue(queue.id()))));
-            notices.record(cx, Some(queue.name()), Notice::Paused, || describe_exhausted(queue, self.allowance));
+            cx.record_notice(Some(queue.name()), Notice::Paused, || describe_exhausted(queue, self.allowance));
         }
     }
 

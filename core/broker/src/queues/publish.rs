@@ -6,7 +6,6 @@ use super::contents::Prefixes;
 use super::driver::Driver;
 use super::duplicates::{Duplicates, IdBudget};
 use super::limits::{Rejection, check_limits};
-use super::notices::Notices;
 use super::overflow::blocks;
 use super::staged::Staging;
 use super::topics::{Topics, TopicsMut};
@@ -24,7 +23,6 @@ pub(crate) struct Publisher<'a> {
     pub(super) topics: &'a mut Topics,
     pub(super) prefixes: &'a mut Prefixes,
     pub(super) auto_delete: &'a mut AutoDelete,
-    pub(super) notices: &'a mut Notices,
 }
 
 impl Publisher<'_> {
@@ -35,7 +33,7 @@ impl Publisher<'_> {
             return forward(cx, id, Request::Publish(message.into_owned()));
         }
         let Some(slot) = self.driver.slots.find(id) else {
-            return Rejection::deleted().send(cx, self.driver, self.notices, id, &message);
+            return Rejection::deleted().send(cx, self.driver, id, &message);
         };
         if self.topics.awaits_routes(id) {
             return self.defer(cx, slot, message);
@@ -53,7 +51,7 @@ impl Publisher<'_> {
         }
         let waiting = &mut self.backpressure.waiting;
         if waiting.of(slot).holds_back(&self.driver.slots[slot], &message) {
-            waiting.hold(cx, self.driver, self.notices, slot, message)
+            waiting.hold(cx, self.driver, slot, message)
         } else {
             self.admit(cx, slot, message)
         }
@@ -71,7 +69,7 @@ impl Publisher<'_> {
             admitted += 1;
         }
         let Backpressure { capacity, waiting, .. } = self.backpressure;
-        capacity.serve(cx, self.driver, self.notices, waiting, slot, admitted > 0)
+        capacity.serve(cx, self.driver, waiting, slot, admitted > 0)
     }
 
     /// Stores the settled messages that wait, before a shutdown. Their producers will not send them again.
@@ -99,8 +97,7 @@ impl Publisher<'_> {
     #[inline]
     fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
         let Some(identity) = &message.identity else { return true };
-        Duplicates { budget: self.id_budget, driver: self.driver, notices: self.notices }
-            .is_new(cx, slot, identity, message)
+        Duplicates { budget: self.id_budget, driver: self.driver }.is_new(cx, slot, identity, message)
     }
 
     #[inline]
@@ -108,10 +105,10 @@ impl Publisher<'_> {
         let queue = &self.driver.slots[slot];
         let id = queue.id();
         if queue.limited() && queue.on_full() == OnFull::Block && queue.never_fits(message.payload.length()) {
-            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, self.notices, slot, &message);
+            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, slot, &message);
         }
         if let Err(rejection) = check_limits(cx, queue, &message) {
-            return rejection.send(cx, self.driver, self.notices, id, &message);
+            return rejection.send(cx, self.driver, id, &message);
         }
         self.accept(cx, slot, message);
     }
@@ -124,16 +121,15 @@ impl Publisher<'_> {
             && queue.on_full() == OnFull::Block
             && queue.never_fits(message.payload.length())
         {
-            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, self.notices, slot, &message);
+            return self.backpressure.waiting.reject_at_ceiling(cx, self.driver, slot, &message);
         }
         let mut checked = check_limits(cx, queue, &message);
         if is_full && checked.is_ok() {
-            checked =
-                self.backpressure.overflows.add_excess(cx, &mut self.driver.slots, self.notices, slot, &mut message);
+            checked = self.backpressure.overflows.add_excess(cx, &mut self.driver.slots, slot, &mut message);
         }
         match checked {
             Ok(()) => self.accept(cx, slot, message),
-            Err(rejection) => rejection.send(cx, self.driver, self.notices, id, &message),
+            Err(rejection) => rejection.send(cx, self.driver, id, &message),
         }
     }
 
@@ -149,8 +145,8 @@ impl Publisher<'_> {
                 let must_wait = match queue.id().kind() {
                     QueueKind::Topic => {
                         self.auto_delete.mark_used(slot);
-                        let Publisher { driver, topics, prefixes, notices, .. } = self;
-                        TopicsMut { topics, driver, prefixes, notices }.publish_to_topic(cx, slot, message)
+                        let Publisher { driver, topics, prefixes, .. } = self;
+                        TopicsMut { topics, driver, prefixes }.publish_to_topic(cx, slot, message)
                     }
                     _ => enqueue(cx, self.driver, slot, message),
                 };

@@ -5,8 +5,7 @@
 //! 3. When the record is durable, the target releases the entry to its consumers.
 
 use super::driver::Driver;
-use super::notices::{Notice, Notices};
-use crate::context::Context;
+use crate::context::{Context, Notice};
 use crate::io::Level;
 use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry};
 use crate::storage::Due;
@@ -102,7 +101,6 @@ impl Relocations {
 /// Carries out the steps of relocations.
 pub(crate) struct Relocator<'a> {
     pub(super) driver: &'a mut Driver,
-    pub(super) notices: &'a mut Notices,
 }
 
 impl Relocator<'_> {
@@ -208,7 +206,7 @@ impl Relocator<'_> {
         }
         let queue = &self.driver.slots[slot];
         if relocation.token.is_none() && reason_of(&relocation) == Reason::Expired {
-            self.notices.record(cx, Some(queue.name()), Notice::ExpiryBlocked, || "the expiry queue is full".into());
+            cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || "the expiry queue is full".into());
         } else if relocation.token.is_none() && !queue.jammed() {
             let text = format!(
                 "queue \"{}\": message {} stays here, because the dead-letter queue cannot take it",
@@ -269,7 +267,7 @@ impl Relocator<'_> {
             );
             cx.outbox.log(Level::Warn, None, text);
         } else {
-            self.notices.record(cx, Some(name), Notice::DeadLettered(reason), || format!("reason {}", reason.as_str()));
+            cx.record_notice(Some(name), Notice::DeadLettered(reason), || format!("reason {}", reason.as_str()));
         }
     }
 }

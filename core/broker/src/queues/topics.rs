@@ -19,7 +19,6 @@ pub(crate) use subscriptions::Subscriptions;
 
 use super::contents::Prefixes;
 use super::driver::Driver;
-use super::notices::Notices;
 use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
@@ -171,7 +170,6 @@ pub(crate) struct TopicsMut<'a> {
     pub(super) topics: &'a mut Topics,
     pub(super) driver: &'a mut Driver,
     pub(super) prefixes: &'a mut Prefixes,
-    pub(super) notices: &'a mut Notices,
 }
 
 impl TopicsMut<'_> {
@@ -189,7 +187,7 @@ impl TopicsMut<'_> {
     fn report_unrouted(&mut self, cx: &mut Context, slot: usize) {
         let count = self.driver.sources.get_mut(slot).map_or(0, |source| std::mem::take(&mut source.unreported));
         let reason = DiscardReason::Unrouted;
-        self.notices.record_discards(cx, &self.driver.slots[slot], reason, count, reason.description());
+        cx.record_discards(&self.driver.slots[slot], reason, count, reason.description());
     }
 
     fn open_source(&mut self, slot: usize, audience: Option<Audience>) {

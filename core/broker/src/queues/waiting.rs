@@ -9,7 +9,6 @@
 
 use super::driver::Driver;
 use super::limits::{Rejection, describe_full};
-use super::notices::Notices;
 use super::overflow::blocks;
 use super::slots::PerSlot;
 use crate::context::Context;
@@ -242,18 +241,11 @@ impl WaitingMessages {
     }
 
     /// Forgets a producer, and rejects its unsettled messages, because its close is answered only after them.
-    pub(super) fn close_producer(
-        &mut self,
-        cx: &mut Context,
-        driver: &mut Driver,
-        notices: &mut Notices,
-        slot: usize,
-        link: LinkRef,
-    ) {
+    pub(super) fn close_producer(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, link: LinkRef) {
         self.queues[slot].relays.remove(&link);
         // A link also leaves when the limits are removed, and then its messages are about to be admitted.
         if driver.slots[slot].limited() {
-            while self.reject_oldest(cx, driver, notices, slot, Sender::Link(link)) {}
+            while self.reject_oldest(cx, driver, slot, Sender::Link(link)) {}
         }
     }
 
@@ -274,18 +266,11 @@ impl WaitingMessages {
 
     /// Makes a message wait, or rejects it if that is pointless or the memory for waiting messages is used up.
     #[cold]
-    pub(super) fn hold(
-        &mut self,
-        cx: &mut Context,
-        driver: &mut Driver,
-        notices: &mut Notices,
-        slot: usize,
-        message: Message<'_>,
-    ) {
+    pub(super) fn hold(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, message: Message<'_>) {
         let waiting = &mut self.queues[slot];
         let budget = cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(cx.config.shards);
         if waiting.has_failed(&message) || self.bytes + memory_of(&message) > budget {
-            return self.reject_at_ceiling(cx, driver, notices, slot, &message);
+            return self.reject_at_ceiling(cx, driver, slot, &message);
         }
         self.bytes += memory_of(&message);
         let sender = Sender::of(&message);
@@ -294,20 +279,13 @@ impl WaitingMessages {
         waiting.push(message.into_owned(), cx.now.mono_us);
         driver.slots.wake(slot);
         if waiting.is_relay(sender) && waiting.senders[&sender].len() as u64 > (link_credit / 2).max(1) {
-            self.reject_oldest(cx, driver, notices, slot, sender);
+            self.reject_oldest(cx, driver, slot, sender);
         }
     }
 
     /// Returns whether the sender had a message to reject.
-    fn reject_oldest(
-        &mut self,
-        cx: &mut Context,
-        driver: &mut Driver,
-        notices: &mut Notices,
-        slot: usize,
-        sender: Sender,
-    ) -> bool {
-        self.pop(slot, sender).map(|message| self.reject_at_ceiling(cx, driver, notices, slot, &message)).is_some()
+    fn reject_oldest(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, sender: Sender) -> bool {
+        self.pop(slot, sender).map(|message| self.reject_at_ceiling(cx, driver, slot, &message)).is_some()
     }
 
     fn pop(&mut self, slot: usize, sender: Sender) -> Option<Message<'static>> {
@@ -332,7 +310,6 @@ impl WaitingMessages {
         &mut self,
         cx: &mut Context,
         driver: &mut Driver,
-        notices: &mut Notices,
         slot: usize,
         is_attached: impl Fn(LinkRef) -> bool,
     ) -> bool {
@@ -342,10 +319,10 @@ impl WaitingMessages {
         let stalled = waiting.stalled(queue, cx.now.mono_us, is_attached);
         let timed_out = waiting.timed_out(cx.now.mono_us, self.relay_timeout_us);
         for &sender in &timed_out {
-            self.reject_oldest(cx, driver, notices, slot, sender);
+            self.reject_oldest(cx, driver, slot, sender);
         }
         for &sender in &stalled {
-            while self.reject_oldest(cx, driver, notices, slot, sender) {}
+            while self.reject_oldest(cx, driver, slot, sender) {}
         }
         !stalled.is_empty() || !timed_out.is_empty()
     }
@@ -355,17 +332,10 @@ impl WaitingMessages {
     }
 
     /// Rejects the messages that waited for a queue that is now deleted.
-    pub(super) fn remove_queue(
-        &mut self,
-        cx: &mut Context,
-        driver: &mut Driver,
-        notices: &mut Notices,
-        slot: usize,
-        id: QueueId,
-    ) {
+    pub(super) fn remove_queue(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize, id: QueueId) {
         for message in self.queues.remove(slot).into_iter().flat_map(|waiting| waiting.messages.into_values()) {
             self.bytes -= memory_of(&message);
-            Rejection::deleted().send(cx, driver, notices, id, &message);
+            Rejection::deleted().send(cx, driver, id, &message);
         }
     }
 
@@ -374,7 +344,6 @@ impl WaitingMessages {
         &mut self,
         cx: &mut Context,
         driver: &mut Driver,
-        notices: &mut Notices,
         slot: usize,
         message: &Message<'_>,
     ) {
@@ -396,6 +365,6 @@ impl WaitingMessages {
             Completion::Enqueue { .. } => {}
         }
         driver.slots.wake(slot);
-        Rejection { error, cause: Cause::Full }.send(cx, driver, notices, id, message);
+        Rejection { error, cause: Cause::Full }.send(cx, driver, id, message);
     }
 }

@@ -3,7 +3,7 @@
 use super::connections::Connections;
 use crate::admin::{Admin, Executor};
 use crate::config::Config;
-use crate::context::Context;
+use crate::context::{Context, Notices};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
 use crate::lanes::Lanes;
@@ -44,6 +44,7 @@ impl Owners {
             entropy: (seed, 0),
             javax_exceptions: false,
             spans: None,
+            notices: Notices::default(),
             storage: Storage::new(&config, id, store),
             outbox: Outbox::new(id, shards),
             config,

@@ -118,7 +118,7 @@ impl Publisher<'_> {
             }
         } else if may_refuse {
             let error = describe(deferred.routing, self.driver.slots[slot].name());
-            Rejection { error, cause: Cause::OperationFailed }.send(cx, self.driver, self.notices, id, &message);
+            Rejection { error, cause: Cause::OperationFailed }.send(cx, self.driver, id, &message);
         } else {
             self.publish_to(cx, slot, message);
         }

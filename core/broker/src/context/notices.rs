@@ -2,8 +2,9 @@
 //!
 //! The first occurrence per queue is logged at once. Further ones are counted and logged once per interval.
 
-use crate::context::Context;
+use super::Context;
 use crate::io::Level;
+use crate::outbox::Outbox;
 use packhorse_model::{QueueName, Reason};
 use packhorse_queue::{DiscardReason, Discards, Queue};
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ const INTERVAL_US: u64 = 10_000_000;
 const MAX_NAMED: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Notice {
+pub(crate) enum Notice {
     DeadLettered(Reason),
     /// An expired message cannot leave its queue.
     ExpiryBlocked,
@@ -47,7 +48,7 @@ struct Counter {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Notices {
+pub(crate) struct Notices {
     counters: BTreeMap<(Option<QueueName>, Notice), Counter>,
     /// When the current interval ends, in monotonic microseconds.
     interval_end_us: u64,
@@ -56,103 +57,90 @@ pub(super) struct Notices {
     discards: Discards,
 }
 
-impl Notices {
-    pub(super) fn record(
-        &mut self,
-        cx: &mut Context,
-        queue: Option<&QueueName>,
-        notice: Notice,
-        detail: impl FnOnce() -> String,
-    ) {
-        self.record_many(cx, queue, notice, 1, detail);
+impl Context {
+    pub(crate) fn record_notice(&mut self, queue: Option<&QueueName>, notice: Notice, detail: impl Fn() -> String) {
+        self.record_notices(queue, notice, 1, &detail);
     }
 
-    fn record_many(
-        &mut self,
-        cx: &mut Context,
-        queue: Option<&QueueName>,
-        notice: Notice,
-        count: u64,
-        detail: impl FnOnce() -> String,
-    ) {
-        self.tick(cx);
-        if self.counters.is_empty() {
-            self.interval_end_us = cx.now.mono_us + INTERVAL_US;
+    fn record_notices(&mut self, queue: Option<&QueueName>, notice: Notice, count: u64, detail: &dyn Fn() -> String) {
+        self.tick_notices();
+        if self.notices.counters.is_empty() {
+            self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
         }
         let mut key = (queue.cloned(), notice);
         let max_named = if notice.is_routine() { MAX_NAMED / 2 } else { MAX_NAMED };
-        if self.counters.len() >= max_named && !self.counters.contains_key(&key) {
+        if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
             key.0 = None;
         }
-        if let Some(counter) = self.counters.get_mut(&key) {
+        if let Some(counter) = self.notices.counters.get_mut(&key) {
             counter.count += count;
-            self.has_unlogged = true;
+            self.notices.has_unlogged = true;
         } else {
             let detail = detail();
-            log(cx, queue, notice, &format!("count: {count}"), &detail);
-            self.counters.insert(key, Counter { count: 0, detail });
+            log(&mut self.outbox, queue, notice, &format!("count: {count}"), &detail);
+            self.notices.counters.insert(key, Counter { count: 0, detail });
         }
     }
 
-    pub(super) fn discards(&self) -> &Discards {
-        &self.discards
+    /// Returns this shard's totals since the start of the process.
+    pub(crate) fn discards(&self) -> &Discards {
+        &self.notices.discards
     }
 
-    pub(super) fn record_discards(
-        &mut self,
-        cx: &mut Context,
-        queue: &Queue,
-        reason: DiscardReason,
-        count: u64,
-        why: &str,
-    ) {
+    pub(crate) fn record_discards(&mut self, queue: &Queue, reason: DiscardReason, count: u64, why: &str) {
         if count > 0 {
-            self.discards.add(reason, count);
-            self.record_many(cx, Some(queue.name()), Notice::Discarded(reason), count, || explain(reason, why));
+            self.notices.discards.add(reason, count);
+            self.record_notices(Some(queue.name()), Notice::Discarded(reason), count, &|| explain(reason, why));
         }
     }
 
     /// Reports what a queue has discarded since its last dispatch.
     #[cold]
-    pub(super) fn report_discards(&mut self, cx: &mut Context, queue: &mut Queue) {
+    pub(crate) fn report_discards(&mut self, queue: &mut Queue) {
         for (reason, count) in queue.take_discards().iter() {
-            self.record_discards(cx, queue, reason, count, reason.description());
+            self.record_discards(queue, reason, count, reason.description());
         }
     }
 
     /// Reports the messages of a queue that is being deleted.
-    pub(super) fn report_deletion(&mut self, cx: &mut Context, queue: &mut Queue, reason: DiscardReason, why: &str) {
-        self.report_discards(cx, queue);
+    pub(crate) fn report_deletion(&mut self, queue: &mut Queue, reason: DiscardReason, why: &str) {
+        self.report_discards(queue);
         let stats = queue.stats();
         let count = stats.depth + stats.staged - queue.rolling_back();
         if queue.id().is_transient() {
-            self.record_discards(cx, queue, reason, count, why);
+            self.record_discards(queue, reason, count, why);
         } else if count > 0 {
             // This happens once per stored queue, so the rate limit must not hide its name.
-            self.discards.add(reason, count);
-            log(cx, Some(queue.name()), Notice::Discarded(reason), &format!("count: {count}"), &explain(reason, why));
+            self.notices.discards.add(reason, count);
+            log(
+                &mut self.outbox,
+                Some(queue.name()),
+                Notice::Discarded(reason),
+                &format!("count: {count}"),
+                &explain(reason, why),
+            );
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.has_unlogged.then_some(self.interval_end_us)
+    pub(crate) fn notices_deadline(&self) -> Option<u64> {
+        self.notices.has_unlogged.then_some(self.notices.interval_end_us)
     }
 
-    pub(super) fn tick(&mut self, cx: &mut Context) {
-        if cx.now.mono_us >= self.interval_end_us {
-            self.flush(cx);
+    pub(crate) fn tick_notices(&mut self) {
+        if self.now.mono_us >= self.notices.interval_end_us {
+            self.flush_notices();
         }
     }
 
     /// Logs the pending counts, forgets idle counters and begins a new interval.
-    pub(super) fn flush(&mut self, cx: &mut Context) {
-        self.counters.retain(|_, counter| counter.count > 0);
-        for ((queue, notice), counter) in &mut self.counters {
+    pub(crate) fn flush_notices(&mut self) {
+        self.notices.counters.retain(|_, counter| counter.count > 0);
+        for ((queue, notice), counter) in &mut self.notices.counters {
             let count = format!("count: {} more", std::mem::take(&mut counter.count));
-            log(cx, queue.as_ref(), *notice, &count, &counter.detail);
+            log(&mut self.outbox, queue.as_ref(), *notice, &count, &counter.detail);
         }
-        self.interval_end_us = cx.now.mono_us + INTERVAL_US;
-        self.has_unlogged = false;
+        self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
+        self.notices.has_unlogged = false;
     }
 }
 
@@ -160,7 +148,7 @@ fn explain(reason: DiscardReason, why: &str) -> String {
     format!("reason {}: {why}", reason.as_str())
 }
 
-fn log(cx: &mut Context, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {
+fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {
     let (level, what) = match notice {
         Notice::DeadLettered(Reason::Expired) => (Level::Info, "a message was moved to the expiry queue"),
         Notice::ExpiryBlocked => (Level::Warn, "an expired message could not be moved"),
@@ -179,5 +167,5 @@ fn log(cx: &mut Context, queue: Option<&QueueName>, notice: Notice, count: &str,
     let is_topic = matches!(notice, Notice::Discarded(DiscardReason::Unrouted | DiscardReason::RemoteUnsubscribed));
     let kind = if is_topic { "topic" } else { "queue" };
     let place = queue.map_or_else(|| format!("other {kind}s"), |name| format!("{kind} \"{name}\""));
-    cx.outbox.log(level, None, format!("{place}: {what} ({count}): {detail}"));
+    outbox.log(level, None, format!("{place}: {what} ({count}): {detail}"));
 }
