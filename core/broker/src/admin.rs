@@ -13,7 +13,9 @@ mod settings;
 mod survey;
 mod topics;
 
-use crate::command::{Command, MessageCommand, Refusal, RefusalKind, Reply, SettingsCommand};
+use crate::command::{
+    Command, MessageCommand, Refusal, RefusalKind, Reply, SettingsCommand, conflict, invalid, missing,
+};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AdminMail, Body, PeersMail, Principal, REGISTRY, ReportAs};
@@ -185,31 +187,26 @@ impl Executor<'_> {
     }
 
     fn shard_of(&self, command: &Command) -> Result<ShardId, Refusal> {
+        let here = self.cx.shard();
         Ok(match command {
-            Command::Status | Command::Network(_) | Command::QueueList { .. } | Command::TxLocals { .. } => {
-                self.cx.shard()
-            }
-            Command::QueuePut { .. } | Command::TxList { .. } | Command::TxShow { .. } | Command::TxDecide { .. } => {
-                REGISTRY
-            }
-            Command::As { .. } => self.cx.shard(),
-            Command::Settings(command) => self.shard_of_settings(command)?,
+            Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
+            Command::Network(_) | Command::Survey(_) | Command::TakeSpans => here,
+            Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => here,
+            Command::TxLocals { .. } | Command::TxFind(_) => here,
+            Command::TxList { .. } | Command::TxShow { .. } | Command::TxDecide { .. } => REGISTRY,
+            Command::QueuePut { .. } | Command::Settings(SettingsCommand::Declare { .. }) => REGISTRY,
             Command::Topics(_) => REGISTRY,
-            Command::Blocked | Command::Survey(_) | Command::TakeSpans => self.cx.shard(),
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
-            Command::Clients(_) | Command::QueuesPaused(_) | Command::DeadLetterQueues | Command::TxFind(_) => {
-                self.cx.shard()
-            }
             // Any shard can have the queue created.
-            Command::Messages { queue, command: MessageCommand::Insert(_) } if self.find(queue).is_err() => {
-                self.cx.shard()
-            }
+            Command::Messages { queue, command: MessageCommand::Insert(_) } if self.find(queue).is_err() => here,
             Command::Messages { queue: name, .. }
+            | Command::Settings(SettingsCommand::Update { name, .. })
             | Command::QueueGet { name }
             | Command::QueueDelete { name, .. }
             | Command::QueuePurge { name, .. }
             | Command::QueueChange { name, .. }
             | Command::QueueMove { from: name, .. } => self.cx.outbox.owner(self.find(name)?),
+            Command::Settings(_) => here,
         })
     }
 
@@ -257,16 +254,16 @@ impl From<Error> for Refusal {
     }
 }
 
-fn conflict(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Conflict, code, detail }
-}
-
 fn queue_missing(detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::NotFound, code: "queue-not-found", detail }
+    missing("queue-not-found", detail)
 }
 
 fn not_found(name: &str) -> Refusal {
     queue_missing(format!("there is no queue \"{name}\""))
+}
+
+fn same_queue(name: &str) -> Refusal {
+    invalid("same-queue", format!("queue \"{name}\" cannot be moved to itself; name another queue"))
 }
 
 fn stopping(moved: Option<u64>) -> Refusal {

@@ -287,6 +287,18 @@ pub struct Refusal {
     pub detail: String,
 }
 
+pub(crate) fn missing(code: &'static str, detail: String) -> Refusal {
+    Refusal { kind: RefusalKind::NotFound, code, detail }
+}
+
+pub(crate) fn conflict(code: &'static str, detail: String) -> Refusal {
+    Refusal { kind: RefusalKind::Conflict, code, detail }
+}
+
+pub(crate) fn invalid(code: &'static str, detail: String) -> Refusal {
+    Refusal { kind: RefusalKind::Invalid, code, detail }
+}
+
 /// Counts of one queue, each derived from its entries' states (`docs/queues.md`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "docs/queues.md defines the counters")]

@@ -1,6 +1,6 @@
 //! Commands about transactions: lists, contents, and heuristic decisions on in-doubt branches.
 
-use super::{Executor, Step, queue_missing};
+use super::{Executor, Step, missing, queue_missing};
 use crate::command::{By, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport};
 use crate::io::Level;
 use crate::transactions::OPERATORS;
@@ -161,7 +161,7 @@ fn no_branch(xid: &Xid) -> Refusal {
     let detail = format!(
         "there is no branch {xid}: it was completed or forgotten, or never started; see the list of transactions"
     );
-    Refusal { kind: RefusalKind::NotFound, code: "branch-not-found", detail }
+    missing("branch-not-found", detail)
 }
 
 /// Explains why the home refused a decision.

@@ -1,8 +1,8 @@
 //! Finds out what a message or a queue waits for.
 
 use super::scan::Purpose;
-use super::{Executor, Step};
-use crate::command::{Cause, ClientId, Diagnosis, MessageReport, Refusal, RefusalKind, Scan, Slice};
+use super::{Executor, Step, missing};
+use crate::command::{Cause, ClientId, Diagnosis, MessageReport, Refusal, Scan, Slice};
 use crate::content::FIELDS_BYTES;
 use crate::lanes::outgoing_lane_id;
 use packhorse_model::{OnFull, Reason, Sequence, TxnId};
@@ -28,11 +28,8 @@ impl Executor<'_> {
 
     pub(super) fn diagnose_message(&self, queue: &Queue, mut slice: Slice) -> Result<Diagnosis, Refusal> {
         let (is_dead_letter, message) = (has_dead_letter(&slice), slice.messages.pop());
-        let cause = message.as_ref().and_then(|message| self.cause_of(queue, message)).ok_or_else(|| Refusal {
-            kind: RefusalKind::NotFound,
-            code: "message-not-found",
-            detail: format!("queue \"{}\" has no such message", queue.name()),
-        })?;
+        let gone = || missing("message-not-found", format!("queue \"{}\" has no such message", queue.name()));
+        let cause = message.as_ref().and_then(|message| self.cause_of(queue, message)).ok_or_else(gone)?;
         Ok(Diagnosis {
             queue: slice.queue,
             message,

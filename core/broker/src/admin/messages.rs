@@ -2,8 +2,8 @@
 
 use super::declare::AwaitingQueue;
 use super::scan::Purpose;
-use super::{Executor, Step, conflict, queue_missing};
-use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, RefusalKind, Removal, Reply};
+use super::{Executor, Step, conflict, invalid, queue_missing, same_queue};
+use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply};
 use crate::error::Error;
 use crate::links::LARGE_FROM_BYTES;
 use crate::mail::{AdminMail, Payload, Principal};
@@ -135,12 +135,7 @@ impl Executor<'_> {
                 let deleted = self.queues.operator().delete_entries(self.cx, source, sequences);
                 return self.finish(id, deleted, None);
             }
-            Removal::Move(to) if self.find(&to)? == source => {
-                return Err(invalid(
-                    "same-queue",
-                    format!("queue \"{to}\" cannot be moved to itself; name another queue"),
-                ));
-            }
+            Removal::Move(to) if self.find(&to)? == source => return Err(same_queue(&to)),
             Removal::Move(to) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &self.topology.queue_name(&to)?);
                 (to, MoveKind::Plain { strip_ttl }, None)
@@ -222,8 +217,4 @@ fn check_size(message: &NewMessage, limit: u64) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(invalid("message-too-large", format!("the message has {} bytes; the limit is {limit}", message.length())))
-}
-
-fn invalid(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Invalid, code, detail }
 }

@@ -1,8 +1,8 @@
 //! Commands that change an existing queue, on the shard that owns it: delete, purge and move.
 
 use super::declare::AwaitingQueue;
-use super::{Executor, Step, conflict, not_found, queue_missing};
-use crate::command::{By, Command, Refusal, RefusalKind, Reply};
+use super::{Executor, Step, conflict, not_found, queue_missing, same_queue};
+use crate::command::{By, Command, Refusal, Reply};
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{AdminMail, Principal, REGISTRY, Receipt};
@@ -107,10 +107,7 @@ impl Executor<'_> {
         let source = self.local_queue(&from)?.id();
         let name = self.topology.queue_name(&to)?;
         match self.find(&to) {
-            Ok(target) if target == source => {
-                let detail = format!("queue \"{from}\" cannot be moved to itself; name another queue");
-                return Err(Refusal { kind: RefusalKind::Invalid, code: "same-queue", detail });
-            }
+            Ok(target) if target == source => return Err(same_queue(&from)),
             Ok(target) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &name);
                 self.admin.emptying.insert(id, source);

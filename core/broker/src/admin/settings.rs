@@ -1,13 +1,12 @@
 //! Showing and changing address rules and the settings of queues.
 
 use super::{Executor, Step, not_found};
-use crate::command::{Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport};
+use crate::command::{Refusal, Reply, SettingsCommand, SettingsReport};
 use crate::error::{Error, ErrorKind};
-use crate::io::Level;
-use crate::mail::{AdminMail, Principal, REGISTRY, ReportAs};
+use crate::mail::{AdminMail, Principal, ReportAs};
 use crate::topology::check_new_name;
 use packhorse_access::Right;
-use packhorse_model::{Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind, ShardId};
+use packhorse_model::{Address, AddressRule, PolicyPatch, QueueLimits, QueueName, Reason, SettingKind};
 
 impl Executor<'_> {
     pub(super) fn authorize_settings(&self, user: &Principal, command: &SettingsCommand) -> Result<(), Error> {
@@ -34,14 +33,6 @@ impl Executor<'_> {
                 Err(Error::new(ErrorKind::Unauthorized, "this command needs the role admin"))
             }
         }
-    }
-
-    pub(super) fn shard_of_settings(&self, command: &SettingsCommand) -> Result<ShardId, Refusal> {
-        Ok(match command {
-            SettingsCommand::Declare { .. } => REGISTRY,
-            SettingsCommand::Update { name, .. } => self.cx.outbox.owner(self.find(name)?),
-            _ => self.cx.shard(),
-        })
     }
 
     pub(super) fn run_settings(&mut self, id: u64, user: &Principal, command: SettingsCommand) -> Step {
@@ -100,8 +91,7 @@ impl Executor<'_> {
             own.set(setting.name, value).map_err(invalid)?;
         }
         let values: Vec<_> = own.iter().map(|(setting, value)| format!("{}={value}", setting.name)).collect();
-        let text = format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", "));
-        self.cx.outbox.log(Level::Info, None, text);
+        self.log(format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", ")));
         let choosers = self.topology.choosers_after(queue, user, set);
         self.topology.change_settings(self.cx, queue, own, choosers);
         self.continue_when_durable(AdminMail::Report { id, queue, report: ReportAs::Changed })
@@ -124,5 +114,5 @@ impl Executor<'_> {
 }
 
 pub(super) fn invalid(detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Invalid, code: "invalid-argument", detail }
+    super::invalid("invalid-argument", detail)
 }

@@ -1,12 +1,10 @@
 //! Commands about topics and subscriptions, on the registry. The rights on a topic also govern its subscriptions.
 
 use super::declare::AwaitingQueue;
-use super::{Executor, Step, conflict};
+use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
-    Command, Refusal, RefusalKind, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply,
-    TopicTotals,
+    Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicTotals,
 };
-use crate::error::Error;
 use crate::mail::{AdminMail, Binding, Body, ClientKey, Principal, REGISTRY, SubscriptionKey, TargetMail};
 use crate::storage::Due;
 use crate::topology::{Waiter, check_new_name, check_publishable};
@@ -35,13 +33,13 @@ impl Executor<'_> {
             TopicCommand::Get(name) => {
                 let name = self.topic_name(&name)?;
                 if !self.is_visible(user, name.as_str()) {
-                    self.need_on_topic(user, Right::Browse, &name)?;
+                    self.need_on(user, Right::Browse, name.as_str())?;
                 }
                 self.report_topic(&name, false)
             }
             TopicCommand::Put(name) => {
                 let name = self.topic_name(&name)?;
-                self.need_on_topic(user, Right::Create, &name)?;
+                self.need_on(user, Right::Create, name.as_str())?;
                 match self.topology.directory().topic(name.as_str()) {
                     Some(_) => self.report_topic(&name, false),
                     None => self.create_topic(id, user, name, AwaitingQueue::Topic),
@@ -69,10 +67,6 @@ impl Executor<'_> {
         }
     }
 
-    fn need_on_topic(&self, user: &Principal, right: Right, topic: &QueueName) -> Result<(), Error> {
-        self.need_on(user, right, topic.as_str())
-    }
-
     fn topic_name(&self, text: &str) -> Result<QueueName, Refusal> {
         match self.topology.link_address(text, true)? {
             Address::Topic(name) => Ok(name),
@@ -90,7 +84,7 @@ impl Executor<'_> {
     }
 
     fn create_topic(&mut self, id: u64, user: &Principal, name: QueueName, then: AwaitingQueue) -> Step {
-        self.need_on_topic(user, Right::Create, &name)?;
+        self.need_on(user, Right::Create, name.as_str())?;
         let address = Address::Topic(name);
         check_publishable(&address)?;
         self.admin.awaiting_queue.insert(id, then);
@@ -99,7 +93,7 @@ impl Executor<'_> {
     }
 
     fn delete_topic(&mut self, id: u64, user: &Principal, name: &QueueName, force: bool) -> Step {
-        self.need_on_topic(user, Right::Delete, name)?;
+        self.need_on(user, Right::Delete, name.as_str())?;
         let queue = self.topic_id(name).and_then(|topic| self.queues.get(topic)).ok_or_else(|| no_topic(name))?;
         let (topic, stats) = (queue.id(), queue.stats());
         if queue.in_doubt() {
@@ -162,7 +156,7 @@ impl Executor<'_> {
 
     fn put_subscription(&mut self, id: u64, user: &Principal, definition: SubscriptionDefinition) -> Step {
         let topic = Pattern::of_topic(&self.topic_name(&definition.topic)?);
-        self.need_on_topic(user, Right::Receive, topic.as_name())?;
+        self.need_on(user, Right::Receive, topic.as_str())?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
         let (queue, new) = match self.queues.topics().find_subscription(self.topology, &key) {
             Some((queue, current)) if current.takes_same_messages(&wanted) => (queue, false),
@@ -174,10 +168,8 @@ impl Executor<'_> {
                 if topic.has_wildcards() {
                     check_new_name(topic.as_name())?;
                 }
-                (
-                    self.queues.subscriptions().create_subscription(self.cx, self.topology, user, &wanted, REGISTRY)?,
-                    true,
-                )
+                let mut subscriptions = self.queues.subscriptions();
+                (subscriptions.create_subscription(self.cx, self.topology, user, &wanted, REGISTRY)?, true)
             }
             None => {
                 let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
@@ -198,7 +190,7 @@ impl Executor<'_> {
 
     fn delete_subscription(&mut self, id: u64, user: &Principal, name: &str, force: bool) -> Step {
         let (queue, binding) = self.named_subscription(user, name)?;
-        self.need_on_topic(user, Right::Delete, binding.topic.as_name())?;
+        self.need_on(user, Right::Delete, binding.topic.as_str())?;
         let SubscriptionReport { queue: name, messages, consumers, .. } = self.subscription_report(queue, binding);
         if !force && (messages > 0 || consumers > 0) {
             let detail = format!(
@@ -277,14 +269,6 @@ fn page<T>(mut items: impl Iterator<Item = T>, limit: usize, wrap: fn(Vec<T>, bo
 
 fn reply(reply: TopicReply) -> Step {
     Ok(Some(Reply::Topics(reply)))
-}
-
-fn invalid(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Invalid, code, detail }
-}
-
-fn missing(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::NotFound, code, detail }
 }
 
 fn no_topic(name: &QueueName) -> Refusal {

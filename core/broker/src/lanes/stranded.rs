@@ -6,7 +6,7 @@
 use super::Lanes;
 use super::forwarders::Backlog;
 use super::interests::{Neighbor, key_of};
-use crate::command::{Alarm, NetworkReply, Refusal, RefusalKind, Reply};
+use crate::command::{Alarm, NetworkReply, Reply, conflict};
 use crate::context::Context;
 use crate::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
 use crate::queues::QueueSet;
@@ -98,8 +98,7 @@ impl Lanes {
                 "{messages} topic messages wait for bridge \"{name}\"; let it deliver them, or remove it with --force \
                  (force=true) to discard them"
             );
-            let refusal = Refusal { kind: RefusalKind::Conflict, code: "bridge-in-use", detail };
-            return cx.outbox.reply(id, Reply::Refused(refusal));
+            return cx.outbox.reply(id, Reply::Refused(conflict("bridge-in-use", detail)));
         }
         self.discard(cx, queues, ids);
         self.withdraw_from_bridge(cx, name);

@@ -4,8 +4,7 @@ use super::connection::Stage;
 use super::handshake::MAX_PEERS;
 use super::records::{self, KnownPeer, Record};
 use super::{DialKey, Peers, bridges, hex};
-use crate::command::{NetworkCommand, NetworkReply, Refusal, RefusalKind, Reply, Stall};
-use crate::config::ConfigError;
+use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{AbandonCause, Abandonment, AdminMail, Body, BridgeRemoval, LanesMail, LinksMail, REGISTRY, Subject};
@@ -65,7 +64,7 @@ impl Peers {
     }
 
     fn configure(&mut self, cx: &mut Context, id: u64, options: NetworkOptions) -> Result<(), Refusal> {
-        options.check().map_err(|error| invalid("invalid-setting", &error))?;
+        options.check().map_err(|error| invalid("invalid-setting", error.to_string()))?;
         let identity = |of: &NetworkOptions| of.cluster.clone().map(|c| (c.name, c.secret, c.advertise, c.tls));
         if identity(&options) != identity(&cx.network) {
             self.select(|c| c.opened.member.is_some()).into_iter().for_each(|session| self.end(cx, session));
@@ -81,7 +80,7 @@ impl Peers {
     }
 
     fn put_bridge(&mut self, cx: &mut Context, bridge: Bridge) -> Result<Subject, Refusal> {
-        bridge.check().map_err(|error| invalid("invalid-bridge", &error))?;
+        bridge.check().map_err(|error| invalid("invalid-bridge", error.to_string()))?;
         check_not_configured(cx, &bridge.name)?;
         let (name, new) = (bridge.name.clone(), self.bridges.get(cx, &bridge.name).is_none());
         if new && self.bridges.len() >= MAX_PEERS {
@@ -135,7 +134,7 @@ impl Peers {
         let mut peers: Vec<_> = self.known.iter().filter(is_named).map(|(id, _)| *id).collect();
         if peers.is_empty() {
             let detail = format!("no peer {name:?} has connected; give a node name, bridge name or broker id");
-            return Err(Refusal { kind: RefusalKind::NotFound, code: "peer-not-found", detail });
+            return Err(missing("peer-not-found", detail));
         }
         peers.retain(|peer| {
             let is_up = self.connections.values().any(|c| c.stage == Stage::Up && c.peer() == Some(*peer));
@@ -200,14 +199,6 @@ fn check_not_configured(cx: &Context, name: &str) -> Result<(), Refusal> {
     bridges::configured(cx, name).map_or(Ok(()), |_| Err(conflict("bridge-in-config", detail())))
 }
 
-fn conflict(code: &'static str, detail: String) -> Refusal {
-    Refusal { kind: RefusalKind::Conflict, code, detail }
-}
-
-fn invalid(code: &'static str, error: &ConfigError) -> Refusal {
-    Refusal { kind: RefusalKind::Invalid, code, detail: error.to_string() }
-}
-
 pub(super) fn no_bridge(name: &str) -> Refusal {
-    Refusal { kind: RefusalKind::NotFound, code: "bridge-not-found", detail: format!("there is no bridge {name:?}") }
+    missing("bridge-not-found", format!("there is no bridge {name:?}"))
 }
