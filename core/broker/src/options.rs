@@ -9,7 +9,7 @@ pub use network::{
 
 pub use packhorse_queue::Window;
 
-use crate::config::ConfigError;
+use crate::config::{ConfigError, check_range};
 use packhorse_model::{AddressRule, QueueName};
 
 /// Further settings of a node. Start from `Options::default()` and assign fields.
@@ -58,10 +58,7 @@ impl Default for Options {
 impl Options {
     /// Checks the range of every setting.
     pub fn check(&self) -> Result<(), ConfigError> {
-        if self.max_queues == 0 {
-            let rule = format!("must be 1 to {}", u32::MAX);
-            return Err(ConfigError { setting: "limits.max_queues", value: self.max_queues.to_string(), rule });
-        }
+        check_range("limits.max_queues", self.max_queues.into(), 1..=u32::MAX.into())?;
         self.network.check()
     }
 }

@@ -1,12 +1,11 @@
 //! Definitions of bridges and of the cluster, as plain data.
 
-use crate::config::ConfigError;
+use crate::config::{ConfigError, check_range, invalid};
 use packhorse_lane::wire::Patterns;
 use packhorse_model::{Pattern, QueueName};
 use packhorse_store::OtherNode;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::RangeInclusive;
 
 /// Maximum number of include or exclude patterns of one bridge.
 const MAX_PATTERNS: u64 = 10_000;
@@ -339,10 +338,6 @@ impl NetworkOptions {
     }
 }
 
-fn invalid(setting: &'static str, value: impl fmt::Display, rule: impl fmt::Display) -> ConfigError {
-    ConfigError { setting, value: value.to_string(), rule: rule.to_string() }
-}
-
 fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
     QueueName::new(name).map(drop).map_err(|why| invalid(setting, format!("{name:?}"), why))
 }
@@ -356,11 +351,4 @@ fn check_address(setting: &'static str, address: &HostPort) -> Result<(), Config
         ));
     }
     Ok(())
-}
-
-fn check_range(setting: &'static str, value: u64, range: RangeInclusive<u64>) -> Result<(), ConfigError> {
-    if range.contains(&value) {
-        return Ok(());
-    }
-    Err(invalid(setting, value, format!("must be {} to {}", range.start(), range.end())))
 }
