@@ -184,7 +184,9 @@ impl Lanes {
             LanesMail::Propagate(acknowledgement) => self.topics.propagation.hold(cx, queues, acknowledgement),
             LanesMail::OpenCancelled(link) => self.topics.propagation.cancel(cx, link),
             LanesMail::Connecting(is_connecting) => self.topics.propagation.is_connecting = is_connecting,
-            LanesMail::SyncReceived { from, relay } => Lanes::on_sync_received(cx, from, relay),
+            LanesMail::SyncReceived { from, relay } => {
+                cx.when_durable(Due::mail(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay })))
+            }
             LanesMail::SyncStored { from, relay } => self.on_sync_stored(cx, from, relay),
             LanesMail::Missed(nodes) => self.on_missed(cx, topology, queues, &nodes),
             LanesMail::TopicsChanged(pattern) => self.route_topics(cx, topology, queues, &pattern),

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::mail::{Binding, REGISTRY, Session, SessionRef, stable_hash};
 use crate::queues::QueueSet;
 use crate::topology::{Topology, Waiter, virtual_topic_of};
-use packhorse_lane::wire::{Frame, Interest, TopicFrame, Wire};
+use packhorse_lane::wire::{Interest, TopicFrame, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueName};
 use packhorse_store::OtherNode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +82,7 @@ impl Hearsay {
         for (node, interests) in lists {
             let hash = stable_hash(&interests.encode());
             if exchange.sent.insert(node, hash) != Some(hash) {
-                outlets.send(Some(to.id), &Frame::Topic(TopicFrame::Hearsay { node, interests }));
+                outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
             }
         }
         let mut bytes = 0;
@@ -93,7 +93,7 @@ impl Hearsay {
         let names: Vec<_> = names.cloned().collect();
         if names != exchange.sent_queues {
             exchange.sent_queues.clone_from(&names);
-            outlets.send(Some(to.id), &Frame::Topic(TopicFrame::VirtualQueues(names)));
+            outlets.send_topic(to.id, TopicFrame::VirtualQueues(names));
         }
     }
 

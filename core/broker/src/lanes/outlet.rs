@@ -8,7 +8,7 @@ use super::agenda::Line;
 use crate::context::Context;
 use crate::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use crate::storage::Due;
-use packhorse_lane::wire::{Frame, LaneRefusal, ToSource};
+use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
 use packhorse_model::{BrokerId, Planted, QueueId, planted};
 use packhorse_store::Ticket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +95,10 @@ impl Outlets {
 
     pub(super) fn send(&mut self, id: Option<SessionRef>, frame: &Frame<'_>) {
         self.send_stamped(id, frame, None);
+    }
+
+    pub(super) fn send_topic(&mut self, id: SessionRef, frame: TopicFrame) {
+        self.send(Some(id), &Frame::Topic(frame));
     }
 
     pub(super) fn send_stamped(&mut self, id: Option<SessionRef>, frame: &Frame<'_>, stamp_ms: Option<u64>) {

@@ -7,10 +7,9 @@ use super::Lanes;
 use super::outlet::Outlets;
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, REGISTRY, Session, SessionRef};
+use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Session, SessionRef};
 use crate::queues::QueueSet;
-use crate::storage::Due;
-use packhorse_lane::wire::{Frame, TopicFrame};
+use packhorse_lane::wire::TopicFrame;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Limit on the wait for a node that stays connected but does not answer, for example because its disk is full.
@@ -78,7 +77,7 @@ impl<T> Waiters<T> {
             let progress = self.sessions.entry(id).or_default();
             if progress.asked.is_none() {
                 progress.asked = Some(self.last_number);
-                outlets.send(Some(id), &Frame::Topic(TopicFrame::Sync { relay }));
+                outlets.send_topic(id, TopicFrame::Sync { relay });
             }
         }
     }
@@ -149,7 +148,7 @@ impl Propagation {
 
     fn answer(&mut self, outlets: &mut Outlets, to: SessionRef, relay: bool) {
         self.received.remove(&(to, relay));
-        outlets.send(Some(to), &Frame::Topic(TopicFrame::Synced { relay }));
+        outlets.send_topic(to, TopicFrame::Synced { relay });
     }
 
     /// Releases what needs no further answer. Asks for the missing answers if the nodes have the current lists.
@@ -184,10 +183,6 @@ impl Propagation {
 }
 
 impl Lanes {
-    pub(super) fn on_sync_received(cx: &mut Context, from: SessionRef, relay: bool) {
-        cx.when_durable(Due::mail(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay })));
-    }
-
     pub(super) fn on_sync_stored(&mut self, cx: &Context, from: SessionRef, relay: bool) {
         let propagation = &mut self.topics.propagation;
         if relay {

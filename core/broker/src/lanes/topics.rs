@@ -11,7 +11,7 @@ use crate::queues::QueueSet;
 use crate::topology::{Topology, Waiter};
 use packhorse_access::Right;
 use packhorse_lane::wire::{
-    Advert, Audience, Frame, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
+    Advert, Audience, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
 };
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 use packhorse_queue::DiscardReason;
@@ -33,10 +33,7 @@ pub(super) struct TopicExchange {
     pub(super) propagation: Propagation,
     /// `None` until the registry has reported them.
     pub(super) defined: Option<Arc<Defined>>,
-    /// The latest list for each session.
-    sent: BTreeMap<SessionRef, Vec<Interest>>,
-    sent_names: BTreeMap<SessionRef, Vec<NamedSubscription>>,
-    sent_standing: BTreeMap<SessionRef, Standing>,
+    sent: BTreeMap<SessionRef, Sent>,
     standing: Standing,
     /// Sessions of bridges that were removed.
     withdrawn: BTreeSet<SessionRef>,
@@ -46,6 +43,14 @@ pub(super) struct TopicExchange {
     generation: u64,
     is_outdated: bool,
     paused_until_ms: u64,
+}
+
+/// What a session was last told.
+#[derive(Debug, Default)]
+struct Sent {
+    interests: Option<Vec<Interest>>,
+    names: Option<Vec<NamedSubscription>>,
+    standing: Option<Standing>,
 }
 
 impl TopicExchange {
@@ -129,8 +134,6 @@ impl Lanes {
             topics.hearsay.end_sessions(cx, &mut topics.interests, is_up);
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
-            topics.sent_names.retain(|session, _| is_up(*session));
-            topics.sent_standing.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session| is_up(*session));
             let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
             queues.subscriptions().retain_nodes(cx, topology, &nodes.map(|session| session.peer()).collect());
@@ -148,37 +151,30 @@ impl Lanes {
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let (topics, mut work) = (&mut self.topics, 0);
         let names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES));
-        for session in
-            self.shared.outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>()
-        {
+        let outlets = &mut self.shared.outlets;
+        for session in outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>() {
+            let sent = topics.sent.entry(session.id).or_default();
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
             let mut wanted = if receives { topics.interests.wanted_from(cx, queues, &session) } else { Vec::new() };
             // Any other way to the same audience is better than one into a draining node.
             wanted.iter_mut().for_each(|interest| interest.interrupted |= self.shared.draining);
             work += wanted.len().max(queues.topics().bindings().count());
             // The names go first, because they say which of the interests are no-local.
-            if session.is_cluster() && topics.sent_names.get(&session.id) != Some(&*names) {
-                self.shared.outlets.send(Some(session.id), &Frame::Topic(TopicFrame::Named(names.clone())));
-                topics.sent_names.insert(session.id, names.clone());
+            if session.is_cluster() && sent.names.as_ref() != Some(&*names) {
+                outlets.send_topic(session.id, TopicFrame::Named(sent.names.insert(names.clone()).clone()));
             }
-            if topics.sent.get(&session.id) != Some(&wanted) {
+            if sent.interests.as_ref() != Some(&wanted) {
                 let hands_over = self.shared.draining && session.is_cluster();
-                for (_, binding) in queues.topics().bindings().filter(|(_, binding)| hands_over && binding.is_durable())
-                {
-                    self.shared
-                        .outlets
-                        .send(Some(session.id), &Frame::Topic(TopicFrame::Handover(binding.encode().into())));
+                for (_, binding) in queues.topics().bindings().filter(|(_, it)| hands_over && it.is_durable()) {
+                    outlets.send_topic(session.id, TopicFrame::Handover(binding.encode().into()));
                 }
-                self.shared.outlets.send(Some(session.id), &Frame::Topic(TopicFrame::Interests(wanted.clone())));
-                topics.sent.insert(session.id, wanted);
+                outlets.send_topic(session.id, TopicFrame::Interests(sent.interests.insert(wanted).clone()));
             }
             if session.reports_standing {
-                topics.hearsay.send(&mut self.shared.outlets, &session, &topics.interests, queues);
-            }
-            if session.reports_standing
-                && topics.sent_standing.insert(session.id, topics.standing) != Some(topics.standing)
-            {
-                self.shared.outlets.send(Some(session.id), &Frame::Topic(TopicFrame::Standing(topics.standing)));
+                topics.hearsay.send(outlets, &session, &topics.interests, queues);
+                if sent.standing.replace(topics.standing) != sent.standing {
+                    outlets.send_topic(session.id, TopicFrame::Standing(topics.standing));
+                }
             }
         }
         (topics.is_outdated, topics.paused_until_ms) = (false, cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64);
@@ -200,7 +196,7 @@ impl Lanes {
         }
         let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster() && session.carries_topics);
         for session in nodes.map(|session| session.id).collect::<Vec<_>>() {
-            self.shared.outlets.send(Some(session), &Frame::Topic(TopicFrame::Unsubscribed { key }));
+            self.shared.outlets.send_topic(session, TopicFrame::Unsubscribed { key });
         }
     }
 
@@ -287,7 +283,7 @@ impl Lanes {
             let refusal = Some(if may_send { LaneRefusal::NotFound } else { LaneRefusal::Unauthorized });
             let state = QueueState { refusal, ..QueueState::default() };
             let advert = Advert { queue: QueueId(0), question: 0, answer: advert.question, state, ..advert };
-            self.shared.outlets.send(Some(from.id), &Frame::Topic(TopicFrame::Advert { audience, advert }));
+            self.shared.outlets.send_topic(from.id, TopicFrame::Advert { audience, advert });
         }
     }
 }
