@@ -154,12 +154,8 @@ impl Topology {
         check_new_name(&name)?;
         let address = Address::Queue(name);
         let new = self.create(cx, user.user(), &address, Some(own))?;
-        self.waiters
-            .entry(address)
-            .or_default()
-            .entry(user.user().cloned())
-            .or_default()
-            .push(Waiter::Command(command));
+        let waiters = self.waiters.entry(address).or_default();
+        waiters.entry(user.user().cloned()).or_default().push(Waiter::Command(command));
         Ok(new)
     }
 

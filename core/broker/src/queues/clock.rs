@@ -5,9 +5,8 @@
 
 use crate::context::Context;
 use crate::io::Level;
-use bytes::Bytes;
 use packhorse_model::Now;
-use packhorse_store::{MetaKind, Op};
+use packhorse_store::MetaKind;
 
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 const MIN_STEP_MS: u64 = 500;
@@ -23,7 +22,7 @@ impl ClockWatch {
         let origin = |now: Now| now.wall_ms.saturating_sub_unsigned(now.mono_ms());
         let step_ms = origin(cx.now).saturating_sub(origin(previous));
         if step_ms.unsigned_abs() >= MIN_STEP_MS {
-            cx.storage.batch().push(Op::meta(MetaKind::ClockJump, Bytes::new(), None));
+            cx.storage.set_meta(MetaKind::ClockJump, Vec::new(), None);
             let text = format!("the system clock jumped by {step_ms} ms; delays and expiry times are not affected");
             cx.outbox.log(Level::Info, None, text);
         }

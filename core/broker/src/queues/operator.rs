@@ -6,10 +6,10 @@ use crate::command::NewMessage;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::Payload;
-use bytes::Bytes;
+use packhorse_lane::wire::Wire;
 use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
 use packhorse_queue::{Enqueue, Input, Limit, Queue};
-use packhorse_store::{Meta, MetaKind, Op};
+use packhorse_store::{Meta, MetaKind};
 
 pub(crate) struct Operator<'a> {
     pub(super) driver: &'a mut Driver,
@@ -22,8 +22,7 @@ impl Operator<'_> {
         }
         self.driver.change(cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
-            let (key, value) = (Bytes::copy_from_slice(&id.0.to_be_bytes()), paused.then(|| Bytes::from_static(&[1])));
-            cx.storage.batch().push(Op::meta(MetaKind::Paused, key, value));
+            cx.storage.set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
         }
     }
 

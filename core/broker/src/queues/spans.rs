@@ -12,15 +12,9 @@ const MAX_SPANS: usize = 8192;
 
 #[inline]
 pub(super) fn on_enqueue(cx: &mut Context, queue: &Queue, head: &Head, payload: &Payload<'_>) {
-    if cx.spans.is_none() {
-        return;
-    }
-    let content: &[u8] = match payload {
-        Payload::Slice(bytes) => bytes,
-        Payload::Shared(bytes) => bytes,
-        Payload::Large { .. } => return,
-    };
-    if let Some(parent) = trace_parent(head, content) {
+    if cx.spans.is_some()
+        && let Some(parent) = payload.bytes().and_then(|content| trace_parent(head, content))
+    {
         record(cx, queue, parent, head, payload.length(), SpanEvent::Enqueue);
     }
 }

@@ -30,6 +30,7 @@ impl From<QueueId> for Client {
 }
 
 /// Pending file operations, and who waits for their results.
+#[derive(Default)]
 pub(crate) struct LargeBodies {
     /// The run and the shard, which make file ids unique across restarts.
     id_prefix: u64,
@@ -45,16 +46,7 @@ pub(crate) struct LargeBodies {
 
 impl LargeBodies {
     pub(super) fn new(run: u64, shard: ShardId) -> LargeBodies {
-        LargeBodies {
-            id_prefix: run << 40 | u64::from(shard.0) << 32,
-            files_created: 0,
-            last_token: 0,
-            writes: Vec::new(),
-            reads: Vec::new(),
-            writers: BTreeMap::new(),
-            readers: BTreeMap::new(),
-            deferred: Vec::new(),
-        }
+        LargeBodies { id_prefix: run << 40 | u64::from(shard.0) << 32, ..LargeBodies::default() }
     }
 
     /// Creates a file whose progress is reported to `writer`.

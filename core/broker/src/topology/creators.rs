@@ -2,9 +2,9 @@
 
 use crate::context::Context;
 use crate::mail::{Body, REGISTRY, TopologyMail};
-use bytes::Bytes;
+use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
-use packhorse_store::{Meta, MetaKind, Op};
+use packhorse_store::{Meta, MetaKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,9 +54,7 @@ impl Creators {
 }
 
 fn store(cx: &mut Context, queue: QueueId, user: Option<&str>) {
-    if queue.is_transient() {
-        return;
+    if !queue.is_transient() {
+        cx.storage.set_meta(MetaKind::Creator, queue.encode(), user.map(Vec::from));
     }
-    let (key, value) = (Bytes::copy_from_slice(&queue.0.to_be_bytes()), user.map(|user| user.to_string().into()));
-    cx.storage.batch().push(Op::meta(MetaKind::Creator, key, value));
 }

@@ -7,12 +7,12 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::mail::{Body, Choosers, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail};
 use crate::options::Options;
-use bytes::Bytes;
 use packhorse_access::Right;
+use packhorse_lane::wire::Wire;
 use packhorse_model::{
     AddressRule, Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, Reason, SettingKind,
 };
-use packhorse_store::{Meta, MetaKind, Op};
+use packhorse_store::{Meta, MetaKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -258,14 +258,13 @@ pub(super) fn stored_settings(config: &Config, own: &PolicyPatch) -> QueueSettin
     policy.queue
 }
 
-fn store(cx: &mut Context, queue: QueueId, value: Option<Bytes>) {
+fn store(cx: &mut Context, queue: QueueId, value: Option<Vec<u8>>) {
     if !queue.is_transient() {
-        let key = Bytes::copy_from_slice(&queue.0.to_be_bytes());
-        cx.storage.batch().push(Op::meta(MetaKind::QueueSettings, key, value));
+        cx.storage.set_meta(MetaKind::QueueSettings, queue.encode(), value);
     }
 }
 
-fn encode(own: &PolicyPatch, choosers: &Choosers) -> Bytes {
+fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
     let settings = own.iter().map(|(setting, value)| format!("{}={value}\n", setting.name));
     let choosers = choosers.iter().map(|(setting, user)| format!("{setting}{CHOOSER_SUFFIX}={user}\n"));
     settings.chain(choosers).collect::<String>().into()
