@@ -1,5 +1,7 @@
-//! A whole node in one place: all its shards, and the mail between them. The order of things in it is a function of its
-//! inputs alone, so simulations and tests run what production runs; there each shard has a thread and the shell moves the mail.
+//! All shards of a node on one thread, and the mail between them.
+//!
+//! The order of events depends only on the inputs, so simulations and tests run the code of production. There, each
+//! shard has a thread and the shell moves the mail.
 
 use crate::config::Config;
 use crate::io::{Effect, Input, Mail};
@@ -10,17 +12,17 @@ use packhorse_store::Store;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Says how much of so much waiting mail is handed over now.
+/// Given the number of waiting messages, returns how many to deliver now.
 type Postman = Box<dyn FnMut(usize) -> usize>;
 
-/// See the module.
+/// The shards of a node, driven in turn by one thread.
 pub struct Node<S> {
     shards: Vec<Shard<S>>,
-    /// Mail takes its time, if there is one.
+    /// Delays the mail, if set.
     postman: Option<Postman>,
-    /// What waits, by sender and receiver.
+    /// Delayed mail, by sender and receiver.
     waiting: Vec<VecDeque<Box<Mail>>>,
-    /// By shard: it has had mail since it ended its turn. A shard with a thread of its own would begin one for it.
+    /// Whether each shard has had mail since its turn ended. On a thread of its own, that would begin another turn.
     mailed: Vec<bool>,
     scratch: Vec<Effect>,
 }
@@ -50,14 +52,14 @@ impl<S: Store> Node<S> {
         self
     }
 
-    /// From now on mail waits between one shard and another, as it does between threads: at the beginning of each turn `postman` says of
-    /// each pair of shards how much of what waits there comes, in its order. It must not say 0 for ever.
+    /// Delays mail between shards, as threads do. At the start of each turn, `postman` gets the number of messages that
+    /// wait between each pair of shards, and returns how many to deliver, in order. It must not return 0 forever.
     pub fn delay_mail(&mut self, postman: impl FnMut(usize) -> usize + 'static) {
         self.postman = Some(Box::new(postman));
     }
 
-    /// Takes inputs, each for its shard, and ends the turn of every shard. Mail is handed over until none is left, unless it takes its time
-    /// ([`Node::delay_mail`]).
+    /// Gives each input to its shard, and ends the turn of every shard. Mail is delivered until none is left, unless it
+    /// is delayed ([`Node::delay_mail`]).
     pub fn turn<'a>(
         &mut self,
         inputs: impl IntoIterator<Item = (ShardId, Input<'a>)>,
@@ -80,7 +82,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Hands over as much of the mail that waits as has come by now.
+    /// Delivers the delayed mail that is due.
     fn hand_over(&mut self, now: Now, out: &mut Vec<(ShardId, Effect)>) {
         let Some(postman) = &mut self.postman else { return };
         let mut come = Vec::new();
@@ -92,7 +94,7 @@ impl<S: Store> Node<S> {
         come.into_iter().for_each(|(to, mail)| self.deliver(to, mail, now, out));
     }
 
-    /// Takes mail to its shard, or lets it wait; what the shard sends in turn goes the same way.
+    /// Delivers or delays the mail among `effects`, and any mail that this causes.
     fn route(&mut self, from: ShardId, effects: &mut Vec<Effect>, now: Now, out: &mut Vec<(ShardId, Effect)>) {
         let mut mailed = Vec::new();
         for effect in effects.drain(..) {
@@ -118,7 +120,7 @@ impl<S: Store> Node<S> {
         self.route(to, &mut effects, now, out);
     }
 
-    /// When the next turn has something to do even if nothing else happens, monotonic µs; 0 = at once.
+    /// Returns the monotonic time in microseconds at which a turn is due even without input. 0 means at once.
     pub fn next_deadline(&self) -> Option<u64> {
         if self.mailed.contains(&true) || self.waiting.iter().any(|mail| !mail.is_empty()) {
             return Some(0);
