@@ -19,6 +19,7 @@ mod node;
 mod options;
 mod outbox;
 mod peers;
+mod per_slot;
 mod publish;
 mod queues;
 mod session;

@@ -3,9 +3,9 @@
 //! A queue does not know its producers. When its delay is over, a probe visits the links of each shard in turn, and
 //! returns only if none has a producer.
 
-use super::slots::PerSlot;
 use crate::context::Context;
 use crate::mail::{Body, LinksMail};
+use crate::per_slot::PerSlot;
 use packhorse_model::ShardId;
 use packhorse_queue::Queue;
 

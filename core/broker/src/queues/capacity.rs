@@ -6,10 +6,10 @@
 
 use super::capacity_for_peers;
 use super::driver::Driver;
-use super::slots::PerSlot;
 use super::waiting::{Waiting, WaitingMessages};
 use crate::context::Context;
 use crate::mail::{Answer, LinkRef, Overdraft, ProducerSignal};
+use crate::per_slot::PerSlot;
 use packhorse_queue::{Empty, Queue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,13 +4,14 @@ use super::DISPATCH_RUN;
 use super::contents::{Prefixes, ShardContents};
 use super::paging::Paging;
 use super::relocation::Relocations;
-use super::slots::{PerSlot, Slots};
+use super::slots::Slots;
 use super::staged::Staged;
 use super::subscribers::Subscribers;
 use super::topics::Source;
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{AdminMail, Body};
+use crate::per_slot::PerSlot;
 use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 

@@ -1,8 +1,9 @@
 //! Accounts for the memory of queues, and frees what consumed messages and idle queues leave behind.
 
-use super::slots::{PerSlot, Slots};
+use super::slots::Slots;
 use crate::context::Context;
 use crate::idle::IdleSlots;
+use crate::per_slot::PerSlot;
 use crate::storage::CacheClaim;
 use packhorse_queue::Queue;
 use packhorse_store::Loaded;

@@ -4,11 +4,12 @@
 //! therefore stores the excess, up to an *allowance*, and slows the producer down by withholding its answers.
 
 use super::limits::{Rejection, describe_full};
-use super::slots::{PerSlot, Slots};
+use super::slots::Slots;
 use crate::command::{Alarm, ClientId};
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, Completion, LinkRef, LinksMail, Message, Pacing, Pause, TxnAnswer};
+use crate::per_slot::PerSlot;
 use packhorse_model::{ConnectionId, QueueId};
 use packhorse_queue::{Limit, Queue};
 use packhorse_txn::Cause;

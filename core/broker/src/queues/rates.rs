@@ -1,7 +1,7 @@
 //! Measures how fast messages enter and leave a queue while it has a backlog, to tell a slow consumer from a stuck one.
 
-use super::slots::PerSlot;
 use crate::command::Rates;
+use crate::per_slot::PerSlot;
 use packhorse_queue::Queue;
 
 /// Rates cover one to two of these.

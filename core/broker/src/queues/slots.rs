@@ -4,7 +4,7 @@
 //! slot must drop that state then.
 
 use packhorse_model::{Map, QueueId, Seed};
-use packhorse_queue::{Empty, Queue};
+use packhorse_queue::Queue;
 use packhorse_store::Ticket;
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
@@ -168,76 +168,5 @@ impl IndexMut<usize> for Slots {
     #[inline]
     fn index_mut(&mut self, slot: usize) -> &mut Queue {
         &mut self.slots[slot].queue
-    }
-}
-
-/// State that one owner keeps for some of the queues. Any other queue costs it at most one word.
-///
-/// Indexing reads an absent value as [`Empty::EMPTY`], and mutable indexing allocates it.
-#[derive(Debug, Default)]
-pub(super) struct PerSlot<T>(Vec<Option<Box<T>>>);
-
-impl<T: Default> PerSlot<T> {
-    #[inline]
-    pub(super) fn get(&self, slot: usize) -> Option<&T> {
-        self.0.get(slot)?.as_deref()
-    }
-
-    #[inline]
-    pub(super) fn get_mut(&mut self, slot: usize) -> Option<&mut T> {
-        self.0.get_mut(slot)?.as_deref_mut()
-    }
-
-    #[inline]
-    pub(super) fn get_or_default(&mut self, slot: usize) -> &mut T {
-        self.entry(slot).get_or_insert_default()
-    }
-
-    #[inline]
-    pub(super) fn insert(&mut self, slot: usize, value: Box<T>) {
-        *self.entry(slot) = Some(value);
-    }
-
-    #[inline]
-    pub(super) fn remove(&mut self, slot: usize) -> Option<Box<T>> {
-        self.0.get_mut(slot)?.take()
-    }
-
-    pub(super) fn remove_if(&mut self, slot: usize, is_unused: impl FnOnce(&T) -> bool) {
-        if self.get(slot).is_some_and(is_unused) {
-            self.remove(slot);
-        }
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &T)> {
-        self.0.iter().enumerate().filter_map(|(slot, value)| Some((slot, value.as_deref()?)))
-    }
-
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (usize, &mut T)> {
-        self.0.iter_mut().enumerate().filter_map(|(slot, value)| Some((slot, value.as_deref_mut()?)))
-    }
-
-    #[inline]
-    fn entry(&mut self, slot: usize) -> &mut Option<Box<T>> {
-        if self.0.len() <= slot {
-            self.0.resize_with(slot + 1, || None);
-        }
-        &mut self.0[slot]
-    }
-}
-
-impl<T: Empty> Index<usize> for PerSlot<T> {
-    type Output = T;
-
-    #[inline]
-    fn index(&self, slot: usize) -> &T {
-        self.get(slot).unwrap_or(T::EMPTY)
-    }
-}
-
-impl<T: Empty> IndexMut<usize> for PerSlot<T> {
-    #[inline]
-    fn index_mut(&mut self, slot: usize) -> &mut T {
-        self.get_or_default(slot)
     }
 }

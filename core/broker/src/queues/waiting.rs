@@ -10,10 +10,10 @@
 use super::driver::Driver;
 use super::limits::{Rejection, describe_full};
 use super::overflow::blocks;
-use super::slots::PerSlot;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message};
+use crate::per_slot::PerSlot;
 use crate::topology::Topology;
 use packhorse_model::{OnFull, QueueId, Reason, TxnId};
 use packhorse_queue::{Empty, Limit, Queue};

@@ -1,6 +1,6 @@
 //! What lanes see of the queues: which have changed, and what their consumers want.
 
-use super::slots::PerSlot;
+use crate::per_slot::PerSlot;
 use packhorse_model::{OnFull, QueueId};
 use packhorse_queue::Queue;
 
