@@ -3,6 +3,7 @@
 use super::is_recorded;
 use crate::context::Context;
 use crate::mail::{Fill, Payload, Position, REGISTRY, Report, Round, RoundCopy, RoundMessage, TopicsMail};
+use crate::per_slot::PerSlot;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, OnFull, Overlay, QueueId, Resident};
 use packhorse_queue::{Answer, Enqueue, Input, Queue};
@@ -37,8 +38,7 @@ struct Target {
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
-    /// By slot.
-    targets: Vec<Option<Box<Target>>>,
+    targets: PerSlot<Target>,
     /// The reserved entries of each round that awaits its release, with their priority levels.
     reserved: VecDeque<Vec<(EntryKey, u8)>>,
     released: u64,
@@ -48,9 +48,7 @@ pub(crate) struct Intake {
 
 impl Intake {
     pub(crate) fn remove_queue(&mut self, slot: usize) {
-        if let Some(target) = self.targets.get_mut(slot) {
-            *target = None;
-        }
+        self.targets.remove(slot);
     }
 
     /// Enqueues or reserves the copies of a round.
@@ -76,7 +74,7 @@ impl Intake {
             if stored {
                 queue.register(cx.storage.batch());
             }
-            let target = target(&mut self.targets, slot);
+            let target = self.targets.get_or_default(slot);
             target.received = (target.received.0 + 1, target.received.1 + content.length());
             if stored {
                 target.last_reserved = number;
@@ -115,7 +113,7 @@ impl Intake {
 
     /// Reports the occupancy of a queue after its dispatch, unless the publishing shard can work it out.
     pub(crate) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
-        let (target, (messages, bytes)) = (target(&mut self.targets, slot), queue.occupancy());
+        let (target, (messages, bytes)) = (self.targets.get_or_default(slot), queue.occupancy());
         let offset = (messages.wrapping_sub(target.received.0), bytes.wrapping_sub(target.received.1));
         let fill = Fill { offset, drops_oldest: queue.on_full() == OnFull::DropOldest };
         if std::mem::replace(&mut target.reported, fill) != fill {
@@ -141,7 +139,7 @@ impl Intake {
 
     /// Asks the publishing shard for a sign that all messages confirmed so far have been sent to this queue.
     pub(crate) fn poll(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
-        let poll = &mut target(&mut self.targets, slot).poll;
+        let poll = &mut self.targets.get_or_default(slot).poll;
         if std::mem::replace(poll, Poll::Outdated) == Poll::Idle {
             *poll = Poll::Sent;
             cx.outbox.send(REGISTRY, TopicsMail::Poll(id).into());
@@ -149,29 +147,20 @@ impl Intake {
     }
 
     pub(crate) fn on_polled(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
-        if std::mem::take(&mut target(&mut self.targets, slot).poll) == Poll::Outdated {
+        if std::mem::take(&mut self.targets.get_or_default(slot).poll) == Poll::Outdated {
             self.poll(cx, slot, id);
         }
     }
 
     /// Returns whether a message whose producer may have its confirm is still on the way to the queue's consumers.
     pub(crate) fn awaits_copies(&self, slot: usize) -> bool {
-        let target = self.targets.get(slot).and_then(Option::as_deref);
-        target.is_some_and(|target| target.poll != Poll::Idle || target.last_reserved > self.released)
+        self.targets.get(slot).is_some_and(|target| target.poll != Poll::Idle || target.last_reserved > self.released)
     }
 
     /// Counts the rounds that await their release.
     pub(crate) fn len(&self) -> usize {
         self.reserved.len()
     }
-}
-
-#[inline]
-fn target(targets: &mut Vec<Option<Box<Target>>>, slot: usize) -> &mut Target {
-    if targets.len() <= slot {
-        targets.resize_with(slot + 1, || None);
-    }
-    targets[slot].get_or_insert_default()
 }
 
 /// The bodies of a round, which its copies share in this shard's cache.
