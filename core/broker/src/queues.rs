@@ -44,7 +44,6 @@ use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use capacity::Claim;
 use clock::ClockWatch;
-use contents::Prefixes;
 use driver::Driver;
 use duplicates::{Duplicates, IdBudget};
 use memory::Memory;
@@ -85,7 +84,6 @@ pub(crate) struct QueueSet {
     watches: Watches,
     auto_delete: AutoDelete,
     reserved_ids: ReservedIds,
-    prefixes: Prefixes,
     memory: Memory,
     meters: Meters,
     retired: Retired,
@@ -102,7 +100,6 @@ impl QueueSet {
             watches: Watches::default(),
             auto_delete: AutoDelete::default(),
             reserved_ids: ReservedIds::default(),
-            prefixes: Prefixes::default(),
             memory: Memory::default(),
             meters: Meters::default(),
             retired: Retired::default(),
@@ -123,8 +120,8 @@ impl QueueSet {
 
     #[inline]
     pub(crate) fn publisher(&mut self) -> Publisher<'_> {
-        let QueueSet { driver, id_budget, backpressure, topics, prefixes, auto_delete, .. } = self;
-        Publisher { driver, id_budget, backpressure, topics, prefixes, auto_delete }
+        let QueueSet { driver, id_budget, backpressure, topics, auto_delete, .. } = self;
+        Publisher { driver, id_budget, backpressure, topics, auto_delete }
     }
 
     #[inline]
@@ -137,8 +134,7 @@ impl QueueSet {
     }
 
     pub(crate) fn topics_mut(&mut self) -> TopicsMut<'_> {
-        let QueueSet { topics, driver, prefixes, .. } = self;
-        TopicsMut { topics, driver, prefixes }
+        TopicsMut { topics: &mut self.topics, driver: &mut self.driver }
     }
 
     pub(crate) fn subscriptions(&mut self) -> Subscriptions<'_> {
@@ -257,7 +253,7 @@ impl QueueSet {
         id: QueueId,
         act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
     ) -> Option<R> {
-        self.driver.slots.find(id).map(|slot| self.driver.lend_with_contents(cx, &mut self.prefixes, slot, act))
+        self.driver.slots.find(id).map(|slot| self.driver.lend_with_contents(cx, slot, act))
     }
 
     /// Keeps entries in memory until [`QueueSet::unpin`]. Returns whether they are there. If not, the command is
@@ -451,7 +447,13 @@ impl QueueSet {
             QueuesMail::ConnectionClosed(connection) => {
                 self.backpressure.overflows.release_connection(cx, &mut self.driver.slots, connection)
             }
-            QueuesMail::PrefixRead(key, start) => self.prefixes.on_read(cx, &mut self.driver, key, start),
+            QueuesMail::PrefixRead(key, start) => {
+                if let Some(is_read) = self.driver.prefixes.on_read(cx, key, start) {
+                    self.driver.change(cx, key.queue, |queue, turn, out| {
+                        queue.on_prefix_loaded(key.sequence, is_read, turn, out)
+                    });
+                }
+            }
             QueuesMail::Route(from) => self.relocator().route_relocation(cx, topology, from),
             QueuesMail::Reserve { from, to, entry } => self.relocator().reserve(cx, from, to, entry),
             QueuesMail::Reserved { from, to, level } => self.relocator().write_relocation(cx, from, to, level),
@@ -543,7 +545,7 @@ impl QueueSet {
             if queue.on_full() == OnFull::DropOldest {
                 self.backpressure.waiting.check_dead_letter_queue(cx, topology, slot, queue);
             }
-            let mut has_more = self.driver.dispatch(cx, &mut self.prefixes, slot);
+            let mut has_more = self.driver.dispatch(cx, slot);
             let is_ordinary = !self.driver.slots[slot].id().belongs_to_topics();
             let retry_us = if is_ordinary { None } else { self.topics_mut().serve_topics(cx, slot) };
             self.backpressure.overflows.serve(cx, slot, &self.driver.slots[slot]);
@@ -581,9 +583,9 @@ impl QueueSet {
     /// Mails the turn's copies of topic messages, and the reports on those received. The batch must be submitted next.
     pub(crate) fn send_to_shards(&mut self, cx: &mut Context) {
         if cx.config.shards > 1 {
-            let QueueSet { topics, driver, prefixes, backpressure, .. } = self;
+            let QueueSet { topics, driver, backpressure, .. } = self;
             let count_blocked = |slot| backpressure.blocked_links(slot).len() as u64;
-            TopicsMut { topics, driver, prefixes }.send_to_shards(cx, count_blocked);
+            TopicsMut { topics, driver }.send_to_shards(cx, count_blocked);
         }
     }
 

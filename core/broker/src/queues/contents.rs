@@ -1,6 +1,5 @@
 //! Lets a queue read the fields of its messages: from the body cache, or from the start of a large message's file.
 
-use super::driver::Driver;
 use crate::content::{self, FIELDS_BYTES, Location, MessageFields};
 use crate::context::Context;
 use crate::storage::{Client, Ring};
@@ -55,19 +54,20 @@ impl Prefixes {
         self.cached.get(&file).map(Box::as_ref)
     }
 
-    pub(super) fn on_read(&mut self, cx: &mut Context, driver: &mut Driver, key: EntryKey, start: Option<Bytes>) {
-        let Some(read) = self.reading.remove(&key) else { return };
+    /// Returns whether the file was readable, unless a longer read must follow or nobody waits for it.
+    pub(super) fn on_read(&mut self, cx: &mut Context, key: EntryKey, start: Option<Bytes>) -> Option<bool> {
+        let read = self.reading.remove(&key)?;
         let start = start.filter(|start| start.len() as u64 == read.whole.min(read.limit.into()));
         if let Some(start) = &start {
             let length = content::fields_length(start);
             if length.is_none() && read.limit < FIELDS_BYTES {
                 self.request(key, Read { limit: FIELDS_BYTES, ..read });
-                return self.submit_reads(cx);
+                self.submit_reads(cx);
+                return None;
             }
             self.insert(read.file, &start[..length.unwrap_or(start.len())]);
         }
-        driver
-            .change(cx, key.queue, |queue, turn, out| queue.on_prefix_loaded(key.sequence, start.is_some(), turn, out));
+        Some(start.is_some())
     }
 
     fn request(&mut self, key: EntryKey, read: Read) {

@@ -24,6 +24,8 @@ pub(super) struct Driver {
     pub(super) staged: Staged,
     /// The queues that fan out. They note the publisher of each part that is handed over.
     pub(super) sources: PerSlot<Source>,
+    /// Read by the queues that look at the fields of large messages.
+    pub(super) prefixes: Prefixes,
     /// Set if the store is paged.
     pub(super) paging: Option<Paging>,
     /// Reused buffer for the effects of one queue.
@@ -38,6 +40,7 @@ impl Driver {
             relocations: Relocations::default(),
             staged: Staged::default(),
             sources: PerSlot::default(),
+            prefixes: Prefixes::default(),
             paging: None,
             effects: Vec::new(),
         }
@@ -70,11 +73,11 @@ impl Driver {
 
     /// Lets a queue hand out a run of entries. Returns whether it has more.
     #[inline]
-    pub(super) fn dispatch(&mut self, cx: &mut Context, prefixes: &mut Prefixes, slot: usize) -> bool {
+    pub(super) fn dispatch(&mut self, cx: &mut Context, slot: usize) -> bool {
         let queue = &mut self.slots[slot];
-        let (mut turn, mut contents) = ShardContents::new(cx, prefixes, queue);
+        let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
         let has_more = queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
-        prefixes.submit_reads(cx);
+        self.prefixes.submit_reads(cx);
         self.run_effects(cx, slot);
         has_more
     }
@@ -111,19 +114,18 @@ impl Driver {
     pub(super) fn lend_with_contents<R>(
         &mut self,
         cx: &mut Context,
-        prefixes: &mut Prefixes,
         slot: usize,
         act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
     ) -> R {
         let queue = &mut self.slots[slot];
-        let (mut turn, mut contents) = ShardContents::new(cx, prefixes, queue);
+        let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
         let result = act(queue, &mut contents, &mut turn, &mut self.effects);
         if queue.take_dispatch_request() {
             self.slots.wake(slot);
         }
         self.slots.await_durable(slot);
         self.run_effects(cx, slot);
-        prefixes.submit_reads(cx);
+        self.prefixes.submit_reads(cx);
         self.request_page(cx, slot);
         result
     }

@@ -2,7 +2,6 @@
 
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
-use super::contents::Prefixes;
 use super::driver::Driver;
 use super::duplicates::{Duplicates, IdBudget};
 use super::limits::{Rejection, check_limits};
@@ -21,7 +20,6 @@ pub(crate) struct Publisher<'a> {
     pub(super) id_budget: &'a mut IdBudget,
     pub(super) backpressure: &'a mut Backpressure,
     pub(super) topics: &'a mut Topics,
-    pub(super) prefixes: &'a mut Prefixes,
     pub(super) auto_delete: &'a mut AutoDelete,
 }
 
@@ -145,8 +143,7 @@ impl Publisher<'_> {
                 let must_wait = match queue.id().kind() {
                     QueueKind::Topic => {
                         self.auto_delete.mark_used(slot);
-                        let Publisher { driver, topics, prefixes, .. } = self;
-                        TopicsMut { topics, driver, prefixes }.publish_to_topic(cx, slot, message)
+                        TopicsMut { topics: self.topics, driver: self.driver }.publish_to_topic(cx, slot, message)
                     }
                     _ => enqueue(cx, self.driver, slot, message),
                 };

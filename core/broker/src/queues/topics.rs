@@ -17,7 +17,6 @@ mod subscriptions;
 pub(super) use hosted::Host;
 pub(crate) use subscriptions::Subscriptions;
 
-use super::contents::Prefixes;
 use super::driver::Driver;
 use crate::command::TopicReport;
 use crate::context::Context;
@@ -169,7 +168,6 @@ impl Topics {
 pub(crate) struct TopicsMut<'a> {
     pub(super) topics: &'a mut Topics,
     pub(super) driver: &'a mut Driver,
-    pub(super) prefixes: &'a mut Prefixes,
 }
 
 impl TopicsMut<'_> {
@@ -429,20 +427,15 @@ impl<'a> TopicView<'a> {
         let queue = &self.driver.slots[slot];
         let (Source { targets, published, unrouted, .. }, stats) = (self.driver.sources.get(slot)?, queue.stats());
         let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
-        let forwarders = self
-            .topics
-            .forwarders
-            .named(queue.name())
-            .iter()
-            .copied()
-            .filter(move |slot| self.driver.sources.get(*slot).is_none());
+        let forwarders = self.topics.forwarders.named(queue.name()).iter();
+        let outgoing = forwarders.filter(|slot| self.driver.sources.get(**slot).is_none());
         Some(TopicReport {
             name: queue.name().to_string(),
             subscriptions: of_kind(QueueKind::Subscription).chain(of_kind(QueueKind::Queue)).count() as u64,
             published_total: *published,
             unrouted_total: *unrouted,
             pending: stats.depth + stats.staged,
-            forwarding: forwarders.map(move |slot| self.driver.slots[slot].occupancy().0).sum(),
+            forwarding: outgoing.map(|slot| self.driver.slots[*slot].occupancy().0).sum(),
         })
     }
 }

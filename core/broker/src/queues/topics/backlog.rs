@@ -60,7 +60,7 @@ impl TopicsMut<'_> {
             Content::Body(place) => (Payload::Shared(cx.storage.cache().get(place)?), Vec::new()),
             Content::Large { id, length } if self.source_mut(slot).has_selectors() => {
                 let key = EntryKey { queue: self.driver.slots[slot].id(), sequence };
-                (Payload::Large { id, length }, self.prefixes.fetch(cx, key, id, length)?.to_vec())
+                (Payload::Large { id, length }, self.driver.prefixes.fetch(cx, key, id, length)?.to_vec())
             }
             Content::Large { id, length } => (Payload::Large { id, length }, Vec::new()),
         };
