@@ -76,7 +76,7 @@ impl Admin {
         }
         for id in take(&mut self.emptying).into_keys().chain(waiting).chain(decisions) {
             cx.outbox
-                .reply(id, Reply::Refused(stopping(queues.relocator().end_move(id).map(|progress| progress.moved))));
+                .reply(id, Reply::Refused(stopping(queues.operator().end_move(id).map(|progress| progress.moved))));
         }
     }
 

@@ -45,7 +45,7 @@ use backpressure::Backpressure;
 use capacity::Claim;
 use clock::ClockWatch;
 use driver::Driver;
-use duplicates::{Duplicates, IdBudget};
+use duplicates::IdBudget;
 use memory::Memory;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, QueueName, Seed, Sequence, TxnId};
@@ -54,13 +54,11 @@ use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
 use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
-use relocation::Relocator;
 use retired::Retired;
-use staged::Staging;
 use std::sync::Arc;
 use subscribers::Consumers;
 use temporary::ReservedIds;
-use topics::{Host, Subscriptions, TopicView, Topics, TopicsMut};
+use topics::{Subscriptions, TopicView, Topics, TopicsMut};
 use watch::Watches;
 
 /// Maximum entries per dispatch call, so that links can send and renew credit between calls.
@@ -69,8 +67,7 @@ const DISPATCH_RUN: u32 = 64;
 /// Holds the owners of a shard's queue state, and calls them in order. Its methods are of five kinds:
 ///
 /// 1. **Views** lend one owner the others that it needs: [`QueueSet::publisher`], [`QueueSet::consumers`],
-///    [`QueueSet::topics`], [`QueueSet::topics_mut`], [`QueueSet::subscriptions`], [`QueueSet::relocator`] and
-///    [`QueueSet::operator`].
+///    [`QueueSet::topics`], [`QueueSet::topics_mut`], [`QueueSet::subscriptions`] and [`QueueSet::operator`].
 /// 2. **Queries** such as [`QueueSet::get`] and [`QueueSet::demand`] change nothing.
 /// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`]) concerns all owners.
 /// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner that they address.
@@ -141,20 +138,8 @@ impl QueueSet {
         Subscriptions { queues: self }
     }
 
-    fn host(&mut self) -> Host<'_> {
-        Host { queues: self }
-    }
-
-    pub(crate) fn relocator(&mut self) -> Relocator<'_> {
-        Relocator { driver: &mut self.driver }
-    }
-
     pub(crate) fn operator(&mut self) -> Operator<'_> {
         Operator { driver: &mut self.driver }
-    }
-
-    fn staging(&mut self) -> Staging<'_> {
-        Staging { driver: &mut self.driver }
     }
 
     /// Returns a queue of this shard, unless its deletion has begun.
@@ -322,7 +307,7 @@ impl QueueSet {
                 self.id_budget.track(queue);
                 self.driver.apply_to(cx, queue, Input::RecoveredId(id, at_ms));
             }
-            Recovered::BranchOp(op) => self.staging().recover_branch_op(cx, op),
+            Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
             Recovered::Origins { queue, run } => drop(self.lend(cx, queue, |queue, _, _| queue.recover_origins(run))),
             other => unreachable!("not the content of a queue: {other:?}"),
         }
@@ -423,7 +408,7 @@ impl QueueSet {
         match mail {
             QueuesMail::Request { queue, request } => self.request(cx, queue, request),
             QueuesMail::Topics(mail) => self.subscriptions().on_topics_mail(cx, topology, mail),
-            QueuesMail::Target(mail) => self.host().on_mail(cx, topology, mail),
+            QueuesMail::Target(mail) => self.subscriptions().on_target_mail(cx, topology, mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary { name, alias, creator, user } => {
                 self.create_temporary(cx, topology, name, alias, creator, user.as_ref())
@@ -454,10 +439,10 @@ impl QueueSet {
                     });
                 }
             }
-            QueuesMail::Route(from) => self.relocator().route_relocation(cx, topology, from),
-            QueuesMail::Reserve { from, to, entry } => self.relocator().reserve(cx, from, to, entry),
-            QueuesMail::Reserved { from, to, level } => self.relocator().write_relocation(cx, from, to, level),
-            QueuesMail::NotReserved(from) => self.relocator().postpone_relocation(cx, from),
+            QueuesMail::Route(from) => self.driver.route_relocation(cx, topology, from),
+            QueuesMail::Reserve { from, to, entry } => self.driver.reserve_position(cx, from, to, entry),
+            QueuesMail::Reserved { from, to, level } => self.driver.write_relocation(cx, from, to, level),
+            QueuesMail::NotReserved(from) => self.driver.postpone_relocation(cx, from),
             QueuesMail::Release { to, level, arrived: true } => {
                 self.driver.apply_to(cx, to.queue, Input::Arrived { level, sequence: to.sequence });
             }
@@ -475,8 +460,7 @@ impl QueueSet {
         match request {
             Request::Publish(message) => self.publish(cx, id, message),
             Request::OpenProducer { from, numbering } => {
-                let QueueSet { id_budget: budget, driver, .. } = self;
-                Duplicates { budget, driver }.open_numbered_producer(cx, id, from, numbering);
+                self.publisher().open_numbered_producer(cx, id, from, numbering)
             }
             Request::Capacity { from, mean_bytes, bridges } => {
                 let claim = Claim { mean_bytes, bridges };
@@ -510,19 +494,19 @@ impl QueueSet {
             Request::Expire { key } => self.driver.apply_to(cx, id, Input::Expire { key }),
             Request::Unreadable { key } => self.driver.apply_to(cx, id, Input::Unreadable { key }),
             Request::Unsubscribe { consumer, reason } => self.consumers().unsubscribe(cx, consumer, reason),
-            Request::StageSettle { txn, key, outcome } => self.staging().stage_settle(cx, id, txn, key, outcome),
-            Request::StageAccept { txn, keys } => self.staging().stage_accept(cx, id, txn, &keys),
+            Request::StageSettle { txn, key, outcome } => self.driver.stage_settle(cx, id, txn, key, outcome),
+            Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),
             Request::Gather { txn, operations, purpose } => {
                 let slot = self.driver.slots.find(id);
                 if let Some(slot) = slot {
                     self.backpressure.waiting.remember_fillers(slot, &self.driver.slots[slot]);
                 }
-                self.staging().gather(cx, id, slot, txn, operations, purpose);
+                self.driver.gather(cx, id, slot, txn, operations, purpose);
             }
             Request::Apply { txn, operations, resolution } => {
-                self.staging().resolve_part(cx, id, txn, operations, resolution)
+                self.driver.resolve_part(cx, id, txn, operations, resolution)
             }
-            Request::DropRefused { txn, operations } => self.staging().drop_refused(cx, id, txn, operations),
+            Request::DropRefused { txn, operations } => self.driver.drop_refused(cx, id, txn, operations),
         }
     }
 
@@ -534,7 +518,7 @@ impl QueueSet {
 
     /// Stages the acknowledgement of several deliveries from a queue of any shard.
     pub(crate) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
-        self.staging().stage_accept(cx, id, txn, keys);
+        self.driver.stage_accept(cx, id, txn, keys);
     }
 
     /// Dispatches each ready queue once.

@@ -157,7 +157,7 @@ impl Executor<'_> {
         }
         progress.is_selective = true;
         self.admin.emptying.insert(id, source);
-        self.queues.relocator().move_entries(self.cx, id, source, sequences, kind, progress);
+        self.queues.operator().move_entries(self.cx, id, source, sequences, kind, progress);
         Ok(None)
     }
 

@@ -1,7 +1,7 @@
 //! Duplicate detection by producer number or duplicate id (`docs/decisions/0013-numbered-producers.md`).
 
-use super::driver::Driver;
 use super::limits::Rejection;
+use super::publish::Publisher;
 use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
@@ -63,12 +63,7 @@ impl IdBudget {
     }
 }
 
-pub(super) struct Duplicates<'a> {
-    pub(super) budget: &'a mut IdBudget,
-    pub(super) driver: &'a mut Driver,
-}
-
-impl Duplicates<'_> {
+impl Publisher<'_> {
     pub(super) fn open_numbered_producer(
         &mut self,
         cx: &mut Context,
@@ -82,15 +77,18 @@ impl Duplicates<'_> {
         let Numbering { producer, lowest, next } = numbering;
         if let queue::Answer::Floor(floor) = self.driver.apply(cx, slot, Input::OpenProducer { producer, lowest, next })
         {
-            cx.when_durable(Due::mail(
-                link.shard,
-                OpenStep::ProducerRegistered { queue: id, floor: Some(floor) }.of(link),
-            ));
+            let step = OpenStep::ProducerRegistered { queue: id, floor: Some(floor) };
+            cx.when_durable(Due::mail(link.shard, step.of(link)));
         }
     }
 
     /// Returns whether the message passes duplicate detection. If not, it has been answered.
-    pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) -> bool {
+    #[inline]
+    pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
+        message.identity.as_ref().is_none_or(|identity| self.check_identity(cx, slot, identity, message))
+    }
+
+    fn check_identity(&mut self, cx: &mut Context, slot: usize, identity: &Identity, message: &Message<'_>) -> bool {
         match self.is_duplicate(cx, slot, identity, message.completion) {
             Ok(false) => return true,
             Ok(true) => self.drop_duplicate(cx, slot, identity, message),
@@ -117,7 +115,7 @@ impl Duplicates<'_> {
         let (kind, cause, problem) = match known {
             Known::New => {
                 if let Identity::Id(_) = identity {
-                    self.budget.enforce(cx, &mut self.driver.slots, slot);
+                    self.id_budget.enforce(cx, &mut self.driver.slots, slot);
                 }
                 return Ok(false);
             }
@@ -152,11 +150,8 @@ impl Duplicates<'_> {
             Completion::Enqueue { from, confirm: Some(tag) } => cx.storage.confirm(from, tag, &mut cx.outbox),
             Completion::Enqueue { confirm: None, .. } => {}
             Completion::Stage(txn) => {
-                self.driver.apply(
-                    cx,
-                    slot,
-                    Input::StageDuplicate { txn, identity: *identity, bytes: message.payload.length() },
-                );
+                let bytes = message.payload.length();
+                self.driver.apply(cx, slot, Input::StageDuplicate { txn, identity: *identity, bytes });
             }
         }
     }

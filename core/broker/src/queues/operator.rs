@@ -1,4 +1,5 @@
 //! Operators' changes to a queue of this shard: pausing it, and inserting and deleting single messages.
+//! Their moves are in [`super::relocation`].
 
 use super::driver::Driver;
 use super::limits::describe_full;

@@ -3,10 +3,9 @@
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
 use super::driver::Driver;
-use super::duplicates::{Duplicates, IdBudget};
+use super::duplicates::IdBudget;
 use super::limits::{Rejection, check_limits};
 use super::overflow::blocks;
-use super::staged::Staging;
 use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
@@ -91,13 +90,6 @@ impl Publisher<'_> {
         }
     }
 
-    /// Returns whether the message passes duplicate detection. If not, it has been answered.
-    #[inline]
-    fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
-        let Some(identity) = &message.identity else { return true };
-        Duplicates { budget: self.id_budget, driver: self.driver }.is_new(cx, slot, identity, message)
-    }
-
     #[inline]
     fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let queue = &self.driver.slots[slot];
@@ -138,7 +130,7 @@ impl Publisher<'_> {
         queue.apply_default_times(&mut message.head);
         super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
         match message.completion {
-            Completion::Stage(txn) => Staging { driver: self.driver }.stage(cx, slot, txn, message),
+            Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
                 let must_wait = match queue.id().kind() {
                     QueueKind::Topic => {

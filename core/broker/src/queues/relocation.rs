@@ -5,6 +5,7 @@
 //! 3. When the record is durable, the target releases the entry to its consumers.
 
 use super::driver::Driver;
+use super::operator::Operator;
 use crate::context::{Context, Notice};
 use crate::io::Level;
 use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry};
@@ -98,12 +99,7 @@ impl Relocations {
     }
 }
 
-/// Carries out the steps of relocations.
-pub(crate) struct Relocator<'a> {
-    pub(super) driver: &'a mut Driver,
-}
-
-impl Relocator<'_> {
+impl Operator<'_> {
     /// Begins to move at most `limit` messages. The move ends with `AdminMail::Moved`.
     pub(crate) fn begin_move(
         &mut self,
@@ -118,7 +114,7 @@ impl Relocator<'_> {
         self.driver.apply_to(cx, from, Input::Move { token: command, limit, strip_ttl });
     }
 
-    /// As [`Relocator::begin_move`], for the given entries.
+    /// As [`Operator::begin_move`], for the given entries.
     pub(crate) fn move_entries(
         &mut self,
         cx: &mut Context,
@@ -136,15 +132,17 @@ impl Relocator<'_> {
     pub(crate) fn end_move(&mut self, command: u64) -> Option<Move> {
         self.driver.relocations.moves.remove(&command)
     }
+}
 
+/// Carries out the steps of relocations.
+impl Driver {
     /// Looks up the target of a relocation and asks it for a position.
     pub(super) fn route_relocation(&mut self, cx: &mut Context, topology: &mut Topology, from: EntryKey) {
-        let Some(InFlight { relocation, spilled, replacement }) = self.driver.relocations.in_flight.get_mut(&from)
-        else {
+        let Some(InFlight { relocation, spilled, replacement }) = self.relocations.in_flight.get_mut(&from) else {
             return;
         };
         let target = match relocation.token {
-            Some(command) => self.driver.relocations.moves.get(&command).map(|progress| progress.to),
+            Some(command) => self.relocations.moves.get(&command).map(|progress| progress.to),
             None => {
                 let name = topology.dead_letter_target(cx, from.queue, reason_of(relocation));
                 let target = topology.directory().by_name(name).map(|queue| queue.id);
@@ -177,16 +175,16 @@ impl Relocator<'_> {
     }
 
     /// Reserves a position in the target queue `id`, and answers the source.
-    pub(super) fn reserve(&mut self, cx: &mut Context, from: EntryKey, id: QueueId, entry: RelocatedEntry) {
+    pub(super) fn reserve_position(&mut self, cx: &mut Context, from: EntryKey, id: QueueId, entry: RelocatedEntry) {
         let RelocatedEntry { head, mut content, bytes, stored, deliveries, overlay } = entry;
         let mut answer = QueuesMail::NotReserved(from);
-        if let Some(slot) = self.driver.slots.find(id).filter(|slot| self.driver.slots[*slot].takes(content.length()))
+        if let Some(slot) = self.slots.find(id).filter(|slot| self.slots[*slot].takes(content.length()))
             && !id.is_transient()
         {
             if let (Content::Body(place), Some(bytes)) = (&mut content, bytes) {
                 *place = Resident { buffer: cx.storage.cache_volatile(bytes, Vec::new()), offset: 0, ..*place };
             }
-            let reserved = self.driver.apply(cx, slot, Input::Reserve { head, content, stored, deliveries, overlay });
+            let reserved = self.apply(cx, slot, Input::Reserve { head, content, stored, deliveries, overlay });
             if let Some(sequence) = reserved.sequence() {
                 let to = EntryKey { queue: id, sequence };
                 if !stored {
@@ -201,10 +199,10 @@ impl Relocator<'_> {
     /// Handles a refusal by the target: a dead letter is retried later, and a move ends.
     pub(super) fn postpone_relocation(&mut self, cx: &mut Context, from: EntryKey) {
         let Some((slot, relocation)) = self.take_relocation(from) else { return };
-        if let Some(progress) = self.driver.relocations.move_of(&relocation) {
+        if let Some(progress) = self.relocations.move_of(&relocation) {
             progress.refused = true;
         }
-        let queue = &self.driver.slots[slot];
+        let queue = &self.slots[slot];
         if relocation.token.is_none() && reason_of(&relocation) == Reason::Expired {
             cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || "the expiry queue is full".into());
         } else if relocation.token.is_none() && !queue.jammed() {
@@ -215,20 +213,20 @@ impl Relocator<'_> {
             );
             cx.outbox.log(Level::Warn, None, text);
         }
-        self.driver.apply(cx, slot, Input::RelocateFailed { key: relocation.key });
+        self.apply(cx, slot, Input::RelocateFailed { key: relocation.key });
     }
 
     /// Writes the record that moves the entry to its reserved position.
     pub(super) fn write_relocation(&mut self, cx: &mut Context, from: EntryKey, to: EntryKey, level: u8) {
         let target_shard = cx.outbox.owner(to.queue);
         let release = |arrived| Body::Queues(QueuesMail::Release { to, level, arrived });
-        let replacement = self.driver.relocations.in_flight.get_mut(&from).and_then(|entry| entry.replacement.take());
+        let replacement = self.relocations.in_flight.get_mut(&from).and_then(|entry| entry.replacement.take());
         let Some((slot, relocation)) = self.take_relocation(from) else {
             return cx.outbox.send(target_shard, release(false));
         };
         let Relocation { key, stored, token, .. } = *relocation;
         let moved =
-            self.driver.apply(cx, slot, Input::Relocate { key, to, stored: stored && replacement.is_none() }).settled();
+            self.apply(cx, slot, Input::Relocate { key, to, stored: stored && replacement.is_none() }).settled();
         if let Some((head, bytes)) = replacement.filter(|_| moved) {
             // The source has acknowledged the original in the same batch, so a crash keeps exactly one of the two.
             let (EntryKey { queue, sequence }, batch) = (to, cx.storage.batch());
@@ -241,10 +239,10 @@ impl Relocator<'_> {
         } else {
             cx.outbox.send(target_shard, release(moved));
         }
-        if let Some(receipt) = self.driver.relocations.receipts.remove(&from) {
+        if let Some(receipt) = self.relocations.receipts.remove(&from) {
             cx.when_durable(Due::Settled(receipt));
         }
-        if let Some(progress) = self.driver.relocations.move_of(&relocation) {
+        if let Some(progress) = self.relocations.move_of(&relocation) {
             progress.moved += u64::from(moved);
         }
         if let Some(letter) = relocation.overlay.dead_letter.as_ref().filter(|_| moved && token.is_none()) {
@@ -254,12 +252,12 @@ impl Relocator<'_> {
 
     /// Returns the source's slot and the relocation, unless the source was deleted.
     fn take_relocation(&mut self, from: EntryKey) -> Option<(usize, Box<Relocation>)> {
-        let relocation = self.driver.relocations.in_flight.remove(&from)?.relocation;
-        Some((self.driver.slots.find(from.queue)?, relocation))
+        let relocation = self.relocations.in_flight.remove(&from)?.relocation;
+        Some((self.slots.find(from.queue)?, relocation))
     }
 
     fn log_dead_letter(&mut self, cx: &mut Context, slot: usize, sequence: Sequence, reason: Reason) {
-        let name = self.driver.slots[slot].name();
+        let name = self.slots[slot].name();
         if reason == Reason::BrokerCrash {
             let text = format!(
                 "queue \"{name}\": message {sequence} is quarantined: the broker crashed right after delivering it, \

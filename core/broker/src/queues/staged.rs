@@ -169,24 +169,16 @@ fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
 }
 
 /// Adds operations to parts, and gathers and resolves the parts for their homes.
-pub(super) struct Staging<'a> {
-    pub(super) driver: &'a mut Driver,
-}
-
-impl Staging<'_> {
+impl Driver {
     #[inline]
     pub(super) fn stage(&mut self, cx: &mut Context, slot: usize, txn: TxnId, message: Message<'_>) {
         let Message { head, payload, identity, publisher, .. } = message;
-        let (id, kind) = (self.driver.slots[slot].id(), Kind::of(&head));
-        let part = self.driver.staged.part(id, txn);
+        let (id, kind) = (self.slots[slot].id(), Kind::of(&head));
+        let part = self.staged.part(id, txn);
         part.publisher = publisher;
         let content = part.edit(cx, |pieces, _| pieces.add(head.level(), kind, payload));
-        if !self
-            .driver
-            .apply(cx, slot, Input::StageEnqueue { txn, head, content, identity: identity.as_ref() })
-            .settled()
-        {
-            self.driver.staged.remove_last(cx, id, txn, kind, content);
+        if !self.apply(cx, slot, Input::StageEnqueue { txn, head, content, identity: identity.as_ref() }).settled() {
+            self.staged.remove_last(cx, id, txn, kind, content);
         }
     }
 
@@ -199,7 +191,7 @@ impl Staging<'_> {
         mut outcome: Outcome,
     ) {
         if outcome != Outcome::Acknowledge
-            && let Some(queue) = self.driver.slots.get(id)
+            && let Some(queue) = self.slots.get(id)
         {
             merge_earlier_annotations(queue, key, &mut outcome);
         }
@@ -216,14 +208,14 @@ impl Staging<'_> {
     }
 
     fn stage_removal(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, input: Input<'_>) {
-        let Some(slot) = self.driver.slots.find(id) else {
+        let Some(slot) = self.slots.find(id) else {
             return fail_for_deletion(cx, id, txn);
         };
         // A failure must reach the home before the part that this operation may complete.
-        if !self.driver.handle(cx, slot, input).settled() {
+        if !self.handle(cx, slot, input).settled() {
             cx.outbox.tell_home(HomeInput::Failed { txn, cause: Cause::Stale });
         }
-        self.driver.run_effects(cx, slot);
+        self.run_effects(cx, slot);
     }
 
     /// Asks queue `id` for a transaction's part. It has no slot if it was deleted.
@@ -239,8 +231,8 @@ impl Staging<'_> {
         let Some(slot) = slot else {
             return hand_over_deleted(cx, id, txn);
         };
-        self.driver.staged.part(id, txn).stage = Stage::Requested;
-        self.driver.apply(cx, slot, Input::Gather { txn, operations, purpose });
+        self.staged.part(id, txn).stage = Stage::Requested;
+        self.apply(cx, slot, Input::Gather { txn, operations, purpose });
     }
 
     pub(super) fn resolve_part(
@@ -251,20 +243,20 @@ impl Staging<'_> {
         operations: u64,
         resolution: Resolution,
     ) {
-        let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
-        self.driver.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
+        let buffers = self.staged.resolve(cx, id, txn, resolution);
+        self.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
     }
 
     pub(super) fn drop_refused(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, operations: u64) {
-        let Some(slot) = self.driver.slots.find(id) else { return };
-        if self.driver.apply(cx, slot, Input::DropRefused { txn, operations }).settled() {
-            self.driver.staged.remove(cx, id, txn);
+        let Some(slot) = self.slots.find(id) else { return };
+        if self.apply(cx, slot, Input::DropRefused { txn, operations }).settled() {
+            self.staged.remove(cx, id, txn);
         }
     }
 
     pub(super) fn recover_branch_op(&mut self, cx: &mut Context, op: Box<RecoveredOp>) {
-        let Some(slot) = self.driver.slots.find(op.queue) else { return };
-        self.driver.staged.part(op.queue, op.txn).stage = Stage::Prepared;
-        self.driver.apply(cx, slot, Input::RecoveredOp(op));
+        let Some(slot) = self.slots.find(op.queue) else { return };
+        self.staged.part(op.queue, op.txn).stage = Stage::Prepared;
+        self.apply(cx, slot, Input::RecoveredOp(op));
     }
 }

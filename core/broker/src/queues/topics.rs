@@ -14,7 +14,6 @@ mod overlaps;
 mod publishers;
 mod subscriptions;
 
-pub(super) use hosted::Host;
 pub(crate) use subscriptions::Subscriptions;
 
 use super::driver::Driver;

@@ -1,11 +1,10 @@
 //! The subscriptions and virtual-topic queues whose messages are on this shard. The registry decides their fate.
 
-use super::{Topics, TopicsMut, is_bindable};
+use super::{Subscriptions, Topics, TopicsMut, is_bindable};
 use crate::context::Context;
 use crate::error::Error;
 use crate::mail::{Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail};
 use crate::publish::{Intake, Targets};
-use crate::queues::QueueSet;
 use crate::queues::driver::Driver;
 use crate::storage::Due;
 use crate::topology::{FIRST_RESERVE, Topology};
@@ -76,15 +75,11 @@ impl Targets for Driver {
 }
 
 /// Carries out the registry's decisions on the shard that owns the queue.
-pub(in crate::queues) struct Host<'a> {
-    pub(in crate::queues) queues: &'a mut QueueSet,
-}
-
-impl Host<'_> {
-    pub(in crate::queues) fn on_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TargetMail) {
+impl Subscriptions<'_> {
+    pub(in crate::queues) fn on_target_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TargetMail) {
         let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
         match mail {
-            TargetMail::Create(queue) => self.create(cx, topology, queue),
+            TargetMail::Create(queue) => self.create_hosted(cx, topology, queue),
             TargetMail::Announce(queue) => {
                 topology.announce(cx, &queue);
                 if driver.slots.find(queue.id).is_none() {
@@ -115,7 +110,7 @@ impl Host<'_> {
                 let Join { from, subscription, options, .. } = *join;
                 self.queues.consumers().subscribe(cx, id, from, subscription, options);
             }
-            TargetMail::End(id, reason) => self.end(cx, id, reason),
+            TargetMail::End(id, reason) => self.end_hosted(cx, id, reason),
             TargetMail::Round(round) => hosted.intake.on_round(cx, driver, *round),
             TargetMail::Release => hosted.intake.on_release(cx, driver),
             TargetMail::Polled(id) => {
@@ -134,12 +129,12 @@ impl Host<'_> {
     }
 
     /// Deletes the recovered queues of subscriptions that had ended, and reports on the others.
-    pub(super) fn restore(&mut self, cx: &mut Context, topology: &Topology) {
+    pub(super) fn restore_hosted(&mut self, cx: &mut Context, topology: &Topology) {
         let ids = self.queues.iter().map(Queue::id).filter(|id| is_bindable(*id));
         for id in ids.collect::<Vec<_>>() {
             let is_defined = topology.subscriptions().by_id(id).is_some();
             if id.kind() == QueueKind::Subscription && !is_defined {
-                self.end(cx, id, DiscardReason::Unsubscribed);
+                self.end_hosted(cx, id, DiscardReason::Unsubscribed);
             } else if cx.shard() != REGISTRY {
                 let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
                 let slot = driver.slots.find(id).expect("the queue was just listed");
@@ -150,7 +145,7 @@ impl Host<'_> {
         }
     }
 
-    fn create(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
+    fn create_hosted(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
         let QueueDefinition { id, ref name, ref settings } = queue;
         if id.kind() != QueueKind::Subscription || id.is_transient() {
             return self.queues.create(cx, topology, queue);
@@ -161,7 +156,7 @@ impl Host<'_> {
         self.queues.insert(cx, topology, queue, 1, FIRST_RESERVE);
     }
 
-    fn end(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
+    fn end_hosted(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
         let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
         let Some(slot) = driver.slots.find(id) else { return };
         if !driver.slots[slot].has_work_in_progress() {

@@ -150,7 +150,7 @@ impl Subscriptions<'_> {
     /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when that is durable.
     fn tell_owner(&mut self, cx: &mut Context, topology: &mut Topology, id: QueueId, mail: TargetMail) {
         if cx.owns(id) {
-            self.queues.host().on_mail(cx, topology, mail);
+            self.on_target_mail(cx, topology, mail);
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
             cx.when_durable(Due::mail(cx.outbox.owner(id), mail.into()));
         } else {
@@ -172,7 +172,7 @@ impl Subscriptions<'_> {
 
     /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and those of virtual topics.
     pub(crate) fn restore_subscriptions(&mut self, cx: &mut Context, topology: &Topology) {
-        self.queues.host().restore(cx, topology);
+        self.restore_hosted(cx, topology);
         if cx.shard() != REGISTRY {
             return;
         }
@@ -249,7 +249,7 @@ impl Subscriptions<'_> {
         let (id, binding) = (queue.id, Arc::new(binding.clone()));
         let owner = cx.outbox.owner(id);
         if cx.owns(id) {
-            self.queues.host().on_mail(cx, topology, TargetMail::Create(queue.clone()));
+            self.on_target_mail(cx, topology, TargetMail::Create(queue.clone()));
         } else {
             cx.outbox.send(owner, TargetMail::Create(queue.clone()).into());
         }
