@@ -95,11 +95,10 @@ const ORIGINS: [Origin; 2] = [
             ("crate::codec::error", &["DecodeError", "Fault"]),
             (
                 "crate::codec::fields",
-                &["Fields", "at", "described", "performative_code", "required", "required_symbols"],
+                &["Fields", "at", "composite_items", "described", "performative_code", "required", "required_symbols"],
             ),
             ("crate::codec::union", &["AttachTarget", "DeliveryState", "MessageId", "Outcome"]),
             ("crate::codec::value", &["Map", "Symbols", "Value"]),
-            ("crate::limits", &["Limits"]),
         ],
         cites: "amqp10",
         prefix: "amqp",
@@ -121,8 +120,7 @@ const ORIGINS: [Origin; 2] = [
             ("crate::codec", &["DecodeError", "Fault", "List"]),
             ("crate::codec::cursor", &["Bounds", "Cursor"]),
             ("crate::codec::encode", &["self", "FieldsWriter"]),
-            ("crate::codec::fields", &["Fields", "at", "described", "required"]),
-            ("crate::limits", &["Limits"]),
+            ("crate::codec::fields", &["Fields", "at", "composite_items", "described", "required"]),
         ],
         cites: "amqp-xa",
         prefix: "packhorse",
@@ -320,7 +318,9 @@ fn generate(origin: &Origin, table: &Table) -> Result<Vec<Made>, String> {
     }
     for (composite, fields) in &types {
         let mut text = String::new();
-        write_composite(&mut text, origin, table, composite, fields, borrows[&composite.name]);
+        let own = rust_type(&composite.name, borrows[&composite.name]);
+        let is_nested = types.iter().flat_map(|(_, fields)| fields).any(|field| field.kind.rust() == own);
+        write_composite(&mut text, origin, table, composite, fields, borrows[&composite.name], is_nested);
         let part = composite.section.chars().next().ok_or_else(|| format!("{}: no section", composite.name))?;
         made.push(Made { what: Holds::Part(part), name: camel(&composite.name), text });
     }
@@ -463,14 +463,8 @@ impl Field {
         let ident = self.ident();
         let put = match &self.kind {
             Kind::Plain { name, .. } => format!("encode::put_{}", name.replace('-', "_")),
-            Kind::Symbols => {
-                let put = format!("encode::put_symbols(w.field(), &self.{ident})");
-                return if self.mandatory {
-                    format!("{put};")
-                } else {
-                    format!("if self.{ident}.is_empty() {{ w.null() }} else {{ {put} }}")
-                };
-            }
+            Kind::Symbols if self.mandatory => return format!("encode::put_symbols(w.field(), &self.{ident});"),
+            Kind::Symbols => return format!("w.symbols(&self.{ident});"),
             Kind::Map => "|out, map| encode::put_map(out, &map)".into(),
             Kind::List => "|out, list| encode::put_list(out, &list)".into(),
             Kind::Wildcard => "|out, value| encode::put_value(out, &value)".into(),
@@ -544,6 +538,7 @@ fn write_composite(
     composite: &Composite,
     fields: &[Field],
     borrows: bool,
+    is_nested: bool,
 ) {
     let name = camel(&composite.name);
     let life = if borrows { "<'a>" } else { "" };
@@ -556,9 +551,8 @@ fn write_composite(
         }
     };
     let prefix = origin.prefix;
-    let of = if origin.domain == 0 { " in the standard" } else { "" };
     let any = if borrows { "'a" } else { "'_" };
-    let (generic, bytes) = if borrows { ("", "'a") } else { ("<'b>", "'b") };
+    let borrowed = if borrows { ", 'a" } else { "" };
     let _ = writeln!(out, "\n/// {}", composite.doc);
     let _ = writeln!(out, "//= {} {}", origin.cites, composite.section);
     let derive_default = if fields.iter().all(|f| derivable(table, f)) { "Default, " } else { "" };
@@ -583,26 +577,17 @@ fn write_composite(
     }
     let _ = writeln!(
         out,
-        "impl{life} {name}{life} {{\n\
-         /// Its name{of}.\npub const NAME: &'static str = \"{wire}\";\n\
-         /// Its numeric descriptor.\npub const CODE: u64 = {code};\n\
-         /// Its symbolic descriptor.\npub const SYMBOL: &'static str = \"{prefix}:{wire}:list\";\n"
+        "impl{life} {name}{life} {{\ncomposite_items!(\"{wire}\", {code}, \"{prefix}:{wire}:list\"{borrowed});\n"
     );
-    let _ = writeln!(
-        out,
-        "/// Decodes it from the start of `bytes`; returns what follows it too.\n///\n\
-         /// # Errors\n/// The bytes are invalid. The error names the field.\n\
-         pub fn decode{generic}(bytes: &{bytes} [u8], limits: &Limits) -> Result<(Self, &{bytes} [u8]), DecodeError> {{\n\
-         let mut cursor = Cursor::new(bytes);\n\
-         let value = Self::read(&mut cursor, Bounds::parsed(limits))?;\n\
-         Ok((value, cursor.rest()))\n}}\n"
-    );
-    let _ = writeln!(
-        out,
-        "pub(crate) fn read(cursor: &mut Cursor<{any}>, bounds: Bounds) -> Result<Self, DecodeError> {{\n\
-         described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;\n\
-         Self::read_fields(cursor, bounds)\n}}\n"
-    );
+    if is_nested {
+        let _ = writeln!(
+            out,
+            "/// Reads it as a field of another composite.\n\
+             pub(crate) fn read(cursor: &mut Cursor<{any}>, bounds: Bounds) -> Result<Self, DecodeError> {{\n\
+             described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;\n\
+             Self::read_fields(cursor, bounds)\n}}\n"
+        );
+    }
     let mutable = if fields.is_empty() { "" } else { "mut " };
     let _ = writeln!(
         out,

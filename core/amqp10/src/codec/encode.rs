@@ -321,6 +321,11 @@ impl<'v> FieldsWriter<'v> {
         if value == default { self.null() } else { put(self.field(), value) }
     }
 
+    /// Adds a field of symbols, as null if there are none.
+    pub(crate) fn symbols(&mut self, symbols: &Symbols<'_>) {
+        if symbols.is_empty() { self.null() } else { put_symbols(self.field(), symbols) }
+    }
+
     /// Ends the composite.
     #[inline]
     pub(crate) fn finish(self) {

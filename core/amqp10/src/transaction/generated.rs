@@ -3,9 +3,8 @@
 
 use crate::codec::cursor::{Bounds, Cursor};
 use crate::codec::encode::{self, FieldsWriter};
-use crate::codec::fields::{Fields, at, described, required};
+use crate::codec::fields::{Fields, at, composite_items, described, required};
 use crate::codec::{DecodeError, Fault, List};
-use crate::limits::Limits;
 use alloc::vec::Vec;
 
 /// The outcome of a commit.
@@ -66,23 +65,9 @@ pub struct XaXid<'a> {
 }
 
 impl<'a> XaXid<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-xid";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0001;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-xid:list";
+    composite_items!("xa-xid", 0x5048_5253_0000_0001, "packhorse:xa-xid:list", 'a);
 
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
+    /// Reads it as a field of another composite.
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
         Self::read_fields(cursor, bounds)
@@ -127,27 +112,7 @@ pub struct XaStart<'a> {
 }
 
 impl<'a> XaStart<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-start";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0002;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-start:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-start", 0x5048_5253_0000_0002, "packhorse:xa-start:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -190,27 +155,7 @@ pub struct XaEnd<'a> {
 }
 
 impl<'a> XaEnd<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-end";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0003;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-end:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-end", 0x5048_5253_0000_0003, "packhorse:xa-end:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -249,27 +194,7 @@ pub struct XaPrepare<'a> {
 }
 
 impl<'a> XaPrepare<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-prepare";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0004;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-prepare:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-prepare", 0x5048_5253_0000_0004, "packhorse:xa-prepare:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -308,27 +233,7 @@ pub struct XaCommit<'a> {
 }
 
 impl<'a> XaCommit<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-commit";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0005;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-commit:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-commit", 0x5048_5253_0000_0005, "packhorse:xa-commit:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -367,27 +272,7 @@ pub struct XaRollback<'a> {
 }
 
 impl<'a> XaRollback<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-rollback";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0006;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-rollback:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-rollback", 0x5048_5253_0000_0006, "packhorse:xa-rollback:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -424,27 +309,7 @@ pub struct XaForget<'a> {
 }
 
 impl<'a> XaForget<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-forget";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0007;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-forget:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-forget", 0x5048_5253_0000_0007, "packhorse:xa-forget:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -485,27 +350,7 @@ impl Default for XaRecover<'_> {
 }
 
 impl<'a> XaRecover<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-recover";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0008;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-recover:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-recover", 0x5048_5253_0000_0008, "packhorse:xa-recover:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -545,27 +390,7 @@ pub struct XaResult<'a> {
 }
 
 impl<'a> XaResult<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "xa-result";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0009;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:xa-result:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("xa-result", 0x5048_5253_0000_0009, "packhorse:xa-result:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -606,27 +431,7 @@ pub struct TxCommit<'a> {
 }
 
 impl<'a> TxCommit<'a> {
-    /// Its name.
-    pub const NAME: &'static str = "tx-commit";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0010;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:tx-commit:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("tx-commit", 0x5048_5253_0000_0010, "packhorse:tx-commit:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -665,27 +470,7 @@ pub struct TxStatus {
 }
 
 impl TxStatus {
-    /// Its name.
-    pub const NAME: &'static str = "tx-status";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0011;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:tx-status:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("tx-status", 0x5048_5253_0000_0011, "packhorse:tx-status:list");
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -718,27 +503,7 @@ pub struct TxStatusResult {
 }
 
 impl TxStatusResult {
-    /// Its name.
-    pub const NAME: &'static str = "tx-status-result";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x5048_5253_0000_0012;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "packhorse:tx-status-result:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("tx-status-result", 0x5048_5253_0000_0012, "packhorse:tx-status-result:list");
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {

@@ -5,10 +5,9 @@ use super::{Error, TerminusDurability, TerminusExpiryPolicy};
 use crate::codec::cursor::{Bounds, Cursor};
 use crate::codec::encode::{self, FieldsWriter};
 use crate::codec::error::DecodeError;
-use crate::codec::fields::{Fields, at, described, required};
+use crate::codec::fields::{Fields, at, composite_items, described, required};
 use crate::codec::union::{MessageId, Outcome};
 use crate::codec::value::{Map, Symbols};
-use crate::limits::Limits;
 use alloc::vec::Vec;
 
 /// Delivery instructions for a message. Defaults are not filled in, so an omitted field can be told from its default.
@@ -28,27 +27,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "header";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x70;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:header:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("header", 0x70, "amqp:header:list");
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -109,27 +88,7 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "properties";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x73;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:properties:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("properties", 0x73, "amqp:properties:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -184,27 +143,7 @@ pub struct Received {
 }
 
 impl Received {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "received";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x23;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:received:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("received", 0x23, "amqp:received:list");
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -232,27 +171,7 @@ impl Received {
 pub struct Accepted;
 
 impl Accepted {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "accepted";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x24;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:accepted:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("accepted", 0x24, "amqp:accepted:list");
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -277,27 +196,7 @@ pub struct Rejected<'a> {
 }
 
 impl<'a> Rejected<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "rejected";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x25;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:rejected:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("rejected", 0x25, "amqp:rejected:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -326,27 +225,7 @@ impl<'a> Rejected<'a> {
 pub struct Released;
 
 impl Released {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "released";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x26;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:released:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode<'b>(bytes: &'b [u8], limits: &Limits) -> Result<(Self, &'b [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("released", 0x26, "amqp:released:list");
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'_>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -375,27 +254,7 @@ pub struct Modified<'a> {
 }
 
 impl<'a> Modified<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "modified";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x27;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:modified:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("modified", 0x27, "amqp:modified:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -448,23 +307,9 @@ pub struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "source";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x28;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:source:list";
+    composite_items!("source", 0x28, "amqp:source:list", 'a);
 
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
+    /// Reads it as a field of another composite.
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
         Self::read_fields(cursor, bounds)
@@ -509,16 +354,8 @@ impl<'a> Source<'a> {
         w.option(self.distribution_mode, encode::put_symbol);
         w.option(self.filter, |out, map| encode::put_map(out, &map));
         w.option(self.default_outcome, |out, value| value.encode(out));
-        if self.outcomes.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.outcomes)
-        }
-        if self.capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.capabilities)
-        }
+        w.symbols(&self.outcomes);
+        w.symbols(&self.capabilities);
         w.finish();
     }
 }
@@ -544,27 +381,7 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "target";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x29;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:target:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("target", 0x29, "amqp:target:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -595,11 +412,7 @@ impl<'a> Target<'a> {
         w.unless(self.timeout, 0, encode::put_uint);
         w.unless(self.dynamic, false, encode::put_boolean);
         w.option(self.dynamic_node_properties, |out, map| encode::put_map(out, &map));
-        if self.capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.capabilities)
-        }
+        w.symbols(&self.capabilities);
         w.finish();
     }
 }

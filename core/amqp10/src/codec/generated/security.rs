@@ -5,9 +5,8 @@ use super::SaslCode;
 use crate::codec::cursor::{Bounds, Cursor};
 use crate::codec::encode::{self, FieldsWriter};
 use crate::codec::error::DecodeError;
-use crate::codec::fields::{Fields, at, described, required, required_symbols};
+use crate::codec::fields::{Fields, at, composite_items, required, required_symbols};
 use crate::codec::value::Symbols;
-use crate::limits::Limits;
 use alloc::vec::Vec;
 
 /// The server's mechanisms, strongest first.
@@ -19,27 +18,7 @@ pub struct SaslMechanisms<'a> {
 }
 
 impl<'a> SaslMechanisms<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "sasl-mechanisms";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x40;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:sasl-mechanisms:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("sasl-mechanisms", 0x40, "amqp:sasl-mechanisms:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -75,27 +54,7 @@ pub struct SaslInit<'a> {
 }
 
 impl<'a> SaslInit<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "sasl-init";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x41;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:sasl-init:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("sasl-init", 0x41, "amqp:sasl-init:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -128,27 +87,7 @@ pub struct SaslChallenge<'a> {
 }
 
 impl<'a> SaslChallenge<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "sasl-challenge";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x42;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:sasl-challenge:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("sasl-challenge", 0x42, "amqp:sasl-challenge:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -175,27 +114,7 @@ pub struct SaslResponse<'a> {
 }
 
 impl<'a> SaslResponse<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "sasl-response";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x43;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:sasl-response:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("sasl-response", 0x43, "amqp:sasl-response:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -224,27 +143,7 @@ pub struct SaslOutcome<'a> {
 }
 
 impl<'a> SaslOutcome<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "sasl-outcome";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x44;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:sasl-outcome:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("sasl-outcome", 0x44, "amqp:sasl-outcome:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {

@@ -4,10 +4,9 @@
 use crate::codec::cursor::{Bounds, Cursor};
 use crate::codec::encode::{self, FieldsWriter};
 use crate::codec::error::DecodeError;
-use crate::codec::fields::{Fields, at, described, required};
+use crate::codec::fields::{Fields, at, composite_items, required};
 use crate::codec::union::Outcome;
 use crate::codec::value::{Symbols, Value};
-use crate::limits::Limits;
 use alloc::vec::Vec;
 
 /// The target of a link that controls transactions.
@@ -19,27 +18,7 @@ pub struct Coordinator<'a> {
 }
 
 impl<'a> Coordinator<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "coordinator";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x30;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:coordinator:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("coordinator", 0x30, "amqp:coordinator:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -52,11 +31,7 @@ impl<'a> Coordinator<'a> {
     /// Appends it to `out`, in its shortest form.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut w = FieldsWriter::begin(out, 0x30);
-        if self.capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.capabilities)
-        }
+        w.symbols(&self.capabilities);
         w.finish();
     }
 }
@@ -70,27 +45,7 @@ pub struct Declare<'a> {
 }
 
 impl<'a> Declare<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "declare";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x31;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:declare:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("declare", 0x31, "amqp:declare:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -119,27 +74,7 @@ pub struct Discharge<'a> {
 }
 
 impl<'a> Discharge<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "discharge";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x32;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:discharge:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("discharge", 0x32, "amqp:discharge:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -170,27 +105,7 @@ pub struct Declared<'a> {
 }
 
 impl<'a> Declared<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "declared";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x33;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:declared:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("declared", 0x33, "amqp:declared:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -219,27 +134,7 @@ pub struct TransactionalState<'a> {
 }
 
 impl<'a> TransactionalState<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "transactional-state";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x34;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:transactional-state:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("transactional-state", 0x34, "amqp:transactional-state:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {

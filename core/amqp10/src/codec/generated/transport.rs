@@ -5,10 +5,9 @@ use super::{ReceiverSettleMode, Role, SenderSettleMode, Source};
 use crate::codec::cursor::{Bounds, Cursor};
 use crate::codec::encode::{self, FieldsWriter};
 use crate::codec::error::DecodeError;
-use crate::codec::fields::{Fields, at, described, required};
+use crate::codec::fields::{Fields, at, composite_items, described, required};
 use crate::codec::union::{AttachTarget, DeliveryState};
 use crate::codec::value::{Map, Symbols};
-use crate::limits::Limits;
 use alloc::vec::Vec;
 
 /// Opens a connection and announces its limits.
@@ -55,27 +54,7 @@ impl Default for Open<'_> {
 }
 
 impl<'a> Open<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "open";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x10;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:open:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("open", 0x10, "amqp:open:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -104,26 +83,10 @@ impl<'a> Open<'a> {
         w.unless(self.max_frame_size, u32::MAX, encode::put_uint);
         w.unless(self.channel_max, u16::MAX, encode::put_ushort);
         w.option(self.idle_time_out, encode::put_uint);
-        if self.outgoing_locales.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.outgoing_locales)
-        }
-        if self.incoming_locales.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.incoming_locales)
-        }
-        if self.offered_capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.offered_capabilities)
-        }
-        if self.desired_capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.desired_capabilities)
-        }
+        w.symbols(&self.outgoing_locales);
+        w.symbols(&self.incoming_locales);
+        w.symbols(&self.offered_capabilities);
+        w.symbols(&self.desired_capabilities);
         w.option(self.properties, |out, map| encode::put_map(out, &map));
         w.finish();
     }
@@ -167,27 +130,7 @@ impl Default for Begin<'_> {
 }
 
 impl<'a> Begin<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "begin";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x11;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:begin:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("begin", 0x11, "amqp:begin:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -214,16 +157,8 @@ impl<'a> Begin<'a> {
         encode::put_uint(w.field(), self.incoming_window);
         encode::put_uint(w.field(), self.outgoing_window);
         w.unless(self.handle_max, u32::MAX, encode::put_uint);
-        if self.offered_capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.offered_capabilities)
-        }
-        if self.desired_capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.desired_capabilities)
-        }
+        w.symbols(&self.offered_capabilities);
+        w.symbols(&self.desired_capabilities);
         w.option(self.properties, |out, map| encode::put_map(out, &map));
         w.finish();
     }
@@ -264,27 +199,7 @@ pub struct Attach<'a> {
 }
 
 impl<'a> Attach<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "attach";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x12;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:attach:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("attach", 0x12, "amqp:attach:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -333,16 +248,8 @@ impl<'a> Attach<'a> {
         w.unless(self.incomplete_unsettled, false, encode::put_boolean);
         w.option(self.initial_delivery_count, encode::put_uint);
         w.option(self.max_message_size, encode::put_ulong);
-        if self.offered_capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.offered_capabilities)
-        }
-        if self.desired_capabilities.is_empty() {
-            w.null()
-        } else {
-            encode::put_symbols(w.field(), &self.desired_capabilities)
-        }
+        w.symbols(&self.offered_capabilities);
+        w.symbols(&self.desired_capabilities);
         w.option(self.properties, |out, map| encode::put_map(out, &map));
         w.finish();
     }
@@ -377,27 +284,7 @@ pub struct Flow<'a> {
 }
 
 impl<'a> Flow<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "flow";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x13;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:flow:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("flow", 0x13, "amqp:flow:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -466,27 +353,7 @@ pub struct Transfer<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "transfer";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x14;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:transfer:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("transfer", 0x14, "amqp:transfer:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -548,27 +415,7 @@ pub struct Disposition<'a> {
 }
 
 impl<'a> Disposition<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "disposition";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x15;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:disposition:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("disposition", 0x15, "amqp:disposition:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -614,27 +461,7 @@ pub struct Detach<'a> {
 }
 
 impl<'a> Detach<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "detach";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x16;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:detach:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("detach", 0x16, "amqp:detach:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -670,27 +497,7 @@ pub struct End<'a> {
 }
 
 impl<'a> End<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "end";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x17;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:end:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("end", 0x17, "amqp:end:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -722,27 +529,7 @@ pub struct Close<'a> {
 }
 
 impl<'a> Close<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "close";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x18;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:close:list";
-
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
-    pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
-        described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-        Self::read_fields(cursor, bounds)
-    }
+    composite_items!("close", 0x18, "amqp:close:list", 'a);
 
     /// Reads the list that follows the descriptor.
     pub(crate) fn read_fields(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
@@ -778,23 +565,9 @@ pub struct Error<'a> {
 }
 
 impl<'a> Error<'a> {
-    /// Its name in the standard.
-    pub const NAME: &'static str = "error";
-    /// Its numeric descriptor.
-    pub const CODE: u64 = 0x1d;
-    /// Its symbolic descriptor.
-    pub const SYMBOL: &'static str = "amqp:error:list";
+    composite_items!("error", 0x1d, "amqp:error:list", 'a);
 
-    /// Decodes it from the start of `bytes`; returns what follows it too.
-    ///
-    /// # Errors
-    /// The bytes are invalid. The error names the field.
-    pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<(Self, &'a [u8]), DecodeError> {
-        let mut cursor = Cursor::new(bytes);
-        let value = Self::read(&mut cursor, Bounds::parsed(limits))?;
-        Ok((value, cursor.rest()))
-    }
-
+    /// Reads it as a field of another composite.
     pub(crate) fn read(cursor: &mut Cursor<'a>, bounds: Bounds) -> Result<Self, DecodeError> {
         described(cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
         Self::read_fields(cursor, bounds)
