@@ -103,10 +103,6 @@ impl Invariant {
             Invariant::Subscription => "missed subscription",
         }
     }
-
-    fn index(self) -> usize {
-        self as usize
-    }
 }
 
 /// A reference to an event that supports a violation.
@@ -210,7 +206,7 @@ impl Report {
 
     /// Returns the number of violations of one invariant. Each affected message, queue or instant counts as one.
     pub fn count(&self, invariant: Invariant) -> u64 {
-        self.counts[invariant.index()]
+        self.counts[invariant as usize]
     }
 
     /// Returns the total number of violations.
@@ -234,7 +230,7 @@ impl Report {
     /// - I14: delayed deliveries and expired messages.
     /// - I15: copies owed to subscriptions.
     pub fn judged(&self, invariant: Invariant) -> u64 {
-        self.judged[invariant.index()]
+        self.judged[invariant as usize]
     }
 
     /// Returns whether no invariant was violated.
@@ -254,7 +250,7 @@ impl Report {
 
     /// Counts a violation. Calls `make` only if the report will show its details.
     pub(crate) fn add(&mut self, invariant: Invariant, make: impl FnOnce() -> Violation) {
-        let count = &mut self.counts[invariant.index()];
+        let count = &mut self.counts[invariant as usize];
         *count += 1;
         if *count <= self.shown_most {
             self.violations.push(make());
@@ -262,7 +258,7 @@ impl Report {
     }
 
     pub(crate) fn count_checked(&mut self, invariant: Invariant, more: u64) {
-        self.judged[invariant.index()] += more;
+        self.judged[invariant as usize] += more;
     }
 
     pub(crate) fn note(&mut self, note: String) {
@@ -275,42 +271,15 @@ impl Report {
 
     /// The report as one JSON object: `violations_total`, `invariants` and `judged` (code → count), `totals`, `violations`, `notes`.
     pub fn to_json(&self) -> String {
-        let mut json = Json { out: Vec::new(), first: true };
-        json.open(b'{');
-        json.number("violations_total", self.violation_count());
-        json.key("invariants");
-        json.open(b'{');
-        for invariant in Invariant::ALL {
-            json.number(invariant.code(), self.count(invariant));
-        }
-        json.close(b'}');
-        json.key("judged");
-        json.open(b'{');
-        for invariant in Invariant::ALL {
-            json.number(invariant.code(), self.judged(invariant));
-        }
-        json.close(b'}');
-        json.key("totals");
-        json.open(b'{');
-        for (name, _, number) in self.totals.rows() {
-            json.number(name, number);
-        }
-        json.close(b'}');
-        json.key("violations");
-        json.open(b'[');
-        for violation in &self.violations {
-            json.violation(violation);
-        }
-        json.close(b']');
-        json.key("notes");
-        json.open(b'[');
-        for note in &self.notes {
-            json.comma();
-            put_json_string(&mut json.out, note);
-        }
-        json.close(b']');
-        json.close(b'}');
-        String::from_utf8_lossy(&json.out).into_owned()
+        let by_code = |counts: &[u64]| {
+            json_list(Invariant::ALL.iter().zip(counts).map(|(invariant, n)| format!(r#""{}":{n}"#, invariant.code())))
+        };
+        let (total, invariants, judged) = (self.violation_count(), by_code(&self.counts), by_code(&self.judged));
+        let totals = json_list(self.totals.rows().iter().map(|(name, _, number)| format!(r#""{name}":{number}"#)));
+        let violations = json_list(self.violations.iter().map(Violation::to_json));
+        let notes = json_list(self.notes.iter().map(|note| json_string(note)));
+        let counts = format!(r#""invariants":{{{invariants}}},"judged":{{{judged}}},"totals":{{{totals}}}"#);
+        format!(r#"{{"violations_total":{total},{counts},"violations":[{violations}],"notes":[{notes}]}}"#)
     }
 }
 
@@ -365,69 +334,28 @@ impl fmt::Display for Report {
     }
 }
 
-/// A minimal JSON writer for objects, arrays, numbers and strings.
-struct Json {
-    out: Vec<u8>,
-    first: bool,
+impl Violation {
+    fn to_json(&self) -> String {
+        let mut json = format!(r#"{{"invariant":"{}""#, self.invariant.code());
+        if let Some(MessageId { producer, sequence }) = self.message {
+            json += &format!(r#","producer":{producer},"sequence":{sequence}"#);
+        }
+        if let Some(queue) = &self.queue {
+            json += &format!(r#","queue":{}"#, json_string(queue));
+        }
+        let events = json_list(self.events.iter().map(|Evidence { what, file, line }| {
+            format!(r#"{{"what":{},"file":{},"line":{line}}}"#, json_string(what), json_string(file))
+        }));
+        json + &format!(r#","sentence":{},"events":[{events}]}}"#, json_string(&self.sentence))
+    }
 }
 
-impl Json {
-    fn comma(&mut self) {
-        if !self.first {
-            self.out.push(b',');
-        }
-        self.first = false;
-    }
+fn json_list(items: impl Iterator<Item = String>) -> String {
+    items.collect::<Vec<_>>().join(",")
+}
 
-    fn open(&mut self, bracket: u8) {
-        self.out.push(bracket);
-        self.first = true;
-    }
-
-    fn close(&mut self, bracket: u8) {
-        self.out.push(bracket);
-        self.first = false;
-    }
-
-    fn key(&mut self, key: &str) {
-        self.comma();
-        put_json_string(&mut self.out, key);
-        self.out.push(b':');
-    }
-
-    fn number(&mut self, key: &str, number: u64) {
-        self.key(key);
-        self.out.extend_from_slice(number.to_string().as_bytes());
-    }
-
-    fn text(&mut self, key: &str, text: &str) {
-        self.key(key);
-        put_json_string(&mut self.out, text);
-    }
-
-    fn violation(&mut self, violation: &Violation) {
-        self.comma();
-        self.open(b'{');
-        self.text("invariant", violation.invariant.code());
-        if let Some(message) = violation.message {
-            self.number("producer", u64::from(message.producer));
-            self.number("sequence", message.sequence);
-        }
-        if let Some(queue) = &violation.queue {
-            self.text("queue", queue);
-        }
-        self.text("sentence", &violation.sentence);
-        self.key("events");
-        self.open(b'[');
-        for event in &violation.events {
-            self.comma();
-            self.open(b'{');
-            self.text("what", event.what);
-            self.text("file", &event.file);
-            self.number("line", event.line);
-            self.close(b'}');
-        }
-        self.close(b']');
-        self.close(b'}');
-    }
+fn json_string(text: &str) -> String {
+    let mut out = Vec::new();
+    put_json_string(&mut out, text);
+    String::from_utf8_lossy(&out).into_owned()
 }
