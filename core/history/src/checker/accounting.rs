@@ -3,13 +3,13 @@
 //! An unanswered request may or may not have taken effect, so each counter has a range of allowed values. A negative
 //! value, or one outside that range, is a violation. Each counter is checked separately.
 
-use super::judge::{Case, evidence};
+use super::judge::Case;
 use super::messages::{Answer, End, NONE, Receipt};
 use super::operators::{Operation, OperationKind};
 use super::queues::{Queues, Reading};
 use super::record::Record;
 use super::transactions::Transaction;
-use crate::report::{Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 
 /// The inclusive range of values that a counter may have.
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,7 +104,7 @@ impl Ledger {
                 ];
                 for (name, value) in named {
                     if let Some(value) = value.filter(|value| *value < 0) {
-                        add(record, &queue.name, reading, report, || format!("counter {name} is negative: {value}"));
+                        add(record, number as u32, reading, report, &format!("counter {name} is negative: {value}"));
                     }
                 }
             }
@@ -118,7 +118,7 @@ impl Ledger {
                 expected.depth.most = expected.depth.most.saturating_sub(purged);
                 // A queue that was deleted and recreated restarts its totals.
                 expected.reading.after_end |= record.operations.may_be_new(number as u32, at);
-                expected.judge(record, &queue.name, report);
+                expected.judge(record, number as u32, report);
             }
         }
     }
@@ -130,7 +130,7 @@ impl Expected {
         Expected { reading, depth: none, enqueued: none, acknowledged: none, dead_lettered: none }
     }
 
-    fn judge(&self, record: &Record, queue: &str, report: &mut Report) {
+    fn judge(&self, record: &Record, queue: u32, report: &mut Report) {
         let counters = &self.reading.counters;
         let mut bounded = vec![("depth", counters.depth, self.depth)];
         let up_to_depth = Bounds { least: 0, most: self.depth.most };
@@ -145,23 +145,16 @@ impl Expected {
         }
         for (name, value, Bounds { least, most }) in bounded {
             if let Some(value) = value.filter(|value| *value >= 0 && !(least..=most).contains(value)) {
-                add(record, queue, &self.reading, report, || match least == most {
-                    true => format!("counter {name} is {value}, but the history implies {least}"),
-                    false => format!("counter {name} is {value}, but the history implies {least} to {most}"),
-                });
+                let range = if least == most { least.to_string() } else { format!("{least} to {most}") };
+                let what = format!("counter {name} is {value}, but the history implies {range}");
+                add(record, queue, &self.reading, report, &what);
             }
         }
     }
 }
 
-fn add(record: &Record, queue: &str, reading: &Reading, report: &mut Report, sentence: impl FnOnce() -> String) {
-    report.add(Invariant::Accounting, || Violation {
-        invariant: Invariant::Accounting,
-        message: None,
-        queue: Some(queue.to_owned()),
-        events: vec![evidence(record, "counters", reading.place)],
-        sentence: sentence(),
-    });
+fn add(record: &Record, queue: u32, reading: &Reading, report: &mut Report, sentence: &str) {
+    record.violation(report, Invariant::Accounting, None, Some(queue), &[("counters", reading.place)], sentence);
 }
 
 /// What the history shows about one message at a quiet time `at`, when nothing was in flight.

@@ -11,12 +11,12 @@
 //! Evidence for both violates I6, whatever the clients were told, and replaces the other findings about that
 //! transaction's work.
 
-use super::judge::{Case, evidence};
+use super::judge::Case;
 use super::messages::{Answer, Place};
 use super::record::Record;
 use super::transactions::{Moment, Outcome, Transaction};
 use crate::event::MessageId;
-use crate::report::{Evidence, Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 use std::collections::BTreeMap;
 
 /// The evidence that one message gives about a transaction's outcome.
@@ -134,16 +134,16 @@ impl Atomic {
             // A mixed outcome also suppresses the deferred violations, except those of I7.
             let said =
                 transaction.outcome() == Outcome::Mixed || work.check_partly_applied(record, transaction, report);
-            for pending in &work.pending {
-                if !said || pending.invariant == Invariant::Prepared {
-                    pending.report_violation(record, report);
+            for Pending { invariant, message, queue, events, sentence } in &work.pending {
+                if !said || *invariant == Invariant::Prepared {
+                    record.violation(report, *invariant, Some(*message), Some(*queue), events, sentence);
                 }
             }
         }
         for transaction in record.transactions.all.iter().filter(|one| one.has_conflicting_outcomes()) {
             let places = [("told", transaction.committed), ("told", transaction.rolled_back)];
-            let what = "reported both as committed and as rolled back";
-            report_violation(record, transaction, None, None, &moments(&places), what, report);
+            let what = format!("{}: reported both as committed and as rolled back", transaction.name());
+            record.violation(report, Invariant::Atomicity, None, None, &moments(&places), &what);
         }
     }
 }
@@ -169,20 +169,9 @@ impl Work {
         events.extend(moments(&[("commit asked", transaction.commit_from)]));
         events.extend(moments(&[("committed", transaction.committed), ("rolled back", transaction.rolled_back)]));
         events.extend(yes.events.into_iter().chain(no.events));
-        report_violation(record, transaction, Some(no.message), None, &events, what, report);
+        let what = format!("{}: {what}", transaction.name());
+        record.violation(report, Invariant::Atomicity, Some(no.message), None, &events, &what);
         true
-    }
-}
-
-impl Pending {
-    fn report_violation(&self, record: &Record, report: &mut Report) {
-        report.add(self.invariant, || Violation {
-            invariant: self.invariant,
-            message: Some(self.message),
-            queue: Some(record.queues.get(self.queue).name.clone()),
-            events: places(record, &self.events),
-            sentence: self.sentence.to_owned(),
-        });
     }
 }
 
@@ -195,28 +184,4 @@ fn first(slot: &mut Option<Proof>, proof: Proof) {
 /// Returns the labeled locations of those `moments` that exist.
 pub(super) fn moments(moments: &[(&'static str, Option<Moment>)]) -> Vec<(&'static str, Place)> {
     moments.iter().filter_map(|(what, moment)| moment.map(|(_, place)| (*what, place))).collect()
-}
-
-fn places(record: &Record, events: &[(&'static str, Place)]) -> Vec<Evidence> {
-    let events = events.iter().filter(|(_, place)| place.is_some());
-    events.map(|(what, place)| evidence(record, what, *place)).collect()
-}
-
-/// Reports a violation of I6 for a transaction.
-fn report_violation(
-    record: &Record,
-    transaction: &Transaction,
-    message: Option<MessageId>,
-    queue: Option<String>,
-    events: &[(&'static str, Place)],
-    what: &'static str,
-    report: &mut Report,
-) {
-    report.add(Invariant::Atomicity, || Violation {
-        invariant: Invariant::Atomicity,
-        message,
-        queue,
-        events: places(record, events),
-        sentence: format!("{}: {what}", transaction.name()),
-    });
 }

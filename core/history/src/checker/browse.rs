@@ -3,13 +3,13 @@
 //! must not be known to be gone before the browser attached (I2).
 
 use super::atomic::Atomic;
-use super::judge::{Case, evidence};
+use super::judge::Case;
 use super::messages::{Answer, End, Place, Receipt};
 use super::operators::Reached;
 use super::order::maybe_late;
 use super::record::Record;
 use crate::event::MessageId;
-use crate::report::{Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 use std::collections::BTreeMap;
 
 /// A browsing link.
@@ -39,8 +39,12 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
     let mut by_message: BTreeMap<(u32, MessageId), Browsed> = BTreeMap::new();
     for browsed in &record.browsed {
         let browser = &record.browsers[&browsed.consumer];
+        let mut add = |before: &[(&'static str, Place)], invariant, sentence| {
+            let events = [before, &[("browser", browser.place), ("shown", browsed.place)]].concat();
+            record.violation(report, invariant, Some(browsed.message), Some(browser.queue), &events, sentence);
+        };
         let Some(sent) = record.messages.sent(browsed.message) else {
-            add(record, browsed, &[], Invariant::Phantom, "shown to a browser, but never sent", report);
+            add(&[], Invariant::Phantom, "shown to a browser, but never sent");
             continue;
         };
         let slack = record.options.slack_ns;
@@ -81,28 +85,21 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
         let sent_place = ("sent", sent.place);
         if sent.answer == Answer::Refused {
             let events = [sent_place, ("refused", sent.answer_place)];
-            add(
-                record,
-                browsed,
-                &events,
-                Invariant::Phantom,
-                "shown to a browser although the send was refused",
-                report,
-            );
+            add(&events, Invariant::Phantom, "shown to a browser although the send was refused");
         } else if !browsed.crc_ok {
             let what = "shown to a browser with a different body than was sent";
-            add(record, browsed, &[sent_place], Invariant::Phantom, what, report);
+            add(&[sent_place], Invariant::Phantom, what);
         } else if !reach.iter().any(known) {
             let what = "shown to a browser of a queue that it was neither sent nor moved to";
-            add(record, browsed, &[sent_place], Invariant::Phantom, what, report);
+            add(&[sent_place], Invariant::Phantom, what);
         } else if let Some(receipt) = gone() {
             let events = [sent_place, ("acknowledged", receipt.end_place), ("confirmed", receipt.confirm_place)];
             let what = "shown to a browser that attached after its acknowledgement was confirmed";
-            add(record, browsed, &events, Invariant::Phantom, what, report);
+            add(&events, Invariant::Phantom, what);
         }
         if let Some(first) = by_message.insert((browsed.consumer, browsed.message), *browsed) {
             let events = [sent_place, ("shown", first.place)];
-            add(record, browsed, &events, Invariant::SilentDuplicate, "shown twice to the same browser", report);
+            add(&events, Invariant::SilentDuplicate, "shown twice to the same browser");
             continue;
         }
         if sent.in_tx() || sent.delayed || !record.operations.keeps_order(browser.queue, sent.queue) {
@@ -121,33 +118,11 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
                 }
                 let events = [sent_place, ("overtaken by", before.place)];
                 let what = "shown to a browser after a later message of the same producer";
-                add(record, browsed, &events, Invariant::Order, what, report);
+                add(&events, Invariant::Order, what);
             }
             _ => {
                 highest.insert(key, *browsed);
             }
         }
     }
-}
-
-fn add(
-    record: &Record,
-    browsed: &Browsed,
-    before: &[(&'static str, Place)],
-    invariant: Invariant,
-    sentence: &'static str,
-    report: &mut Report,
-) {
-    let browser = &record.browsers[&browsed.consumer];
-    report.add(invariant, || {
-        let here = [("browser", browser.place), ("shown", browsed.place)];
-        let events = before.iter().chain(&here).filter(|(_, place)| place.is_some());
-        Violation {
-            invariant,
-            message: Some(browsed.message),
-            queue: Some(record.queues.get(browser.queue).name.clone()),
-            events: events.map(|(what, place)| evidence(record, what, *place)).collect(),
-            sentence: sentence.to_owned(),
-        }
-    });
 }

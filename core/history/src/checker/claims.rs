@@ -3,12 +3,12 @@
 //! explains at most that many.
 
 use super::explain::Explanation;
-use super::judge::{Case, evidence};
+use super::judge::Case;
 use super::messages::Place;
 use super::operators::OperationKind;
 use super::record::Record;
 use crate::event::MessageId;
-use crate::report::{Evidence, Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
@@ -79,18 +79,9 @@ fn explain(record: &Record, claims: &[Claim], invariant: Invariant, sentence: &'
         if explanation.find(claim.operations.clone()) {
             continue;
         }
-        report.add(invariant, || {
-            let events = claim.events.iter().filter(|(_, place)| place.is_some());
-            let mut events: Vec<Evidence> = events.map(|(what, place)| evidence(record, what, *place)).collect();
-            let operations = claim.operations.iter().map(|index| &record.operations.all[*index as usize]);
-            events.extend(operations.take(4).map(|operation| evidence(record, "operator", operation.place)));
-            Violation {
-                invariant,
-                message: Some(claim.message),
-                queue: Some(record.queues.get(claim.queue).name.clone()),
-                events,
-                sentence: sentence.to_owned(),
-            }
-        });
+        let operations = claim.operations.iter().map(|index| &record.operations.all[*index as usize]);
+        let mut events = claim.events.clone();
+        events.extend(operations.take(4).map(|operation| ("operator", operation.place)));
+        record.violation(report, invariant, Some(claim.message), Some(claim.queue), &events, sentence);
     }
 }

@@ -68,11 +68,10 @@ impl<'r> DeadLetters<'r> {
         };
         if !is_explained {
             let events = [("sent", case.sent.place), ("dead-lettered", letter.place)];
-            case.violates(record, report, Invariant::DeadLetter, &events, || {
-                format!(
-                    "dead-lettered as `{reason}`, but no consumer rejected it and {failures} of its deliveries failed"
-                )
-            });
+            let what = format!(
+                "dead-lettered as `{reason}`, but no consumer rejected it and {failures} of its deliveries failed"
+            );
+            case.violates(record, report, Invariant::DeadLetter, &events, &what);
         }
     }
 

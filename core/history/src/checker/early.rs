@@ -47,9 +47,9 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         report.count_checked(Invariant::Early, 1);
         let elapsed_ns = at.saturating_sub(sent.at);
         if elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends < limit_ms {
-            case.violates(record, report, Invariant::Early, &[("sent", sent.place), (what, place)], || {
-                format!("{what} {} ms after the send, but its {limit} is {limit_ms} ms", elapsed_ns / 1_000_000)
-            });
+            let sentence =
+                format!("{what} {} ms after the send, but its {limit} is {limit_ms} ms", elapsed_ns / 1_000_000);
+            case.violates(record, report, Invariant::Early, &[("sent", sent.place), (what, place)], &sentence);
         }
     };
     // An operator can move a message back after it has expired during its delay.
@@ -62,6 +62,6 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         check("expired", (expired.at, expired.place), "time to live", ttl_ms);
     } else if record.policy.as_ref().is_some_and(|policy| !policy.allows("expired")) {
         let events = [("sent", sent.place), ("expired", expired.place)];
-        case.violates(record, report, Invariant::Early, &events, || "expired, but it has no time to live".to_owned());
+        case.violates(record, report, Invariant::Early, &events, "expired, but it has no time to live");
     }
 }

@@ -44,18 +44,9 @@ impl Case<'_> {
         report: &mut Report,
         invariant: Invariant,
         events: &[(&'static str, Place)],
-        sentence: impl FnOnce() -> String,
+        sentence: &str,
     ) {
-        report.add(invariant, || {
-            let events = events.iter().filter(|(_, place)| place.is_some());
-            Violation {
-                invariant,
-                message: Some(self.id),
-                queue: Some(record.queues.get(self.sent.queue).name.clone()),
-                events: events.map(|(what, place)| evidence(record, what, *place)).collect(),
-                sentence: sentence(),
-            }
-        });
+        record.violation(report, invariant, Some(self.id), Some(self.sent.queue), events, sentence);
     }
 }
 
@@ -132,17 +123,12 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     super::bounds::judge(record, report);
     super::subscriptions::judge(record, report);
     ledger.judge(record, report);
-    report.totals = Totals::of(record, report.totals.not_judged_for_loss);
-}
-
-impl Totals {
-    fn of(record: &Record, not_judged_for_loss: u64) -> Totals {
-        let mut totals = record.totals;
-        totals.files = record.files.len() as u64;
-        totals.unknown = totals.sent - totals.confirmed - totals.refused - totals.rolled_back;
-        totals.not_judged_for_loss = not_judged_for_loss;
-        totals
-    }
+    report.totals = Totals {
+        files: record.files.len() as u64,
+        unknown: record.totals.sent - record.totals.confirmed - record.totals.refused - record.totals.rolled_back,
+        not_judged_for_loss: report.totals.not_judged_for_loss,
+        ..record.totals
+    };
 }
 
 /// Returns whether the message can have been in the queue that this delivery came from.
@@ -153,41 +139,21 @@ fn can_be_from(record: &Record, reach: &[Reached], receipt: &Receipt) -> bool {
     home || reach.iter().any(|reached| reached.queue == receipt.queue && reached.at <= latest)
 }
 
-/// Converts an event's location into evidence for the report.
-pub(super) fn evidence(record: &Record, what: &'static str, place: Place) -> Evidence {
-    Evidence { what, file: record.files[place.file()].name.clone(), line: place.line() }
-}
-
 fn never_sent(record: &Record, report: &mut Report) {
     for &(place, whole, queue) in &record.unreadable {
-        report.add(Invariant::Phantom, || Violation {
-            invariant: Invariant::Phantom,
-            message: None,
-            queue: Some(record.queues.get(queue).name.clone()),
-            events: vec![evidence(record, "received", place)],
-            sentence: if whole {
-                "received a message from another run".to_owned()
-            } else {
-                "received a body without a valid message id".to_owned()
-            },
-        });
+        let what =
+            if whole { "received a message from another run" } else { "received a body without a valid message id" };
+        record.violation(report, Invariant::Phantom, None, Some(queue), &[("received", place)], what);
     }
     let mut orphans: Vec<_> = record.messages.orphans.iter().collect();
     orphans.sort_by_key(|(id, _)| **id);
     let mut receipts = Vec::new();
     for (id, seen) in orphans {
         record.messages.collect(*seen, &mut receipts);
-        report.add(Invariant::Phantom, || {
-            let mut events: Vec<_> = receipts.iter().map(|one| evidence(record, "received", one.place)).collect();
-            events.extend(record.messages.fates(*seen).map(|fate| evidence(record, "found", fate.place)));
-            Violation {
-                invariant: Invariant::Phantom,
-                message: Some(*id),
-                queue: receipts.first().map(|one| record.queues.get(one.queue).name.clone()),
-                events,
-                sentence: "received, but never sent".to_owned(),
-            }
-        });
+        let mut events: Vec<_> = receipts.iter().map(|one| ("received", one.place)).collect();
+        events.extend(record.messages.fates(*seen).map(|fate| ("found", fate.place)));
+        let queue = receipts.first().map(|one| one.queue);
+        record.violation(report, Invariant::Phantom, Some(*id), queue, &events, "received, but never sent");
     }
 }
 
@@ -210,13 +176,7 @@ struct Judge<'r, 'c> {
 }
 
 impl Judge<'_, '_> {
-    fn add(
-        &self,
-        report: &mut Report,
-        invariant: Invariant,
-        events: &[(&'static str, Place)],
-        sentence: impl FnOnce() -> String,
-    ) {
+    fn add(&self, report: &mut Report, invariant: Invariant, events: &[(&'static str, Place)], sentence: &str) {
         self.case.violates(self.record, report, invariant, events, sentence);
     }
 
@@ -235,16 +195,16 @@ impl Judge<'_, '_> {
         let Some(first) = all.first() else { return };
         if sent.answer == Answer::Refused {
             let events = [("sent", sent.place), ("refused", sent.answer_place), ("received", first.place)];
-            self.add(report, Invariant::Phantom, &events, || "received although the send was refused".to_owned());
+            self.add(report, Invariant::Phantom, &events, "received although the send was refused");
         }
         if let Some(wrong) = all.iter().find(|receipt| !can_be_from(self.record, self.case.reach, receipt)) {
             let queue = &self.record.queues.get(wrong.queue).name;
             let events = [("sent", sent.place), ("received", wrong.place)];
-            self.add(report, Invariant::Phantom, &events, || format!("received from the wrong queue, {queue}"));
+            self.add(report, Invariant::Phantom, &events, &format!("received from the wrong queue, {queue}"));
         }
         if let Some(wrong) = all.iter().find(|receipt| !receipt.crc_ok) {
             let events = [("sent", sent.place), ("received", wrong.place)];
-            self.add(report, Invariant::Phantom, &events, || "received with a different body than was sent".to_owned());
+            self.add(report, Invariant::Phantom, &events, "received with a different body than was sent");
         }
         self.not_here(report);
     }
@@ -260,9 +220,8 @@ impl Judge<'_, '_> {
             let again = |receipt: &&Receipt| receipt.consumer == declined.consumer && receipt.place > declined.place;
             if let Some(again) = receipts.iter().find(again) {
                 let events = [("received", declined.place), ("given back", declined.end_place), ("again", again.place)];
-                self.add(report, Invariant::Phantom, &events, || {
-                    "redelivered to a link that had returned it as undeliverable-here".to_owned()
-                });
+                let what = "redelivered to a link that had returned it as undeliverable-here";
+                self.add(report, Invariant::Phantom, &events, what);
                 return;
             }
         }
@@ -340,15 +299,14 @@ impl Judge<'_, '_> {
             atomic.pending(sent.tx, Invariant::Lost, self.case, &events, what);
             return true;
         }
-        self.add(report, Invariant::Lost, &events, || {
-            if sent.answer != Answer::Confirmed {
-                "received, never acknowledged and never redelivered, but its queue is empty".to_owned()
-            } else if receipts.is_empty() {
-                "confirmed and never received, but its queue is empty".to_owned()
-            } else {
-                "confirmed, received, never acknowledged and never redelivered, but its queue is empty".to_owned()
-            }
-        });
+        let what = if sent.answer != Answer::Confirmed {
+            "received, never acknowledged and never redelivered, but its queue is empty"
+        } else if receipts.is_empty() {
+            "confirmed and never received, but its queue is empty"
+        } else {
+            "confirmed, received, never acknowledged and never redelivered, but its queue is empty"
+        };
+        self.add(report, Invariant::Lost, &events, what);
         true
     }
 
@@ -493,7 +451,7 @@ impl Judge<'_, '_> {
             ("confirmed", first.confirm_place),
             ("again", again),
         ];
-        self.add(report, Invariant::Duplicate, &events, || format!("its acknowledgement was confirmed, and {what}"));
+        self.add(report, Invariant::Duplicate, &events, &format!("its acknowledgement was confirmed, and {what}"));
     }
 
     /// Returns whether the broker must have sent `later` after `first`, unless it violated another invariant.
@@ -532,9 +490,8 @@ impl Judge<'_, '_> {
                 && !self.returned_unseen(receipt, first.at)
             {
                 let events = [("received", first.place), ("ended", first.end_place), ("received again", receipt.place)];
-                self.add(report, Invariant::SilentDuplicate, &events, || {
-                    "delivered again without the redelivered flag, and not released in between".to_owned()
-                });
+                let what = "delivered again without the redelivered flag, and not released in between";
+                self.add(report, Invariant::SilentDuplicate, &events, what);
                 return true;
             }
             before = Some(receipt);
@@ -563,16 +520,10 @@ impl Judge<'_, '_> {
                 let lower = later.count < first.count || (first.redelivered && !later.redelivered);
                 if lower && self.certainly_after(first, later) {
                     let events = [("received", first.place), ("received again", later.place)];
-                    self.add(report, Invariant::Counts, &events, || {
-                        let flag = |one: &Receipt| if one.redelivered { "redelivered" } else { "not redelivered" };
-                        format!(
-                            "its delivery count was {} ({}) and later {} ({})",
-                            first.count,
-                            flag(first),
-                            later.count,
-                            flag(later)
-                        )
-                    });
+                    let flag = |one: &Receipt| if one.redelivered { "redelivered" } else { "not redelivered" };
+                    let [before, after] = [first, later].map(|one| format!("{} ({})", one.count, flag(one)));
+                    let what = format!("its delivery count was {before} and later {after}");
+                    self.add(report, Invariant::Counts, &events, &what);
                     return;
                 }
             }
@@ -641,17 +592,36 @@ impl Judge<'_, '_> {
                 ("credit", consumer.credit_place),
                 ("received", then.map_or(Place::default(), |receipt| receipt.place)),
             ];
-            self.add(report, Invariant::Stuck, &events, || {
-                format!(
-                    "ready while a consumer had credit, but nothing was delivered for {} ms",
-                    (to - from) / 1_000_000
-                )
-            });
+            let gap_ms = (to - from) / 1_000_000;
+            let what = format!("ready while a consumer had credit, but nothing was delivered for {gap_ms} ms");
+            self.add(report, Invariant::Stuck, &events, &what);
         }
     }
 }
 
 impl Record {
+    /// Reports a violation. Of the `events`, those that did not happen are left out.
+    pub(super) fn violation(
+        &self,
+        report: &mut Report,
+        invariant: Invariant,
+        message: Option<MessageId>,
+        queue: Option<u32>,
+        events: &[(&'static str, Place)],
+        sentence: &str,
+    ) {
+        let evidence = |&(what, place): &(&'static str, Place)| {
+            place.is_some().then(|| Evidence { what, file: self.files[place.file()].name.clone(), line: place.line() })
+        };
+        report.add(invariant, || Violation {
+            invariant,
+            message,
+            queue: queue.map(|queue| self.queues.get(queue).name.clone()),
+            events: events.iter().filter_map(evidence).collect(),
+            sentence: sentence.to_owned(),
+        });
+    }
+
     /// Returns whether `broker` ended between `from` and `to`, allowing for clock slack.
     pub(super) fn ended_between(&self, broker: u32, from: u64, to: u64) -> bool {
         let slack = self.options.slack_ns;

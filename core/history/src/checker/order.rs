@@ -12,12 +12,11 @@
 //! later messages.
 
 use super::Spread;
-use super::judge::evidence;
 use super::messages::{Answer, End, NONE, Place, Producer, Receipt, Sent};
 use super::record::{Disorder, Record};
 use super::transactions::Moment;
 use crate::event::MessageId;
-use crate::report::{Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 use packhorse_model::{Map, Seed};
 use std::cmp::Reverse;
 
@@ -295,14 +294,7 @@ fn add(
     sentence: &'static str,
     report: &mut Report,
 ) {
-    if record.queues.get(sent.queue).spread == Some(Spread::AnyRoute) {
-        return;
+    if record.queues.get(sent.queue).spread != Some(Spread::AnyRoute) {
+        record.violation(report, Invariant::Order, Some(message), Some(sent.queue), events, sentence);
     }
-    report.add(Invariant::Order, || Violation {
-        invariant: Invariant::Order,
-        message: Some(message),
-        queue: Some(record.queues.get(sent.queue).name.clone()),
-        events: events.iter().map(|(what, place)| evidence(record, what, *place)).collect(),
-        sentence: sentence.to_owned(),
-    });
 }

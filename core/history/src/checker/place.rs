@@ -2,9 +2,9 @@
 //! message exactly once. A message whose state is uncertain may be absent, but must never appear twice.
 
 use super::accounting::Known;
-use super::judge::{Case, evidence};
+use super::judge::Case;
 use super::record::{Found, Record};
-use crate::report::{Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 
 /// Checks one message against every completed survey.
 pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
@@ -13,10 +13,8 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     }
     let first = record.found.partition_point(|found| found.message < case.id);
     let of_message = record.found[first..].iter().take_while(|found| found.message == case.id);
-    let mut found: Vec<&Found> = Vec::new();
-    found.extend(of_message);
     for (index, survey) in record.surveys.iter().enumerate().filter(|(_, survey)| survey.complete) {
-        let here = found.iter().filter(|found| found.survey as usize == index);
+        let here = of_message.clone().filter(|found| found.survey as usize == index);
         let count = here.clone().count();
         let wanted = (Known { record, case, at: survey.at }).must_exist();
         report.count_checked(Invariant::Place, u64::from(wanted || count > 0));
@@ -24,22 +22,15 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         if (count == 1 && misrouted.is_none()) || (count == 0 && !wanted) {
             continue;
         }
-        report.add(Invariant::Place, || {
-            let mut events = vec![evidence(record, "sent", case.sent.place), evidence(record, "survey", survey.place)];
-            events.extend(here.clone().map(|found| evidence(record, "found", found.place)));
-            let places: Vec<_> = here.clone().map(|found| record.queues.get(found.queue).name.as_str()).collect();
-            Violation {
-                invariant: Invariant::Place,
-                message: Some(case.id),
-                queue: Some(record.queues.get(case.sent.queue).name.clone()),
-                events,
-                sentence: match count {
-                    0 => "confirmed and not consumed, but in no queue of any broker".to_owned(),
-                    1 => format!("found in {}, which it was neither sent nor moved to", places.join("")),
-                    _ => format!("found {count} times: in {}", places.join(", ")),
-                },
-            }
-        });
+        let mut events = vec![("sent", case.sent.place), ("survey", survey.place)];
+        events.extend(here.clone().map(|found| ("found", found.place)));
+        let places = here.map(|found| record.queues.get(found.queue).name.as_str()).collect::<Vec<_>>().join(", ");
+        let what = match count {
+            0 => "confirmed and not consumed, but in no queue of any broker".to_owned(),
+            1 => format!("found in {places}, which it was neither sent nor moved to"),
+            _ => format!("found {count} times: in {places}"),
+        };
+        case.violates(record, report, Invariant::Place, &events, &what);
     }
 }
 

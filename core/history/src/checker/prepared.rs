@@ -5,12 +5,11 @@
 
 use super::atomic::moments;
 use super::brokers::Brokers;
-use super::judge::evidence;
 use super::messages::Place;
 use super::operators::OperationKind;
 use super::record::Record;
 use super::transactions::{List, Request, RequestKind, Transaction, code};
-use crate::report::{Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks every `recover` list and every reply to an XA verb.
@@ -35,14 +34,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         for branch in branches() {
             let xid = branch.xid.as_deref().unwrap_or_default();
             if !listed.contains(xid) && must_be_listed(record, branch, list) {
-                report_violation(
-                    record,
-                    xid,
-                    Some(branch),
-                    ("listed", list.place),
-                    "in doubt, but not listed by recover",
-                    report,
-                );
+                let what = "in doubt, but not listed by recover";
+                report_violation(record, xid, Some(branch), ("listed", list.place), what, report);
             }
         }
     }
@@ -52,14 +45,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         for asked in &branch.asked {
             if let Some(what) = wrongly_answered(record, branch, asked, parts) {
                 let answered = asked.answer.map_or(Place::default(), |(_, place, _)| place);
-                report_violation(
-                    record,
-                    branch.xid.as_deref().unwrap_or_default(),
-                    Some(branch),
-                    ("answered", answered),
-                    what,
-                    report,
-                );
+                let xid = branch.xid.as_deref().unwrap_or_default();
+                report_violation(record, xid, Some(branch), ("answered", answered), what, report);
             }
         }
     }
@@ -176,21 +163,9 @@ fn report_violation(
     what: &'static str,
     report: &mut Report,
 ) {
-    report.add(Invariant::Prepared, || {
-        let mut events = branch.map_or_else(Vec::new, |branch| {
-            moments(&[("begun", branch.begun), ("prepared", branch.prepared), ("commit asked", branch.commit_from)])
-        });
-        events.push(event);
-        Violation {
-            invariant: Invariant::Prepared,
-            message: None,
-            queue: None,
-            events: events
-                .into_iter()
-                .filter(|(_, place)| place.is_some())
-                .map(|(what, place)| evidence(record, what, place))
-                .collect(),
-            sentence: format!("branch {xid}: {what}"),
-        }
+    let mut events = branch.map_or_else(Vec::new, |branch| {
+        moments(&[("begun", branch.begun), ("prepared", branch.prepared), ("commit asked", branch.commit_from)])
     });
+    events.push(event);
+    record.violation(report, Invariant::Prepared, None, None, &events, &format!("branch {xid}: {what}"));
 }

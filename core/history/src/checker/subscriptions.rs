@@ -1,13 +1,10 @@
 //! I15: a durable subscription gets every confirmed message that was published after the broker acknowledged it.
 
-use super::judge::evidence;
-use super::messages::Place;
 use super::record::Record;
+use super::transactions::Moment;
 use crate::event::MessageId;
-use crate::report::{Invariant, Report, Violation};
+use crate::report::{Invariant, Report};
 use std::collections::{BTreeMap, BTreeSet};
-
-type Moment = (u64, Place);
 
 #[derive(Debug)]
 struct Subscription {
@@ -102,13 +99,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 ("confirmed", confirmed.1),
                 ("seen empty", drained.1),
             ];
-            report.add(Invariant::Subscription, || Violation {
-                invariant: Invariant::Subscription,
-                message: Some(message),
-                queue: Some(record.queues.get(queue).name.clone()),
-                events: events.into_iter().map(|(what, place)| evidence(record, what, place)).collect(),
-                sentence: "the subscription existed before this confirmed publish, but never delivered it".to_owned(),
-            });
+            let what = "the subscription existed before this confirmed publish, but never delivered it";
+            record.violation(report, Invariant::Subscription, Some(message), Some(queue), &events, what);
         }
     }
 }
