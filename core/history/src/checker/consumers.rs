@@ -4,7 +4,7 @@
 //! before credit for n deliveries was granted.
 
 use super::messages::Place;
-use packhorse_model::{Map, Seed};
+use packhorse_model::Map;
 use std::collections::VecDeque;
 
 /// The end of a link.
@@ -19,7 +19,7 @@ pub(crate) struct Detached {
 }
 
 /// The state of one consumer link.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Consumer {
     pub(crate) file: u32,
     pub(crate) queue: u32,
@@ -90,17 +90,13 @@ impl Consumer {
 }
 
 /// All links.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Consumers {
     pub(crate) all: Vec<Consumer>,
     by_id: Map<u32, u32>,
 }
 
 impl Consumers {
-    pub(crate) fn new() -> Consumers {
-        Consumers { all: Vec::new(), by_id: Seed::fixed(3).map() }
-    }
-
     /// Returns the index of a link, if it is known.
     pub(crate) fn find(&self, id: u32) -> Option<u32> {
         self.by_id.get(&id).copied()
@@ -110,19 +106,7 @@ impl Consumers {
     pub(crate) fn add(&mut self, id: u32, file: u32, queue: u32, attached_at: u64) -> u32 {
         let index = self.all.len() as u32;
         self.by_id.insert(id, index);
-        self.all.push(Consumer {
-            file,
-            queue,
-            attached_at,
-            presettled: false,
-            filtered: false,
-            received: 0,
-            limit: None,
-            credit_place: Place::default(),
-            detached: None,
-            last: Vec::new(),
-            grants: VecDeque::new(),
-        });
+        self.all.push(Consumer { file, queue, attached_at, ..Consumer::default() });
         index
     }
 

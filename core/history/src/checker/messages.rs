@@ -4,7 +4,7 @@
 //! result does not depend on the order in which files are read.
 
 use crate::event::MessageId;
-use packhorse_model::{Map, Seed};
+use packhorse_model::Map;
 use std::collections::BTreeMap;
 
 /// Marks an absent index.
@@ -81,7 +81,8 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    const NOTHING: Seen = Seen { receipts: NONE, fates: NONE };
+    /// The state of a message that has not been observed.
+    pub(crate) const NOTHING: Seen = Seen { receipts: NONE, fates: NONE };
 }
 
 /// The outcome of a delivery, as its consumer recorded it.
@@ -196,11 +197,12 @@ impl Producer {
 }
 
 /// All messages.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Messages {
     pub(crate) producers: Vec<Producer>,
     by_id: Map<u32, u32>,
-    last: (u32, u32),
+    /// The id and index of the producer that was looked up last.
+    last: Option<(u32, u32)>,
     pub(crate) receipts: Vec<Receipt>,
     fates: Vec<Fate>,
     /// The index of each reason that a dead letter has given.
@@ -213,26 +215,11 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    pub(crate) fn new() -> Messages {
-        Messages {
-            producers: Vec::new(),
-            by_id: Seed::fixed(1).map(),
-            last: (0, NONE),
-            receipts: Vec::new(),
-            fates: Vec::new(),
-            reasons: BTreeMap::new(),
-            times: Seed::fixed(6).map(),
-            orphans: Seed::fixed(2).map(),
-        }
-    }
-
     fn producer(&mut self, id: u32) -> Option<u32> {
-        if self.last.1 != NONE && self.last.0 == id {
-            return Some(self.last.1);
+        if self.last.is_none_or(|(last, _)| last != id) {
+            self.last = Some((id, *self.by_id.get(&id)?));
         }
-        let index = *self.by_id.get(&id)?;
-        self.last = (id, index);
-        Some(index)
+        self.last.map(|(_, index)| index)
     }
 
     /// Records a send. If its sequence number is not above the producer's previous one, returns that one as the error.
@@ -313,29 +300,18 @@ impl Messages {
         consumer: u32,
         wanted: impl Fn(&Receipt) -> bool,
     ) -> Option<&mut Receipt> {
-        let mut next = match self.sent_mut(message) {
-            Some(sent) => sent.seen.receipts,
-            None => self.orphans.get(&message)?.receipts,
+        let seen = match self.sent_mut(message) {
+            Some(sent) => sent.seen,
+            None => *self.orphans.get(&message)?,
         };
-        while next != NONE {
-            let receipt = &self.receipts[next as usize];
-            if receipt.consumer == consumer && wanted(receipt) {
-                return self.receipts.get_mut(next as usize);
-            }
-            next = receipt.next;
-        }
-        None
+        let (index, _) = self.chain(seen).find(|(_, receipt)| receipt.consumer == consumer && wanted(receipt))?;
+        self.receipts.get_mut(index as usize)
     }
 
     /// Replaces the contents of `into` with a message's deliveries, in the order in which they were observed.
     pub(crate) fn collect(&self, seen: Seen, into: &mut Vec<Receipt>) {
         into.clear();
-        let mut next = seen.receipts;
-        while next != NONE {
-            let receipt = self.receipts[next as usize];
-            next = receipt.next;
-            into.push(receipt);
-        }
+        into.extend(self.chain(seen).map(|(_, receipt)| receipt));
         into.sort_by_key(|receipt| (receipt.at, receipt.place));
     }
 
@@ -358,9 +334,4 @@ impl Messages {
             Some(fate)
         })
     }
-}
-
-/// Returns the state of a message that has not been observed.
-pub(crate) fn unseen() -> Seen {
-    Seen::NOTHING
 }

@@ -2,10 +2,11 @@
 //! consumers with credit received nothing (for I9).
 
 use super::Spread;
+use super::brokers::Brokers;
 use super::consumers::Consumers;
 use super::messages::Place;
 use crate::event::Counters;
-use packhorse_model::{Map, Seed};
+use packhorse_model::Map;
 
 /// A period in which a queue delivered nothing, although a consumer had credit and all processes were running.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +41,7 @@ pub(crate) struct Reading {
 }
 
 /// One queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) name: String,
     /// The index of the queue's broker in `Brokers`.
@@ -124,7 +125,7 @@ impl Queue {
 }
 
 /// All queues.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Queues {
     pub(crate) all: Vec<Queue>,
     by_name: Map<String, u32>,
@@ -132,10 +133,6 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    pub(crate) fn new() -> Queues {
-        Queues { all: Vec::new(), by_name: Seed::fixed(4).map(), last: 0 }
-    }
-
     /// Returns the index of the named queue, and adds the queue at time `now` if it is new.
     pub(crate) fn index(&mut self, name: &str, now: u64) -> u32 {
         if self.all.get(self.last as usize).is_some_and(|queue| queue.name == name) {
@@ -146,21 +143,7 @@ impl Queues {
             None => {
                 let index = self.all.len() as u32;
                 self.by_name.insert(name.to_owned(), index);
-                self.all.push(Queue {
-                    name: name.to_owned(),
-                    broker: super::brokers::Brokers::ALL,
-                    spread: None,
-                    drained: Vec::new(),
-                    filtered: false,
-                    refuses: false,
-                    unread: Vec::new(),
-                    presettled_lost: Vec::new(),
-                    readings: Vec::new(),
-                    quiet: Vec::new(),
-                    gaps: Vec::new(),
-                    attached: Vec::new(),
-                    since: now,
-                });
+                self.all.push(Queue { name: name.to_owned(), broker: Brokers::ALL, since: now, ..Queue::default() });
                 index
             }
         };

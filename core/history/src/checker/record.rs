@@ -9,18 +9,18 @@ use super::browse::{Browsed, Browser};
 use super::consumers::{Consumers, Detached};
 use super::dead_letters::Policy;
 use super::early::ClockFaults;
-use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Sent, unseen};
+use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Seen, Sent};
 use super::operators::{OperationKind, Operations};
 use super::queues::{Queues, Reading, Unread};
 use super::subscriptions::Subscriptions;
 use super::transactions::{RequestKind, Transactions};
 use crate::event::{BrokerChange, Event, Header, MessageId};
 use crate::report::Totals;
-use packhorse_model::{Map, Seed};
+use packhorse_model::Map;
 use std::collections::BTreeMap;
 
 /// What is known of one file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct File {
     pub(crate) name: String,
     pub(crate) process: String,
@@ -70,7 +70,7 @@ pub(crate) struct Excess {
 }
 
 /// The contents of a history, indexed for the checks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Record {
     pub(crate) options: Options,
     pub(crate) files: Vec<File>,
@@ -107,47 +107,13 @@ pub(crate) struct Record {
 
 impl Record {
     pub(crate) fn new(options: Options) -> Record {
-        Record {
-            options,
-            files: Vec::new(),
-            messages: Messages::new(),
-            consumers: Consumers::new(),
-            queues: Queues::new(),
-            brokers: Brokers::default(),
-            operations: Operations::default(),
-            transactions: Transactions::new(),
-            policy: None,
-            clock_faults: ClockFaults::default(),
-            subscriptions: Subscriptions::default(),
-            browsers: BTreeMap::new(),
-            browsed: Vec::new(),
-            surveys: Vec::new(),
-            found: Vec::new(),
-            gauges: 0,
-            excesses: Vec::new(),
-            disorders: Vec::new(),
-            inversions: Vec::new(),
-            unreadable: Vec::new(),
-            totals: Totals::default(),
-            highest: Seed::fixed(5).map(),
-            alive: Vec::new(),
-            newest: BTreeMap::new(),
-        }
+        Record { options, ..Record::default() }
     }
 
     /// Registers a file and returns its index.
     pub(crate) fn add_file(&mut self, name: &str, header: &Header) -> usize {
-        self.files.push(File {
-            name: name.to_owned(),
-            process: header.process.clone(),
-            incarnation: header.incarnation,
-            ended: false,
-            ticks: 0,
-            consumes: false,
-            followed_at: None,
-            begun: false,
-            consumers: Vec::new(),
-        });
+        let (name, process) = (name.to_owned(), header.process.clone());
+        self.files.push(File { name, process, incarnation: header.incarnation, ..File::default() });
         self.alive.push(0);
         self.files.len() - 1
     }
@@ -201,7 +167,7 @@ impl Record {
                     answer_at: 0,
                     answer_place: Place::default(),
                     queue,
-                    seen: unseen(),
+                    seen: Seen::NOTHING,
                     answer: Answer::Unknown,
                     priority,
                     persistent,
@@ -216,11 +182,11 @@ impl Record {
                         "producer {} sends {} after {before}, but sequences ascend within a producer",
                         message.producer, message.sequence
                     )
-                })
+                })?;
             }
-            Event::SentOk { message } => self.answered(message, Answer::Confirmed, at, place),
-            Event::SentRejected { message, .. } => self.answered(message, Answer::Refused, at, place),
-            Event::SentUnknown { message } => self.answered(message, Answer::Unknown, at, place),
+            Event::SentOk { message } => self.answered(message, Answer::Confirmed, at, place)?,
+            Event::SentRejected { message, .. } => self.answered(message, Answer::Refused, at, place)?,
+            Event::SentUnknown { message } => self.answered(message, Answer::Unknown, at, place)?,
             Event::Attach { consumer, queue, presettled, filtered } => {
                 if self.consumers.find(consumer).is_some() || self.browsers.contains_key(&consumer) {
                     return Err(format!("consumer {consumer} attaches again; link numbers must be unique"));
@@ -231,7 +197,6 @@ impl Record {
                 link.presettled = presettled;
                 link.filtered = filtered;
                 self.queues.get_mut(queue).filtered |= filtered;
-                Ok(())
             }
             Event::Credit { consumer, credit } => {
                 let index = self.link(consumer, file)?;
@@ -241,7 +206,6 @@ impl Record {
                     self.interrupt(queue, at);
                 }
                 self.consumers.get_mut(index).grant(credit, at, place);
-                Ok(())
             }
             Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok, .. } => {
                 let queue = self.queues.index(queue, at);
@@ -254,7 +218,6 @@ impl Record {
                 receipt.redelivered = redelivered;
                 receipt.crc_ok = crc_ok;
                 self.receive(message, receipt);
-                Ok(())
             }
             Event::Ack { message, consumer, confirmed, tx } => {
                 if confirmed {
@@ -268,12 +231,13 @@ impl Record {
                 if let Some(receipt) = self.settled(message, consumer, End::AcknowledgedInTx, at, place)? {
                     receipt.tx = tx;
                 }
-                Ok(())
             }
             Event::Release { message, consumer, tx } => {
-                self.returned(message, consumer, (End::GivenBack, tx), at, place)
+                self.returned(message, consumer, (End::GivenBack, tx), at, place)?
             }
-            Event::Reject { message, consumer, tx } => self.returned(message, consumer, (End::Rejected, tx), at, place),
+            Event::Reject { message, consumer, tx } => {
+                self.returned(message, consumer, (End::Rejected, tx), at, place)?
+            }
             Event::Modified { message, consumer, delivery_failed, undeliverable_here, tx } => {
                 let end = match (delivery_failed, undeliverable_here) {
                     (true, _) => End::Failed,
@@ -284,7 +248,6 @@ impl Record {
                 if undeliverable_here {
                     self.not_here(message, consumer);
                 }
-                Ok(())
             }
             Event::Detach { consumer, confirmed: true, .. } => {
                 let index = self.link(consumer, file)?;
@@ -298,7 +261,6 @@ impl Record {
                 let queue = self.queues.get_mut(link.queue);
                 queue.unread.retain(|unread| unread.consumer != index);
                 queue.presettled_lost.retain(|(from, _)| *from != at);
-                Ok(())
             }
             Event::Detach { consumer, orderly, confirmed: false } => {
                 let index = self.link(consumer, file)?;
@@ -306,7 +268,6 @@ impl Record {
                     return Err(format!("consumer {consumer} has been detached before"));
                 }
                 self.detach(index, at, orderly);
-                Ok(())
             }
             Event::Detached { consumer } => {
                 let index = self.link(consumer, file)?;
@@ -319,22 +280,18 @@ impl Record {
                 if let Some(unread) = queue.unread.iter_mut().rev().find(|unread| unread.consumer == index) {
                     unread.over_at = at;
                 }
-                Ok(())
             }
             Event::Expired { message } => {
                 self.totals.expired += 1;
                 self.messages.found(message, at, place, None);
-                Ok(())
             }
             Event::Dlq { message, reason } => {
                 self.totals.dead_lettered += 1;
                 self.messages.found(message, at, place, Some(reason));
-                Ok(())
             }
             Event::Drained { queue } => {
                 let queue = self.queues.index(queue, at);
                 self.queues.get_mut(queue).drained.push((at, place));
-                Ok(())
             }
             Event::Counters { queue, counters } => {
                 let index = self.queues.index(queue, at);
@@ -342,85 +299,66 @@ impl Record {
                 let queue = self.queues.get_mut(index);
                 let unattended = queue.attached.is_empty();
                 queue.readings.push(Reading { at, place, counters, unattended, after_end });
-                Ok(())
             }
-            Event::Broker { change } => {
-                self.changed(Brokers::ALL, change, at);
-                Ok(())
-            }
+            Event::Broker { change } => self.changed(Brokers::ALL, change, at),
             Event::Node { broker, change } => {
                 let broker = self.brokers.index(broker);
                 self.changed(broker, change, at);
-                Ok(())
             }
             Event::Host { queue, broker } => {
                 let broker = self.brokers.index(broker);
                 let queue = self.queues.index(queue, at);
                 self.queues.get_mut(queue).broker = broker;
-                Ok(())
             }
             Event::Fault { kind, target, start } => {
                 self.interrupt_all(self.brokers.find(target), at);
                 self.brokers.fault(kind, target, start);
                 self.clock_faults.note(kind, target, start, at);
-                Ok(())
             }
             Event::Policy { delivery_limit, client_limit, reasons } => {
                 let reasons = reasons.split_whitespace().map(str::to_owned).collect();
-                match self.policy.replace(Policy { delivery_limit, client_limit, reasons }) {
-                    Some(_) => Err("a run must have at most one `policy` event".to_owned()),
-                    None => Ok(()),
+                if self.policy.replace(Policy { delivery_limit, client_limit, reasons }).is_some() {
+                    return Err("a run must have at most one `policy` event".to_owned());
                 }
             }
             Event::Subscribed { queue, topic, priority } => {
                 let queue = self.queues.index(queue, at);
                 self.subscriptions.subscribe(queue, topic, priority, (at, place));
-                Ok(())
             }
             Event::Publish { message, topic, priority } => {
-                self.subscriptions.publish(message, topic, priority, (at, place))
+                self.subscriptions.publish(message, topic, priority, (at, place))?
             }
-            Event::Published { message } => self.subscriptions.confirm(message, (at, place)),
+            Event::Published { message } => self.subscriptions.confirm(message, (at, place))?,
             Event::Copy { message, queue } => {
                 let queue = self.queues.index(queue, at);
                 self.subscriptions.receive(message, queue);
-                Ok(())
             }
-            Event::Damaged { message } if self.subscriptions.excuse(message) => Ok(()),
-            Event::Damaged { message } => match self.messages.sent_mut(message) {
-                Some(sent) => {
-                    sent.damaged_at.get_or_insert(at);
-                    Ok(())
-                }
-                None => Err(format!("message {message} is damaged, which has not been sent")),
-            },
-            Event::Survey { start: true } => {
-                self.surveys.push(Survey { at, place, complete: false });
-                Ok(())
+            Event::Damaged { message } if self.subscriptions.excuse(message) => {}
+            Event::Damaged { message } => {
+                let sent = self.messages.sent_mut(message);
+                let sent = sent.ok_or_else(|| format!("message {message} is damaged, which has not been sent"))?;
+                sent.damaged_at.get_or_insert(at);
             }
-            Event::Survey { start: false } => match self.surveys.last_mut().filter(|survey| !survey.complete) {
-                Some(survey) => {
-                    survey.complete = true;
-                    Ok(())
-                }
-                None => Err("the end of a survey that has not begun".to_owned()),
-            },
+            Event::Survey { start: true } => self.surveys.push(Survey { at, place, complete: false }),
+            Event::Survey { start: false } => {
+                let survey = self.surveys.last_mut().filter(|survey| !survey.complete);
+                survey.ok_or("the end of a survey that has not begun")?.complete = true;
+            }
             Event::Present { message, queue } => {
                 if self.surveys.last().is_none_or(|survey| survey.complete) {
                     return Err(format!("message {message} is found while there is no survey"));
                 }
                 let (survey, queue) = (self.surveys.len() as u32 - 1, self.queues.index(queue, at));
                 self.found.push(Found { message, survey, place, queue });
-                Ok(())
             }
             Event::Purge { operation, queue, deletes, messages } => {
                 let what = if deletes { OperationKind::Delete } else { OperationKind::Purge };
-                self.operation(operation, what, queue, messages, at, place)
+                self.operation(operation, what, queue, messages, at, place)?;
             }
             Event::Move { operation, queue, target, messages } => {
                 let target = self.queues.index(target, at);
                 self.interrupt(target, at);
-                self.operation(operation, OperationKind::Move(target), queue, messages, at, place)
+                self.operation(operation, OperationKind::Move(target), queue, messages, at, place)?;
             }
             Event::Browser { consumer, queue } => {
                 let queue = self.queues.index(queue, at);
@@ -428,14 +366,12 @@ impl Record {
                 if self.consumers.find(consumer).is_some() || self.browsers.insert(consumer, browser).is_some() {
                     return Err(format!("browser {consumer} attaches again; link numbers must be unique"));
                 }
-                Ok(())
             }
             Event::Browsed { message, consumer, crc_ok } => {
                 if self.browsers.get(&consumer).is_none_or(|browser| browser.file as usize != file) {
                     return Err(format!("browser {consumer} has not attached in this file"));
                 }
                 self.browsed.push(Browsed { message, consumer, at, place, crc_ok });
-                Ok(())
             }
             Event::Gauge { kind, target, value, most } => {
                 self.gauges += 1;
@@ -443,37 +379,35 @@ impl Record {
                     let (kind, target) = (kind.to_owned(), target.to_owned());
                     self.excesses.push(Excess { place, kind, target, value, most });
                 }
-                Ok(())
             }
             Event::Tick => {
                 self.alive[file] = at;
                 self.files[file].ticks += 1;
-                Ok(())
             }
-            Event::Clock { .. } => Ok(()),
+            Event::Clock { .. } => {}
             Event::End => {
                 self.files[file].ended = true;
                 self.close_links(file, at);
-                Ok(())
             }
             Event::TxBegin { tx, xid, broker } => {
                 self.totals.transactions += 1;
                 let broker = broker.map_or(Brokers::ALL, |broker| self.brokers.index(broker));
-                self.transactions.begin(tx, xid, broker, (at, place))
+                self.transactions.begin(tx, xid, broker, (at, place))?;
             }
-            Event::CommitSent { tx } => self.transactions.commit_sent(tx, (at, place)),
-            Event::CommitOk { tx } => self.transactions.answered(tx, Some(true), (at, place)),
-            Event::CommitUnknown { tx } => self.transactions.answered(tx, None, (at, place)),
-            Event::RollbackOk { tx } => self.transactions.answered(tx, Some(false), (at, place)),
-            Event::Xa { verb, xid, code } => self.transactions.xa(xid, RequestKind::from(verb), code, (at, place)),
+            Event::CommitSent { tx } => self.transactions.commit_sent(tx, (at, place))?,
+            Event::CommitOk { tx } => self.transactions.answered(tx, Some(true), (at, place))?,
+            Event::CommitUnknown { tx } => self.transactions.answered(tx, None, (at, place))?,
+            Event::RollbackOk { tx } => self.transactions.answered(tx, Some(false), (at, place))?,
+            Event::Xa { verb, xid, code } => self.transactions.xa(xid, RequestKind::from(verb), code, (at, place))?,
             Event::RecoverList { xids, broker } => {
                 let broker = broker.map_or(Brokers::ALL, |broker| self.brokers.index(broker));
-                self.transactions.list(xids, broker, (at, place))
+                self.transactions.list(xids, broker, (at, place))?;
             }
             Event::Decide { xid, commit, code } => {
-                self.transactions.xa(xid, RequestKind::Decide { commit }, code, (at, place))
+                self.transactions.xa(xid, RequestKind::Decide { commit }, code, (at, place))?
             }
         }
+        Ok(())
     }
 
     /// Completes the record after all files are read. A delivery gap that lasts to the end of the history counts too.

@@ -4,10 +4,11 @@
 //! This module reports no violations. `atomic` checks a transaction's work, and `prepared` checks `recover` and the XA
 //! replies.
 
+use super::brokers::Brokers;
 use super::messages::{Answer, End, Messages, NONE, Place};
 use crate::event::XaVerb;
 use crate::report::Totals;
-use packhorse_model::{Map, Seed};
+use packhorse_model::Map;
 
 /// The time and location of an event.
 pub(crate) type Moment = (u64, Place);
@@ -130,7 +131,7 @@ pub(crate) enum Outcome {
 }
 
 /// One transaction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Transaction {
     /// The transaction's number, or `None` if only its xid is known.
     pub(crate) id: Option<u64>,
@@ -156,20 +157,7 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     fn new(id: Option<u64>, xid: Option<&str>) -> Transaction {
-        Transaction {
-            id,
-            xid: xid.map(Into::into),
-            broker: super::brokers::Brokers::ALL,
-            begun: None,
-            asked: Vec::new(),
-            commit_from: None,
-            rollback_from: None,
-            committed: None,
-            rolled_back: None,
-            prepared: None,
-            decided: None,
-            mixed: false,
-        }
+        Transaction { id, xid: xid.map(Into::into), broker: Brokers::ALL, ..Transaction::default() }
     }
 
     /// Returns the transaction's name for reports.
@@ -282,7 +270,7 @@ pub(crate) struct List {
 }
 
 /// All transactions.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Transactions {
     pub(crate) all: Vec<Transaction>,
     pub(crate) lists: Vec<List>,
@@ -293,16 +281,6 @@ pub(crate) struct Transactions {
 }
 
 impl Transactions {
-    pub(crate) fn new() -> Transactions {
-        Transactions {
-            all: Vec::new(),
-            lists: Vec::new(),
-            by_id: Seed::fixed(8).map(),
-            by_xid: Seed::fixed(9).map(),
-            asking: Seed::fixed(10).map(),
-        }
-    }
-
     pub(crate) fn get(&self, index: u32) -> Option<&Transaction> {
         self.all.get(index as usize)
     }
