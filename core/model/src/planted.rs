@@ -97,85 +97,62 @@ mod choice {
     static CHOICE: AtomicU64 = AtomicU64::new(0);
     static OCCASIONS: AtomicU32 = AtomicU32::new(0);
 
+    /// Each fault in the order of the enum, with its [`Planted::name`] and [`Planted::usual`].
+    const TABLE: [(Planted, &str, u32); 33] = [
+        (Planted::SkipFlush, "skip-flush", 1),
+        (Planted::ConfirmEarly, "confirm-early", 100),
+        (Planted::DropLastRecord, "drop-last-record", 20),
+        (Planted::ForgetAcknowledgement, "forget-acknowledgement", 500),
+        (Planted::SwapMessages, "swap-messages", 500),
+        (Planted::RedeliverUnflagged, "redeliver-unflagged", 50),
+        (Planted::DeliverTwice, "deliver-twice", 500),
+        (Planted::DropWhenFull, "drop-when-full", 100),
+        (Planted::WrongQueue, "wrong-queue", 500),
+        (Planted::CountTwice, "count-twice", 20),
+        (Planted::DeliverToTwo, "deliver-to-two", 500),
+        (Planted::LeakCredit, "leak-credit", 4),
+        (Planted::ResurrectAcknowledged, "resurrect-acknowledged", 100),
+        (Planted::ShowEarly, "show-early", 1),
+        (Planted::ForgetDeadLetterHalf, "forget-dead-letter-half", 4),
+        (Planted::ReturnToTail, "return-to-tail", 1),
+        (Planted::LoseMark, "lose-mark", 4),
+        (Planted::ForgetCount, "forget-count", 20),
+        (Planted::ReuseSequence, "reuse-sequence", 1),
+        (Planted::KeepSource, "keep-source", 4),
+        (Planted::LeakMemory, "leak-memory", 4),
+        (Planted::ForgetBranch, "forget-branch", 4),
+        (Planted::HalveCommit, "halve-commit", 20),
+        (Planted::TimeOutPrepared, "time-out-prepared", 100),
+        (Planted::ReleaseRemove, "release-remove", 4),
+        (Planted::StoreAgain, "store-again", 1),
+        (Planted::ForwardTwice, "forward-twice", 1),
+        (Planted::ForgetFloor, "forget-floor", 1),
+        (Planted::AcceptOldEpoch, "accept-old-epoch", 1),
+        (Planted::SendBeforeLeave, "send-before-leave", 1),
+        (Planted::CountRestarts, "count-restarts", 1),
+        (Planted::IgnoreStoreClock, "ignore-store-clock", 1),
+        (Planted::RouteBeforeJoin, "route-before-join", 1),
+    ];
+
     impl Planted {
         /// The first 26 faults. See [`Planted::VARIANTS`].
         pub const ALL: [Planted; 26] = *Planted::VARIANTS.first_chunk().expect("there are more variants");
 
         /// All faults.
-        pub const VARIANTS: &[Planted] = &[
-            Planted::SkipFlush,
-            Planted::ConfirmEarly,
-            Planted::DropLastRecord,
-            Planted::ForgetAcknowledgement,
-            Planted::SwapMessages,
-            Planted::RedeliverUnflagged,
-            Planted::DeliverTwice,
-            Planted::DropWhenFull,
-            Planted::WrongQueue,
-            Planted::CountTwice,
-            Planted::DeliverToTwo,
-            Planted::LeakCredit,
-            Planted::ResurrectAcknowledged,
-            Planted::ShowEarly,
-            Planted::ForgetDeadLetterHalf,
-            Planted::ReturnToTail,
-            Planted::LoseMark,
-            Planted::ForgetCount,
-            Planted::ReuseSequence,
-            Planted::KeepSource,
-            Planted::LeakMemory,
-            Planted::ForgetBranch,
-            Planted::HalveCommit,
-            Planted::TimeOutPrepared,
-            Planted::ReleaseRemove,
-            Planted::StoreAgain,
-            Planted::ForwardTwice,
-            Planted::ForgetFloor,
-            Planted::AcceptOldEpoch,
-            Planted::SendBeforeLeave,
-            Planted::CountRestarts,
-            Planted::IgnoreStoreClock,
-            Planted::RouteBeforeJoin,
-        ];
+        pub const VARIANTS: &[Planted] = &{
+            let (mut all, mut index) = ([Planted::SkipFlush; TABLE.len()], 0);
+            while index < all.len() {
+                all[index] = TABLE[index].0;
+                assert!(all[index] as usize == index + 1, "the table must follow the order of the enum");
+                index += 1;
+            }
+            all
+        };
 
         /// Its name outside.
         #[must_use]
         pub fn name(self) -> &'static str {
-            match self {
-                Planted::SkipFlush => "skip-flush",
-                Planted::ConfirmEarly => "confirm-early",
-                Planted::DropLastRecord => "drop-last-record",
-                Planted::ForgetAcknowledgement => "forget-acknowledgement",
-                Planted::SwapMessages => "swap-messages",
-                Planted::RedeliverUnflagged => "redeliver-unflagged",
-                Planted::DeliverTwice => "deliver-twice",
-                Planted::DropWhenFull => "drop-when-full",
-                Planted::WrongQueue => "wrong-queue",
-                Planted::CountTwice => "count-twice",
-                Planted::DeliverToTwo => "deliver-to-two",
-                Planted::LeakCredit => "leak-credit",
-                Planted::ResurrectAcknowledged => "resurrect-acknowledged",
-                Planted::ShowEarly => "show-early",
-                Planted::ForgetDeadLetterHalf => "forget-dead-letter-half",
-                Planted::ReturnToTail => "return-to-tail",
-                Planted::LoseMark => "lose-mark",
-                Planted::ForgetCount => "forget-count",
-                Planted::ReuseSequence => "reuse-sequence",
-                Planted::KeepSource => "keep-source",
-                Planted::LeakMemory => "leak-memory",
-                Planted::ForgetBranch => "forget-branch",
-                Planted::HalveCommit => "halve-commit",
-                Planted::TimeOutPrepared => "time-out-prepared",
-                Planted::ReleaseRemove => "release-remove",
-                Planted::StoreAgain => "store-again",
-                Planted::ForwardTwice => "forward-twice",
-                Planted::ForgetFloor => "forget-floor",
-                Planted::AcceptOldEpoch => "accept-old-epoch",
-                Planted::SendBeforeLeave => "send-before-leave",
-                Planted::CountRestarts => "count-restarts",
-                Planted::IgnoreStoreClock => "ignore-store-clock",
-                Planted::RouteBeforeJoin => "route-before-join",
-            }
+            TABLE[self as usize - 1].1
         }
 
         /// The fault of this name.
@@ -189,38 +166,7 @@ mod choice {
         /// connection lost, a message committed with others, a branch prepared, something that a home of transactions hears, a message sent again.
         #[must_use]
         pub fn usual(self) -> u32 {
-            match self {
-                Planted::SkipFlush
-                | Planted::ShowEarly
-                | Planted::ReturnToTail
-                | Planted::ReuseSequence
-                | Planted::StoreAgain
-                | Planted::ForwardTwice
-                | Planted::ForgetFloor
-                | Planted::AcceptOldEpoch
-                | Planted::SendBeforeLeave
-                | Planted::CountRestarts
-                | Planted::IgnoreStoreClock
-                | Planted::RouteBeforeJoin => 1,
-                Planted::ForgetDeadLetterHalf
-                | Planted::KeepSource
-                | Planted::LoseMark
-                | Planted::LeakCredit
-                | Planted::LeakMemory
-                | Planted::ForgetBranch
-                | Planted::ReleaseRemove => 4,
-                Planted::DropLastRecord | Planted::CountTwice | Planted::ForgetCount | Planted::HalveCommit => 20,
-                Planted::RedeliverUnflagged => 50,
-                Planted::ConfirmEarly
-                | Planted::DropWhenFull
-                | Planted::ResurrectAcknowledged
-                | Planted::TimeOutPrepared => 100,
-                Planted::WrongQueue
-                | Planted::DeliverToTwo
-                | Planted::ForgetAcknowledgement
-                | Planted::SwapMessages
-                | Planted::DeliverTwice => 500,
-            }
+            TABLE[self as usize - 1].2
         }
     }
 
