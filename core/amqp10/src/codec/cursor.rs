@@ -190,6 +190,13 @@ impl<'a> Cursor<'a> {
         if wide { self.u32() } else { self.u8().map(u32::from) }
     }
 
+    /// Reads the length and the bytes of a binary, string or symbol.
+    #[inline]
+    pub(crate) fn variable(&mut self, wide: bool) -> Result<&'a [u8], Fault> {
+        let len = self.length(wide)?;
+        self.take(len)
+    }
+
     /// Reads the descriptor of a described value, whose `0x00` was read.
     //= amqp10 1.2 (descriptors are ulong or symbol; others are reserved)
     pub(crate) fn descriptor(&mut self) -> Result<Descriptor<'a>, Fault> {
@@ -197,10 +204,7 @@ impl<'a> Cursor<'a> {
             ULONG8 => Ok(Descriptor::Code(u64::from(self.u8()?))),
             ULONG => Ok(Descriptor::Code(self.u64()?)),
             ULONG0 => Ok(Descriptor::Code(0)),
-            code @ (SYMBOL8 | SYMBOL32) => {
-                let len = self.length(code == SYMBOL32)?;
-                ascii(self.take(len)?).map(Descriptor::Symbol)
-            }
+            code @ (SYMBOL8 | SYMBOL32) => ascii(self.variable(code == SYMBOL32)?).map(Descriptor::Symbol),
             constructor => Err(Fault::BadDescriptor { constructor }),
         }
     }

@@ -4,7 +4,7 @@
 use super::cursor::{self, Bounds, Cursor, Descriptor};
 use super::error::{DecodeError, Fault};
 use super::union::MessageId;
-use super::value::{Data, List, Map, Symbols, Value};
+use super::value::{List, Map, Symbols, Value};
 
 /// Declares the public constants and the `decode` function that every composite type has, in an `impl` that also has
 /// `read_fields`. They are inherent items, so callers need not import a trait.
@@ -217,10 +217,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn binary(&mut self) -> Result<Option<&'a [u8]>, Fault> {
         Ok(match self.next()? {
             None => None,
-            Some(code @ (cursor::BINARY8 | cursor::BINARY32)) => {
-                let len = self.cursor.length(code == cursor::BINARY32)?;
-                Some(self.cursor.take(len)?)
-            }
+            Some(code @ (cursor::BINARY8 | cursor::BINARY32)) => Some(self.cursor.variable(code == cursor::BINARY32)?),
             Some(constructor) => return Err(Fault::WrongType { expected: "binary", constructor }),
         })
     }
@@ -230,8 +227,7 @@ impl<'a> Fields<'a> {
         Ok(match self.next()? {
             None => None,
             Some(code @ (cursor::STRING8 | cursor::STRING32)) => {
-                let len = self.cursor.length(code == cursor::STRING32)?;
-                Some(cursor::utf8(self.cursor.take(len)?)?)
+                Some(cursor::utf8(self.cursor.variable(code == cursor::STRING32)?)?)
             }
             Some(constructor) => return Err(Fault::WrongType { expected: "string", constructor }),
         })
@@ -242,8 +238,7 @@ impl<'a> Fields<'a> {
         Ok(match self.next()? {
             None => None,
             Some(code @ (cursor::SYMBOL8 | cursor::SYMBOL32)) => {
-                let len = self.cursor.length(code == cursor::SYMBOL32)?;
-                Some(cursor::ascii(self.cursor.take(len)?)?)
+                Some(cursor::ascii(self.cursor.variable(code == cursor::SYMBOL32)?)?)
             }
             Some(constructor) => return Err(Fault::WrongType { expected: "symbol", constructor }),
         })
@@ -264,16 +259,14 @@ impl<'a> Fields<'a> {
         let Some(constructor) = self.next()? else { return Ok(None) };
         Ok(Some(match constructor {
             cursor::STRING8 | cursor::STRING32 => {
-                let len = self.cursor.length(constructor == cursor::STRING32)?;
-                MessageId::String(cursor::utf8(self.cursor.take(len)?)?)
+                MessageId::String(cursor::utf8(self.cursor.variable(constructor == cursor::STRING32)?)?)
             }
             cursor::ULONG => MessageId::Ulong(self.cursor.u64()?),
             cursor::ULONG8 => MessageId::Ulong(self.cursor.u8()?.into()),
             cursor::ULONG0 => MessageId::Ulong(0),
             cursor::UUID => MessageId::Uuid(self.cursor.array()?),
             cursor::BINARY8 | cursor::BINARY32 => {
-                let len = self.cursor.length(constructor == cursor::BINARY32)?;
-                MessageId::Binary(self.cursor.take(len)?)
+                MessageId::Binary(self.cursor.variable(constructor == cursor::BINARY32)?)
             }
             _ => return Err(Fault::WrongType { expected: "message-id (ulong, uuid, binary, string)", constructor }),
         }))
@@ -292,24 +285,14 @@ impl<'a> Fields<'a> {
     /// Reads and validates a map. Keys may have any type, because real peers are not strict here; a look-up never
     /// matches a key of another type. ^
     pub(crate) fn map(&mut self) -> Result<Option<Map<'a>>, Fault> {
-        match self.value()? {
-            None => Ok(None),
-            Some(value) => match value.data() {
-                Data::Map(map) => Ok(Some(map)),
-                _ => Err(Fault::WrongType { expected: "map", constructor: value.constructor() }),
-            },
-        }
+        let Some(value) = self.value()? else { return Ok(None) };
+        value.as_map().map(Some).ok_or(Fault::WrongType { expected: "map", constructor: value.constructor() })
     }
 
     /// A list, validated.
     pub(crate) fn list(&mut self) -> Result<Option<List<'a>>, Fault> {
-        match self.value()? {
-            None => Ok(None),
-            Some(value) => match value.data() {
-                Data::List(list) => Ok(Some(list)),
-                _ => Err(Fault::WrongType { expected: "list", constructor: value.constructor() }),
-            },
-        }
+        let Some(value) = self.value()? else { return Ok(None) };
+        value.as_list().map(Some).ok_or(Fault::WrongType { expected: "list", constructor: value.constructor() })
     }
 
     /// One symbol or an array of them.

@@ -278,18 +278,9 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
         cursor::CHAR => Data::Char(cursor::char(cursor.u32()?)?),
         cursor::TIMESTAMP => Data::Timestamp(i64::from_be_bytes(cursor.array()?)),
         cursor::UUID => Data::Uuid(cursor.array()?),
-        cursor::BINARY8 | cursor::BINARY32 => {
-            let len = cursor.length(code == cursor::BINARY32)?;
-            Data::Binary(cursor.take(len)?)
-        }
-        cursor::STRING8 | cursor::STRING32 => {
-            let len = cursor.length(code == cursor::STRING32)?;
-            Data::String(cursor::utf8(cursor.take(len)?)?)
-        }
-        cursor::SYMBOL8 | cursor::SYMBOL32 => {
-            let len = cursor.length(code == cursor::SYMBOL32)?;
-            Data::Symbol(cursor::ascii(cursor.take(len)?)?)
-        }
+        cursor::BINARY8 | cursor::BINARY32 => Data::Binary(cursor.variable(code == cursor::BINARY32)?),
+        cursor::STRING8 | cursor::STRING32 => Data::String(cursor::utf8(cursor.variable(code == cursor::STRING32)?)?),
+        cursor::SYMBOL8 | cursor::SYMBOL32 => Data::Symbol(cursor::ascii(cursor.variable(code == cursor::SYMBOL32)?)?),
         cursor::LIST0 => Data::List(List { items: &[], count: 0 }),
         cursor::LIST8 | cursor::LIST32 => {
             let (count, body) = cursor.compound(code)?;
