@@ -24,6 +24,7 @@ mod large;
 mod line;
 mod load;
 mod log;
+mod options;
 mod page;
 mod record;
 mod recover;
@@ -47,7 +48,8 @@ pub use head::LogHead;
 pub use io::{
     BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Slot, Subject, Volume,
 };
-pub use log::{Log, Options};
+pub use log::Log;
+pub use options::Options;
 pub use page::Paging;
 pub use record::Encoded;
 pub use recover::{Recovery, Report, Safeguards, recover, recover_after, recover_with};

@@ -16,10 +16,10 @@ mod snapshot;
 mod space;
 
 use crate::block::{self, UNIT};
-use crate::checkpointer::{Checkpointer, Checkpoints, SegmentInfo};
+use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::compaction::Compaction;
 use crate::head::LogHead;
-use crate::index::{Index, Lookup, Request, SLICE_OPERATIONS};
+use crate::index::{Index, Lookup, Request};
 use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume};
 use crate::large::{self, Done, LargeFiles};
 use crate::page::{Extent, Page};
@@ -34,7 +34,7 @@ use compaction::{CompactionContext, Compactor, Progress};
 use loads::{LoadContext, Loads};
 use packhorse_model::{BrokerClock, LargeId, Now, Planted, QueueId, ShardId, TxnId, planted};
 use packhorse_store::{
-    Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Recovered, Remember, StoreStatus, Ticket,
+    Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Recovered, StoreStatus, Ticket,
 };
 use pages::{PageBatch, Refresher, check_unneeded};
 use reads::{Purpose, Read, Reads, Waiter};
@@ -47,34 +47,6 @@ use std::collections::BTreeMap;
 
 /// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
-
-/// The settings that a log is opened with.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The number of shards that use the log.
-    pub shards: u16,
-    /// The size of a segment: a multiple of 4096, less than 4 GiB. A small volume gets smaller segments.
-    pub segment_bytes: u64,
-    /// The number of pre-written segments kept in reserve.
-    pub spare_segments: u32,
-    /// Seeds the salts and a new store's identity. Random in production, fixed in simulations.
-    pub seed: u64,
-    /// When checkpoints are taken.
-    pub checkpoints: Checkpoints,
-    /// How long and how many outcomes of completed transactions are kept.
-    pub remember: Remember,
-    /// Maximum operations of transactions that are applied to the index at once; see [`Log::catch_up`].
-    pub slice_operations: usize,
-}
-
-impl Options {
-    /// Returns the defaults for this many shards.
-    pub fn new(shards: u16, seed: u64) -> Options {
-        let (checkpoints, remember) = (Checkpoints::default(), Remember::default());
-        let slice_operations = SLICE_OPERATIONS;
-        Options { shards, segment_bytes: 64 << 20, spare_segments: 2, seed, checkpoints, remember, slice_operations }
-    }
-}
 
 /// Who gets the result of a disk operation.
 #[derive(Debug)]

@@ -9,7 +9,7 @@
 
 use crate::block::UNIT;
 use crate::io::Volume;
-use crate::log::Options;
+use crate::options::Options;
 use packhorse_store::Capacity;
 
 /// Segments shrink until the volume holds at least this many.

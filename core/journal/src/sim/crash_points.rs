@@ -12,7 +12,7 @@ pub(super) mod stores;
 use crate::bytes_io::Draw;
 use crate::error::JournalError;
 use crate::io::{DiskOp, FileName, IoId};
-use crate::log::Options;
+use crate::options::Options;
 use crate::recover::{Report, Safeguards};
 use crate::sim::model::{Model, Payload};
 use crate::sim::workloads::end_branches;
