@@ -3,8 +3,8 @@
 //!
 //! Must not know: entries, the counts of segments. The index applies the outcomes to the queues.
 
+mod aged;
 mod completed;
-mod ids;
 mod producers;
 mod sessions;
 
@@ -13,15 +13,18 @@ use crate::index::{Place, Stored};
 use crate::record::Where;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
 use crate::watched::Watched;
-use packhorse_model::{LargeId, QueueId, QueueName, Sequence, TxnId, Xid};
+use aged::Aged;
+use packhorse_model::{DuplicateId, LargeId, QueueId, QueueName, Sequence, TxnId, Xid};
 use packhorse_store::{Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, Remember};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) use completed::{Completed, Outcome};
-pub(crate) use ids::{Ids, Key as IdKey};
 pub(crate) use producers::{Key as ProducerKey, Producers};
 pub(crate) use sessions::{Session, Sessions};
+
+/// A duplicate id is unique within a queue.
+pub(crate) type IdKey = (QueueId, DuplicateId);
 
 /// Why a record cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,7 +187,7 @@ pub(crate) struct Committed {
 }
 
 /// All transactions that have stored state, and what is remembered to detect repeated commits and messages.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Transactions {
     remember: Remember,
     pub(crate) open: Watched<(TxnId, QueueId), Open>,
@@ -193,27 +196,13 @@ pub(crate) struct Transactions {
     pub(crate) completed: Completed,
     pub(crate) sessions: Sessions,
     pub(crate) producers: Producers,
-    pub(crate) ids: Ids,
-}
-
-impl Default for Transactions {
-    fn default() -> Transactions {
-        Transactions::new(Remember::default())
-    }
+    /// The duplicate id of each stored message, with its broker time in ms.
+    pub(crate) ids: Aged<IdKey, u64>,
 }
 
 impl Transactions {
     pub(crate) fn new(remember: Remember) -> Transactions {
-        Transactions {
-            remember,
-            open: Watched::default(),
-            branches: Watched::default(),
-            names: BTreeMap::new(),
-            completed: Completed::default(),
-            sessions: Sessions::default(),
-            producers: Producers::default(),
-            ids: Ids::default(),
-        }
+        Transactions { remember, ..Transactions::default() }
     }
 
     /// Begins or ends a snapshot of all maps, for a checkpoint.
@@ -221,9 +210,9 @@ impl Transactions {
         self.open.watch(watch);
         self.branches.watch(watch);
         self.completed.outcomes.watch(watch);
-        self.sessions.sessions.watch(watch);
-        self.producers.producers.watch(watch);
-        self.ids.ids.watch(watch);
+        self.sessions.entries.watch(watch);
+        self.producers.entries.watch(watch);
+        self.ids.entries.watch(watch);
     }
 
     /// Adds a record of operations that are written ahead of their commit or prepare.
@@ -391,7 +380,7 @@ impl Transactions {
     /// Drops the producers, duplicate ids and parts of a deleted queue. Returns the parts.
     pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) -> Vec<EndedPart> {
         self.producers.on_queue_deleted(queue);
-        self.ids.on_queue_deleted(queue);
+        self.ids.remove_range((queue, DuplicateId([0; 16])), (queue, DuplicateId([u8::MAX; 16])));
         let open: Vec<(TxnId, QueueId)> = self.open.iter().map(|(key, _)| *key).filter(|key| key.1 == queue).collect();
         let mut gone: Vec<EndedPart> = open.iter().filter_map(|key| self.drop_open(key)).collect();
         let with = self.branches.iter().filter(|(_, branch)| branch.parts.contains_key(&queue));
@@ -419,14 +408,14 @@ impl Transactions {
     /// Forgets the completed branches and sessions that are too old at this broker time.
     pub(crate) fn expire(&mut self, at_ms: u64) {
         self.completed.expire(at_ms, &self.remember);
-        self.sessions.expire(at_ms, &self.remember);
+        self.sessions.expire(at_ms, self.remember.sessions_ms);
     }
 
     /// Like [`Transactions::expire`], and also for producers and duplicate ids. Recovery calls it.
     pub(crate) fn expire_all(&mut self, at_ms: u64) {
         self.expire(at_ms);
-        self.producers.expire(at_ms, &self.remember);
-        self.ids.expire(at_ms, &self.remember);
+        self.producers.expire(at_ms, self.remember.producers_ms);
+        self.ids.expire(at_ms, self.remember.ids_ms);
     }
 
     /// Records the producer numbers and duplicate ids among committed operations. The queue must exist.
@@ -452,7 +441,7 @@ impl Transactions {
     #[cold]
     pub(crate) fn record_producer(&mut self, numbering: Numbering, exists: bool) {
         let Numbering { key, floor, stored, at_ms } = numbering;
-        self.producers.expire(at_ms, &self.remember);
+        self.producers.expire(at_ms, self.remember.producers_ms);
         if exists {
             self.producers.record(key, floor, stored, at_ms, &self.remember);
         }
@@ -461,9 +450,10 @@ impl Transactions {
     /// Records a message's duplicate id if its queue `exists`. Expires old ids in any case.
     #[cold]
     pub(crate) fn record_duplicate_id(&mut self, key: IdKey, at_ms: u64, exists: bool) {
-        self.ids.expire(at_ms, &self.remember);
+        self.ids.expire(at_ms, self.remember.ids_ms);
         if exists {
-            self.ids.record(key, at_ms, &self.remember);
+            self.ids.insert(key, at_ms);
+            self.ids.truncate(self.remember.ids_max);
         }
     }
 

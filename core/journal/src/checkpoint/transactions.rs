@@ -145,20 +145,20 @@ impl TransactionWriter {
             [outcome.at_ms, outcome.order].into_iter().for_each(|n| put_u64(out, n));
             put_xid(out, &xid);
             close(out, start);
-        } else if let Some((id, session)) = transactions.sessions.sessions.next_in_snapshot(budget) {
+        } else if let Some((id, session)) = transactions.sessions.entries.next_in_snapshot(budget) {
             let start = open(out, code::SESSION, 0, 0, 0);
             out.extend_from_slice(&id.0);
             [session.floor, session.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, session.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, producer), known)) = transactions.producers.producers.next_in_snapshot(budget) {
+        } else if let Some(((queue, producer), known)) = transactions.producers.entries.next_in_snapshot(budget) {
             let start = open(out, code::PRODUCER, 0, 0, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
             [known.floor, known.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, known.runs.into_iter());
             close(out, start);
-        } else if let Some(((queue, id), at_ms)) = transactions.ids.ids.next_in_snapshot(budget) {
+        } else if let Some(((queue, id), at_ms)) = transactions.ids.entries.next_in_snapshot(budget) {
             let start = open(out, code::DUPLICATE_ID, 0, 0, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);

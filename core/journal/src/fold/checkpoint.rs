@@ -85,9 +85,9 @@ impl Fold {
                 index.transactions.branches.get_mut(&txn).ok_or(Malformed)?.parts.entry(queue).or_default().push(works);
             }
             Item::Completed { xid, outcome } => index.transactions.completed.restore(xid, outcome),
-            Item::Session { id, session } => index.transactions.sessions.restore(id, session),
-            Item::Producer { key, producer } => index.transactions.producers.restore(key, producer),
-            Item::DuplicateId { key, at_ms } => index.transactions.ids.restore(key, at_ms),
+            Item::Session { id, session } => index.transactions.sessions.insert(id, session),
+            Item::Producer { key, producer } => index.transactions.producers.insert(key, producer),
+            Item::DuplicateId { key, at_ms } => index.transactions.ids.insert(key, at_ms),
         }
         Ok(())
     }

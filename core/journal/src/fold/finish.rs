@@ -149,13 +149,13 @@ impl Fold {
                 decided: decided.clone(),
             })));
         }
-        for (&(queue, producer), known) in self.index.transactions.producers.producers.iter() {
+        for (&(queue, producer), known) in self.index.transactions.producers.entries.iter() {
             let runs = known.runs.iter().map(|(first, last)| (*first, *last)).collect();
             let (floor, used_ms) = (known.floor, known.used_ms);
             let recovered = RecoveredProducer { queue, producer, floor, runs, used_ms };
             ops[usize::from(queue.owner(shards).0)].push(Recovered::Producer(Box::new(recovered)));
         }
-        for (&(queue, id), &at_ms) in self.index.transactions.ids.ids.iter() {
+        for (&(queue, id), &at_ms) in self.index.transactions.ids.entries.iter() {
             ops[usize::from(queue.owner(shards).0)].push(Recovered::DuplicateId { queue, id, at_ms });
         }
         rest.extend(self.index.transactions.completed.by_time().map(|(xid, outcome)| Recovered::Completed {
@@ -163,7 +163,7 @@ impl Fold {
             committed: outcome.committed,
             at_ms: outcome.at_ms,
         }));
-        rest.extend(self.index.transactions.sessions.sessions.iter().map(|(id, session)| {
+        rest.extend(self.index.transactions.sessions.entries.iter().map(|(id, session)| {
             Recovered::Session(Box::new(RecoveredSession {
                 session: *id,
                 floor: session.floor,

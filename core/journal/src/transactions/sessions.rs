@@ -1,9 +1,9 @@
 //! Remembers which commit numbers each client session has committed, bounded by age and count.
 
-use crate::watched::Watched;
+use super::aged::{Aged, Dated};
 use packhorse_model::ClientSession;
 use packhorse_store::Remember;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The commit numbers of one client session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,45 +16,27 @@ pub(crate) struct Session {
     pub(crate) used_ms: u64,
 }
 
-/// All client sessions. The least recently used are forgotten first.
-#[derive(Debug, Default)]
-pub(crate) struct Sessions {
-    pub(crate) sessions: Watched<ClientSession, Session>,
-    /// The sessions by time of last use.
-    idle: BTreeSet<(u64, ClientSession)>,
+impl Dated for Session {
+    fn used_ms(&self) -> u64 {
+        self.used_ms
+    }
 }
+
+/// All client sessions.
+pub(crate) type Sessions = Aged<ClientSession, Session>;
 
 impl Sessions {
     /// Records a session's commit with this number.
     pub(crate) fn commit(&mut self, id: ClientSession, counter: u64, at_ms: u64, remember: &Remember) {
-        if self.sessions.get(&id).is_none() {
+        if self.entries.get(&id).is_none() {
             // An unknown session may have been forgotten, so nothing is known about its lower numbers.
-            self.sessions.insert(id, Session { floor: counter, ..Session::default() });
+            self.insert(id, Session { floor: counter, ..Session::default() });
         }
-        let session = self.sessions.get_mut(&id).expect("it was just looked for");
-        self.idle.remove(&(session.used_ms, id));
-        session.used_ms = session.used_ms.max(at_ms);
-        session.commit(counter, remember.gaps_max);
-        self.idle.insert((session.used_ms, id));
-        while self.sessions.len() > remember.sessions_max as usize && self.drop_oldest(|_| true) {}
-    }
-
-    /// Adds a session from a checkpoint.
-    pub(crate) fn restore(&mut self, id: ClientSession, session: Session) {
-        self.idle.insert((session.used_ms, id));
-        self.sessions.insert(id, session);
-    }
-
-    /// Forgets the sessions that have been idle for too long at this broker time.
-    pub(crate) fn expire(&mut self, at_ms: u64, remember: &Remember) {
-        while self.drop_oldest(|used| used.saturating_add(remember.sessions_ms) <= at_ms) {}
-    }
-
-    fn drop_oldest(&mut self, when: impl Fn(u64) -> bool) -> bool {
-        let Some(oldest) = self.idle.first().copied().filter(|(used, _)| when(*used)) else { return false };
-        self.idle.remove(&oldest);
-        self.sessions.remove(&oldest.1);
-        true
+        self.update(id, |session| {
+            session.used_ms = session.used_ms.max(at_ms);
+            session.commit(counter, remember.gaps_max);
+        });
+        self.truncate(remember.sessions_max);
     }
 }
 
@@ -104,15 +86,15 @@ mod tests {
         for counter in [7, 9, 8, 3, 20, 9] {
             sessions.commit(id(1), counter, 5, &remember);
         }
-        let session = sessions.sessions.get(&id(1)).unwrap();
+        let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!(session.floor, 7, "the first that was ever seen, although 3 is recorded too");
         assert_eq!(session.runs, BTreeMap::from([(3, 3), (7, 9), (20, 20)]));
         sessions.commit(id(1), 30, 6, &remember);
-        let session = sessions.sessions.get(&id(1)).unwrap();
+        let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (7, 6));
         assert_eq!(session.runs, BTreeMap::from([(7, 9), (20, 20), (30, 30)]));
         sessions.commit(id(1), u64::MAX, 1, &remember);
-        let session = sessions.sessions.get(&id(1)).unwrap();
+        let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (10, 6));
         assert_eq!(session.runs.len(), 3);
     }
@@ -121,15 +103,15 @@ mod tests {
     fn the_sessions_that_were_used_longest_ago_are_forgotten() {
         let remember = Remember { sessions_max: 2, sessions_ms: 100, ..Remember::default() };
         let mut sessions = Sessions::default();
-        let known = |sessions: &Sessions| sessions.sessions.iter().map(|(id, _)| id.0[0]).collect::<Vec<_>>();
+        let known = |sessions: &Sessions| sessions.entries.iter().map(|(id, _)| id.0[0]).collect::<Vec<_>>();
         for (n, at) in [(1, 10), (2, 20), (1, 30), (3, 40)] {
             sessions.commit(id(n), 1, at, &remember);
         }
         assert_eq!(known(&sessions), [1, 3]);
-        sessions.expire(129, &remember);
+        sessions.expire(129, remember.sessions_ms);
         assert_eq!(known(&sessions), [1, 3]);
-        sessions.expire(130, &remember);
+        sessions.expire(130, remember.sessions_ms);
         assert_eq!(known(&sessions), [3]);
-        assert_eq!(sessions.idle.len(), 1);
+        assert_eq!(sessions.by_age.len(), 1);
     }
 }
