@@ -27,9 +27,10 @@ const RETRY_US: u64 = 1_000_000;
 
 const MAGIC: &[u8; 8] = b"phLARGE\n";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     /// The file has not been created yet.
+    #[default]
     New,
     /// The file accepts content.
     Open,
@@ -37,7 +38,7 @@ enum Stage {
     Synced,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct File {
     shard: u16,
     stage: Stage,
@@ -76,7 +77,7 @@ impl LargeFiles {
     pub(crate) fn step(&mut self, shard: u16, op: LargeOp) {
         let id = match op {
             LargeOp::Begin { id } => {
-                let before = self.files.insert(id, File::new(shard, Stage::New));
+                let before = self.files.insert(id, File { shard, ..File::default() });
                 assert!(before.is_none(), "large message {} was begun twice", id.0);
                 id
             }
@@ -90,7 +91,8 @@ impl LargeFiles {
             }
             LargeOp::Abort { id } => {
                 // A complete file is no longer in `files`.
-                let file = self.files.entry(id).or_insert_with(|| File::new(shard, Stage::Synced));
+                let file =
+                    self.files.entry(id).or_insert_with(|| File { shard, stage: Stage::Synced, ..File::default() });
                 file.aborted = true;
                 file.waiting.clear();
                 id
@@ -185,7 +187,6 @@ impl LargeFiles {
     pub(crate) fn on_io(
         &mut self,
         id: LargeId,
-        op: Done,
         result: IoResult,
         now_us: u64,
     ) -> Result<Option<(u16, Event)>, IoError> {
@@ -193,7 +194,7 @@ impl LargeFiles {
         let running = file.running.take().expect("its step was running");
         match result {
             // A failed sync may have dropped the pages, and a second one would report success.
-            Err(error) if op == Done::Sync => return Err(error),
+            Err(error) if matches!(running, DiskOp::Sync { .. }) => return Err(error),
             // Only this file's producer has to wait.
             Err(error) if error.kind == IoErrorKind::NoSpace && !file.aborted => {
                 file.retry = Some((running, now_us + RETRY_US));
@@ -205,7 +206,7 @@ impl LargeFiles {
         }
         let shard = file.shard;
         if file.aborted {
-            if op == Done::Unlink {
+            if matches!(running, DiskOp::Unlink { .. }) {
                 self.files.remove(&id);
             } else {
                 file.stage = Stage::Open;
@@ -213,75 +214,29 @@ impl LargeFiles {
             }
             return Ok(None);
         }
-        let event = match op {
-            Done::Create => {
+        let event = match running {
+            DiskOp::Create { .. } => {
                 file.stage = Stage::Open;
                 None
             }
-            Done::Write { sync: false } => Some(Event::LargeWritten { id, written: file.written }),
-            Done::Write { sync: true } | Done::Sync => {
+            DiskOp::Write { sync: false, .. } => Some(Event::LargeWritten { id, written: file.written }),
+            DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. } => {
                 file.stage = Stage::Synced;
                 None
             }
-            Done::SyncDir => {
+            DiskOp::SyncDir { .. } => {
                 let length = file.written;
                 self.files.remove(&id);
                 return Ok(Some((shard, Event::LargeSynced { id, length })));
             }
-            Done::Unlink => unreachable!("only an aborted file is removed"),
+            _ => unreachable!("only an aborted file has another operation"),
         };
         self.ready.push_back(id);
         Ok(event.map(|event| (shard, event)))
     }
 }
 
-/// The kind of operation that has completed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Done {
-    Create,
-    Write { sync: bool },
-    Sync,
-    SyncDir,
-    Unlink,
-}
-
-impl Done {
-    pub(crate) fn of(op: &DiskOp) -> Done {
-        match op {
-            DiskOp::Create { .. } => Done::Create,
-            DiskOp::Write { sync, .. } => Done::Write { sync: *sync },
-            DiskOp::Sync { .. } => Done::Sync,
-            DiskOp::SyncDir { .. } => Done::SyncDir,
-            DiskOp::Unlink { .. } => Done::Unlink,
-            DiskOp::CreateDir { .. }
-            | DiskOp::Rename { .. }
-            | DiskOp::Uncache { .. }
-            | DiskOp::Read { .. }
-            | DiskOp::Truncate { .. }
-            | DiskOp::Measure => {
-                unreachable!("no step of a large message")
-            }
-        }
-    }
-}
-
 impl File {
-    fn new(shard: u16, stage: Stage) -> File {
-        File {
-            shard,
-            stage,
-            running: None,
-            retry: None,
-            tail: Vec::new(),
-            tail_bytes: 0,
-            waiting: VecDeque::new(),
-            unit: 0,
-            written: 0,
-            ended: false,
-            aborted: false,
-        }
-    }
-
     /// Builds a write of the waiting content. It rewrites the partial unit with its new length, followed by further
     /// units.
     fn write(&mut self, id: LargeId, store: &[u8; 16]) -> DiskOp {
@@ -412,7 +367,7 @@ mod tests {
                 disk.resize(disk.len().max(end), 0);
                 disk[*offset as usize..end].copy_from_slice(&bytes);
             }
-            events.extend(files.on_io(id, Done::of(&op), Ok(IoDone::Done), 0).unwrap().map(|(_, event)| event));
+            events.extend(files.on_io(id, Ok(IoDone::Done), 0).unwrap().map(|(_, event)| event));
         }
         events
     }

@@ -21,7 +21,7 @@ use crate::compaction::Compaction;
 use crate::head::LogHead;
 use crate::index::{Index, Lookup, Request};
 use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume};
-use crate::large::{self, Done, LargeFiles};
+use crate::large::{self, LargeFiles};
 use crate::page::{Extent, Page};
 use crate::record::Encoded;
 use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
@@ -57,7 +57,10 @@ enum Work {
     Supply(Part),
     Checkpoint,
     Compaction,
-    Large(LargeId, Done),
+    Large {
+        id: LargeId,
+        is_unlink: bool,
+    },
     /// The deletion of a large message's file.
     Remove,
     Measure,
@@ -287,7 +290,7 @@ impl Log {
             Work::Compaction => self
                 .with_compactor(|compactor, cx| compactor.on_io(result, cx, now_us))
                 .map(|progress| drop(self.on_compaction(progress, now_us))),
-            Work::Large(file, done) => self.on_large_io(file, done, result, now_us),
+            Work::Large { id, is_unlink } => self.on_large_io(id, is_unlink, result, now_us),
             Work::Remove => result.map(drop),
             Work::Measure => result.map(|done| self.on_measured(done.volume(), now_us)),
             Work::Read(read) => self.on_read(read, result, now_us),
@@ -586,7 +589,7 @@ impl Log {
             return Some((Work::Supply(part), op));
         }
         if let Some((id, op)) = self.large.next_io(&self.writer.store(), now_us) {
-            return Some((Work::Large(id, Done::of(&op)), op));
+            return Some((Work::Large { id, is_unlink: matches!(op, DiskOp::Unlink { .. }) }, op));
         }
         if let Some(id) = self.retention.next_removal(self.space.stops_producers()) {
             return Some((Work::Remove, DiskOp::Unlink { name: FileName::Large(id.0) }));
@@ -618,15 +621,15 @@ impl Log {
         outcome
     }
 
-    fn on_large_io(&mut self, file: LargeId, done: Done, result: IoResult, now_us: u64) -> Result<(), IoError> {
+    fn on_large_io(&mut self, file: LargeId, is_unlink: bool, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let no_space = is_no_space(&result);
-        let event = self.large.on_io(file, done, result, now_us)?;
+        let event = self.large.on_io(file, result, now_us)?;
         if no_space {
             self.supply.release_for_large_files(now_us);
         }
         // With a monitor, a waiting file means low space, because the log itself can continue. Otherwise only a
         // successful write or an abort ends the shortage.
-        let ends_wait = done == Done::Unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
+        let ends_wait = is_unlink || matches!(event, Some((_, Event::LargeWritten { .. })));
         if !self.space.is_monitored() && (self.large.is_waiting_for_space() || ends_wait) {
             self.space.set_full(Allocation::LargeFile, self.large.is_waiting_for_space(), &mut self.shards);
         }
@@ -914,7 +917,7 @@ impl Log {
 
     /// Returns whether all batches, loads and operations on large messages are complete, or the log has failed.
     pub fn quiet(&self) -> bool {
-        let is_request = |running: &Running| matches!(running.work, Work::Large(..) | Work::Remove | Work::Read(_));
+        let is_request = |running: &Running| matches!(running.work, Work::Large { .. } | Work::Remove | Work::Read(_));
         let is_reading = !self.loads.is_empty() || !self.reads.is_empty();
         let is_writing =
             !self.idle() || self.index.is_behind() || !self.large.is_idle() || self.retention.has_removals();
