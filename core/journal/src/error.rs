@@ -1,6 +1,8 @@
 //! Errors that stop a journal from opening or running. Each message names what failed, the relevant value or limit, and
 //! the next step.
 
+use crate::io::FileName;
+use crate::segment::KNOWN;
 use packhorse_model::QueueName;
 
 /// The advice appended to every error about damage.
@@ -124,6 +126,11 @@ impl JournalError {
             | JournalError::LargeFilesDamaged { .. } => 65,
             JournalError::Fault { .. } | JournalError::NoSpace { .. } => 70,
         }
+    }
+
+    /// The error for a file that holds `found` instead of a supported format.
+    pub(crate) fn other_format(name: FileName, found: String) -> JournalError {
+        JournalError::OtherFormat { file: name.to_string(), found, known: KNOWN.into() }
     }
 }
 

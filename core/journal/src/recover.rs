@@ -25,12 +25,12 @@ use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::index::{Index, Place};
-use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, Slot};
+use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, Slot};
 use crate::log::{Beginning, Log};
 use crate::options::Options;
 use crate::page::{Extent, Paging};
 use crate::record::{End, start_meta};
-use crate::segment::{KNOWN, SegmentHeader, decode_store, encode_store};
+use crate::segment::{SegmentHeader, decode_store, encode_store};
 use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
 use crate::supply::Supply;
 use bytes::Bytes;
@@ -383,16 +383,7 @@ impl Disk<'_> {
         if let DiskOp::Read { name, .. } | DiskOp::Write { name, .. } = &mut op {
             *name = *self.misnamed.get(name).unwrap_or(name);
         }
-        let (verb, path) = (op.verb(), op.subject().to_string());
-        let needed = match &op {
-            DiskOp::Create { length, .. } => *length,
-            DiskOp::Write { pieces, .. } => pieces.iter().map(|p| p.len() as u64).sum(),
-            _ => 0,
-        };
-        self.inner.run(op).map_err(|error| match error.kind {
-            IoErrorKind::NoSpace => JournalError::NoSpace { needed, path },
-            _ => JournalError::Fault { op: verb, path, error: error.text },
-        })
+        crate::repair::driver::run(self.inner, op)
     }
 
     fn read(&mut self, name: FileName, offset: u64, length: u32) -> Result<Bytes, JournalError> {
@@ -436,7 +427,6 @@ fn find_store(
     draw: &mut Draw,
     predecessor: Option<Predecessor>,
 ) -> Result<[u8; 16], JournalError> {
-    let known = || KNOWN.to_string();
     for dir in Dir::ALL {
         disk.run(DiskOp::CreateDir { dir })?;
     }
@@ -446,19 +436,11 @@ fn find_store(
         if crate::repair::is_unfinished(&bytes) {
             return Err(JournalError::Unfinished);
         }
-        return decode_store(&bytes).map_err(|found| JournalError::OtherFormat {
-            file: FileName::Store.to_string(),
-            found,
-            known: known(),
-        });
+        return decode_store(&bytes).map_err(|found| JournalError::other_format(FileName::Store, found));
     }
     let remains = [disk.list(Dir::Journal)?, disk.list(Dir::Large)?, root].concat();
     if let Some((name, _)) = remains.iter().find(|(name, _)| *name != FileName::StoreTemp) {
-        return Err(JournalError::OtherFormat {
-            file: name.to_string(),
-            found: "data without its STORE file".into(),
-            known: known(),
-        });
+        return Err(JournalError::other_format(*name, "data without its STORE file".into()));
     }
     let mut store = [0; 16];
     store[..8].copy_from_slice(&draw.next().to_le_bytes());
@@ -515,7 +497,7 @@ impl Checkpoint {
                 }
                 Err(other) => return Err(other),
             };
-            let other = |found| JournalError::OtherFormat { file: name.to_string(), found, known: KNOWN.into() };
+            let other = |found| JournalError::other_format(name, found);
             match Header::decode(&bytes) {
                 None => {}
                 Some(Err(version)) => return Err(other(format!("format {version}"))),

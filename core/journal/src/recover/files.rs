@@ -7,7 +7,7 @@ use crate::compaction::COLD_RUN;
 use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::io::{Dir, DiskOp, FileName};
-use crate::segment::{HeaderState, KNOWN, SegmentHeader};
+use crate::segment::{HeaderState, SegmentHeader};
 use crate::supply::Supply;
 
 /// This many of the last segments may hold a block whose flush failed: two with blocks, and those that were ready or
@@ -97,11 +97,7 @@ impl Files {
                     continue;
                 }
                 HeaderState::Version(found) => {
-                    return Err(JournalError::OtherFormat {
-                        file: name.to_string(),
-                        found: format!("format {found}"),
-                        known: KNOWN.into(),
-                    });
+                    return Err(JournalError::other_format(name, format!("format {found}")));
                 }
                 HeaderState::Damaged => {
                     return Err(damaged(name, 0, "the header has an invalid checksum".into(), &Fold::default()));

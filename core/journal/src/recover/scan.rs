@@ -10,7 +10,6 @@ use crate::head::LogHead;
 use crate::index::Place;
 use crate::io::FileName;
 use crate::record::stop_meta;
-use crate::segment::KNOWN;
 use crate::transactions::Refused;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -299,9 +298,8 @@ pub(super) fn apply_error(refused: Refused, segment: u32, offset: u64, block: u6
 }
 
 pub(super) fn unknown_record(segment: u32, block: u64) -> JournalError {
-    JournalError::OtherFormat {
-        file: FileName::Segment(segment).to_string(),
-        found: format!("a record of an unsupported version in block {block}"),
-        known: KNOWN.into(),
-    }
+    JournalError::other_format(
+        FileName::Segment(segment),
+        format!("a record of an unsupported version in block {block}"),
+    )
 }

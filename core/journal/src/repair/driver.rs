@@ -14,7 +14,7 @@ pub(crate) struct Driver<'a> {
 }
 
 /// Runs an operation. The error names it.
-pub(super) fn run(disk: &mut dyn BlockingDisk, op: DiskOp) -> Result<IoDone, JournalError> {
+pub(crate) fn run(disk: &mut dyn BlockingDisk, op: DiskOp) -> Result<IoDone, JournalError> {
     let (verb, subject) = (op.verb(), op.subject());
     let needed = match &op {
         DiskOp::Create { length, .. } => *length,

@@ -10,7 +10,7 @@ use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::io::{BlockingDisk, Dir, FileName, Slot, Subject};
 use crate::page::Extent;
-use crate::segment::{HeaderState, KNOWN, SegmentHeader, decode_store};
+use crate::segment::{HeaderState, SegmentHeader, decode_store};
 use bytes::Bytes;
 use packhorse_store::Remember;
 use std::collections::BTreeMap;
@@ -39,10 +39,6 @@ pub(super) struct Layout {
     pub(super) checkpoint: Option<(Slot, Header)>,
 }
 
-fn newer_format(name: FileName, found: String) -> JournalError {
-    JournalError::OtherFormat { file: name.to_string(), found, known: KNOWN.into() }
-}
-
 impl Layout {
     pub(super) fn read(source: &mut Source<'_>, findings: &mut Findings) -> Result<Layout, JournalError> {
         let (mut files, mut checkpoints, mut identities) = (Vec::new(), Vec::new(), Vec::new());
@@ -55,18 +51,23 @@ impl Layout {
                     FileName::Store if is_unfinished(&bytes) => return Err(JournalError::Unfinished),
                     FileName::Store => match decode_store(&bytes) {
                         Ok(store) => identities.push(store),
-                        Err(found) if has_valid_checksum(&bytes) => return Err(newer_format(name, found)),
+                        Err(found) if has_valid_checksum(&bytes) => {
+                            return Err(JournalError::other_format(name, found));
+                        }
                         Err(_) => {}
                     },
                     FileName::Head => layout.head = LogHead::decode(&bytes),
                     FileName::Checkpoint(slot) => {
                         let header = Header::decode(&bytes).transpose();
-                        let header = header.map_err(|version| newer_format(name, format!("format {version}")))?;
+                        let header =
+                            header.map_err(|version| JournalError::other_format(name, format!("format {version}")))?;
                         checkpoints.push((slot, header, size, bytes.iter().all(|byte| *byte == 0)));
                     }
                     FileName::Segment(_) | FileName::Pool(_) => match SegmentHeader::decode(&bytes) {
                         HeaderState::Valid(header) => files.push((name, size, Some(header))),
-                        HeaderState::Version(version) => return Err(newer_format(name, format!("format {version}"))),
+                        HeaderState::Version(version) => {
+                            return Err(JournalError::other_format(name, format!("format {version}")));
+                        }
                         HeaderState::Blank | HeaderState::Damaged => files.push((name, size, None)),
                     },
                     _ => {}
@@ -76,8 +77,8 @@ impl Layout {
         identities.extend(layout.head.map(|head| head.store));
         identities.extend(checkpoints.iter().filter_map(|checkpoint| Some(checkpoint.1?.moment.store)));
         identities.extend(files.iter().filter_map(|file| Some(file.2?.store)));
-        layout.store =
-            most_frequent(identities).ok_or_else(|| newer_format(FileName::Store, "no Packhorse store".into()))?;
+        layout.store = most_frequent(identities)
+            .ok_or_else(|| JournalError::other_format(FileName::Store, "no Packhorse store".into()))?;
         layout.head.take_if(|head| head.store != layout.store);
         if layout.head.is_none() {
             findings

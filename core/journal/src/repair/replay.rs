@@ -14,7 +14,6 @@ use crate::index::Place;
 use crate::io::FileName;
 use crate::record::{End, start_meta};
 use crate::recover::Replayed;
-use crate::segment::KNOWN;
 use crate::transactions::Refused;
 use packhorse_store::{RESERVE, Remember};
 use std::collections::BTreeSet;
@@ -122,9 +121,7 @@ pub(super) fn failure(refused: Refused, file: FileName) -> JournalError {
         Refused::Page { place, what, .. } => {
             JournalError::Fault { op: "read again", path: FileName::Segment(place.segment).to_string(), error: what }
         }
-        _ => {
-            JournalError::OtherFormat { file: file.to_string(), found: "an unknown record".into(), known: KNOWN.into() }
-        }
+        _ => JournalError::other_format(file, "an unknown record".into()),
     }
 }
 
