@@ -16,7 +16,7 @@ use packhorse_model::{
     ProducerId, QueueId, QueueLimits, QueueName, QueueSettings, Reason, Sequence, planted,
 };
 use packhorse_store::{Batch, LaneOp, Meta, Op, Stored};
-use transactions::{Content, Transactional};
+use transactions::{Content, Transactional, within};
 
 /// Record codes. Reserved for later: Schedule 4, Damage 6.
 pub(crate) mod code {
@@ -107,7 +107,7 @@ impl Encoded {
         }
         assert!(content < 1 << 31, "a batch of {content} bytes; the limit is 2 GiB");
         let mut out = Vec::with_capacity(BATCH_BYTES + ops.len() * ENQUEUE_BYTES);
-        let batch_start = open(&mut out, code::BATCH, 0, 0, 0);
+        let batch_start = open(&mut out, code::BATCH, 0);
         put_u32(&mut out, content as u32);
         put_u32(&mut out, 0);
         put_u64(&mut out, 0); // shard and ticket, set by `stamp`
@@ -123,7 +123,7 @@ impl Encoded {
         while let Some(op) = ops.next() {
             match op {
                 Op::Acknowledge { queue, first, last } => {
-                    let start = open(&mut out, code::ACKNOWLEDGE, 0, 0, 0);
+                    let start = open(&mut out, code::ACKNOWLEDGE, 0);
                     put_u64(&mut out, queue.0);
                     let more = std::iter::from_fn(|| {
                         match ops.next_if(|op| matches!(op, Op::Acknowledge { queue: q, .. } if q == queue)) {
@@ -169,7 +169,7 @@ pub(crate) enum End {
 /// Returns the metadata of the block that records a graceful shutdown.
 pub(crate) fn stop_meta() -> Vec<u8> {
     let mut out = Vec::with_capacity(8);
-    let start = open(&mut out, code::META, meta::STOP, 0, 0);
+    let start = open(&mut out, code::META, meta::STOP);
     close(&mut out, start);
     out
 }
@@ -178,11 +178,11 @@ pub(crate) fn stop_meta() -> Vec<u8> {
 /// sequence numbers for every queue.
 pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
     let mut out = Vec::new();
-    let batch = open(&mut out, code::BATCH, 0, 0, 0);
+    let batch = open(&mut out, code::BATCH, 0);
     put_u64(&mut out, 0);
     put_u64(&mut out, 0);
     close(&mut out, batch);
-    let start = open(&mut out, code::META, meta::START, 0, 0);
+    let start = open(&mut out, code::META, meta::START);
     put_u64(&mut out, u64::from(run));
     put_u64(&mut out, jump);
     let (crashed, at_ms) = match before {
@@ -203,14 +203,14 @@ pub(crate) fn pages_meta(pages: &[(QueueId, Extent)]) -> Vec<u8> {
 /// The metadata of a batch whose content is the bodies of these entries, followed by these index pages.
 pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(BATCH_BYTES + entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);
-    let batch = open(&mut out, code::BATCH, 0, 0, 0);
+    let batch = open(&mut out, code::BATCH, 0);
     let bodies = entries.iter().map(|(_, entry)| entry.without_flags().length);
     put_u32(&mut out, bodies.chain(pages.iter().map(|(_, extent)| extent.length)).sum());
     out.resize(BATCH_BYTES, 0);
     close(&mut out, batch);
     let mut offset = 0;
     for (queue, entry) in entries {
-        let start = open(&mut out, code::ENQUEUE, if entry.volatile() { VOLATILE } else { 0 }, 0, 0);
+        let start = open(&mut out, code::ENQUEUE, if entry.volatile() { VOLATILE } else { 0 });
         put_key(&mut out, EntryKey { queue: *queue, sequence: entry.sequence });
         put_head(&mut out, &entry.head);
         [offset, entry.without_flags().length, entry.crc, 0].into_iter().for_each(|n| put_u32(&mut out, n));
@@ -218,7 +218,7 @@ pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Exten
         offset += entry.without_flags().length;
     }
     for (queue, extent) in pages {
-        let start = open(&mut out, code::PAGE, 0, 0, 0);
+        let start = open(&mut out, code::PAGE, 0);
         put_u64(&mut out, queue.0);
         [offset, extent.length, extent.crc].into_iter().for_each(|n| put_u32(&mut out, n));
         close(&mut out, start);
@@ -227,9 +227,9 @@ pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Exten
     out
 }
 
-pub(crate) fn open(out: &mut Vec<u8>, code: u8, flags: u8, a: u8, b: u8) -> usize {
+pub(crate) fn open(out: &mut Vec<u8>, code: u8, flags: u8) -> usize {
     let start = out.len();
-    out.extend_from_slice(&[code, flags, a, b, 0, 0, 0, 0]);
+    out.extend_from_slice(&[code, flags, 0, 0, 0, 0, 0, 0]);
     start
 }
 
@@ -271,7 +271,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
         Op::Acknowledge { .. } => unreachable!("acknowledgements are encoded in runs"),
         Op::Redeliver { entry, deliveries, attempts, overlay } => {
             let flags = if overlay.is_some() { OVERLAY } else { 0 };
-            let start = open(out, code::REDELIVER, flags, 0, 0);
+            let start = open(out, code::REDELIVER, flags);
             put_key(out, *entry);
             put_u32(out, *deliveries);
             put_u32(out, *attempts);
@@ -281,7 +281,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             close(out, start);
         }
         Op::Relocate { from, to, head, deliveries, attempts, overlay } => {
-            let start = open(out, code::RELOCATE, OVERLAY, 0, 0);
+            let start = open(out, code::RELOCATE, OVERLAY);
             put_key(out, *from);
             put_key(out, *to);
             put_head(out, head);
@@ -291,26 +291,26 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             close(out, start);
         }
         Op::DispatchMark { queue, first, count } => {
-            let start = open(out, code::DISPATCH_MARK, 0, 0, 0);
+            let start = open(out, code::DISPATCH_MARK, 0);
             put_u64(out, queue.0);
             put_u64(out, *first);
             put_u32(out, *count);
             close(out, start);
         }
         Op::ClearMarks { queue } => {
-            let start = open(out, code::DISPATCH_MARK, CLEARS_MARKS, 0, 0);
+            let start = open(out, code::DISPATCH_MARK, CLEARS_MARKS);
             put_u64(out, queue.0);
             put_u64(out, 0);
             put_u32(out, 0);
             close(out, start);
         }
         Op::ExactMark { queue, first, last, at_ms } => {
-            let start = open(out, code::EXACT_MARK, 0, 0, 0);
+            let start = open(out, code::EXACT_MARK, 0);
             [queue.0, *first, *last, *at_ms].into_iter().for_each(|n| put_u64(out, n));
             close(out, start);
         }
         Op::QueueCreate { id, name, settings, reserved } => {
-            let start = open(out, code::META, meta::QUEUE_CREATE, 0, 0);
+            let start = open(out, code::META, meta::QUEUE_CREATE);
             put_u64(out, id.0);
             put_u64(out, *reserved);
             put_bytes(out, name.as_str().as_bytes());
@@ -318,24 +318,24 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             close(out, start);
         }
         Op::QueueChange { id, settings } => {
-            let start = open(out, code::META, meta::QUEUE_CHANGE, 0, 0);
+            let start = open(out, code::META, meta::QUEUE_CHANGE);
             put_u64(out, id.0);
             put_settings(out, settings);
             close(out, start);
         }
         Op::QueueDelete { id } => {
-            let start = open(out, code::META, meta::QUEUE_DELETE, 0, 0);
+            let start = open(out, code::META, meta::QUEUE_DELETE);
             put_u64(out, id.0);
             close(out, start);
         }
         Op::Reserve { queue, up_to } => {
-            let start = open(out, code::META, meta::RESERVE, 0, 0);
+            let start = open(out, code::META, meta::RESERVE);
             put_u64(out, queue.0);
             put_u64(out, *up_to);
             close(out, start);
         }
         Op::Producer { queue, producer, floor, stored, at_ms } => {
-            let start = open(out, code::PRODUCER, if stored.is_some() { STORED } else { 0 }, 0, 0);
+            let start = open(out, code::PRODUCER, if stored.is_some() { STORED } else { 0 });
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
             put_u64(out, *floor);
@@ -346,7 +346,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             close(out, start);
         }
         Op::DuplicateId { queue, id, at_ms } => {
-            let start = open(out, code::DUPLICATE_ID, 0, 0, 0);
+            let start = open(out, code::DUPLICATE_ID, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
             put_u64(out, *at_ms);
@@ -374,7 +374,7 @@ fn put_message(
     bodies: &Content<'_>,
 ) {
     let in_file = matches!(content, Stored::Large { .. });
-    let start = open(out, code, flags | if in_file { LARGE } else { 0 }, 0, 0);
+    let start = open(out, code, flags | if in_file { LARGE } else { 0 });
     put_u64(out, key.queue.0);
     put_u64(out, key.sequence);
     put_head(out, head);
@@ -594,6 +594,15 @@ impl<'a> Records<'a> {
 
     /// The next record, `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<Record<'a>>, Malformed> {
+        self.next_with(decode)
+    }
+
+    /// Decodes the next record from its code, flags and body. The items of a checkpoint have the same framing.
+    #[inline]
+    pub(crate) fn next_with<T>(
+        &mut self,
+        decode: impl FnOnce(u8, u8, &'a [u8]) -> Result<T, Malformed>,
+    ) -> Result<Option<T>, Malformed> {
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -615,11 +624,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         code::BATCH => Record::Batch { content: r.u32()? },
         code::ENQUEUE | code::REINSERT => {
             let (queue, sequence, head) = (QueueId(r.u64()?), r.u64()?, head(&mut r)?);
-            let content = if flags & LARGE != 0 {
-                Where::Large { id: LargeId(r.u64()?), length: r.u64()? }
-            } else {
-                Where::Body { offset: r.u32()?, length: r.u32()?, crc: r.u32()? }
-            };
+            let content = within(&mut r, flags & LARGE != 0)?;
             if code == code::REINSERT {
                 return Ok(Record::Reinsert { entry: EntryKey { queue, sequence }, head, content });
             }
@@ -676,7 +681,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         code::LANE_OPEN..=code::LANE_FORGET => Record::Lane(lanes::lane(code, flags, &mut r)?),
         code::PAGE => {
             let _queue = r.u64()?;
-            Record::Page { content: Where::Body { offset: r.u32()?, length: r.u32()?, crc: r.u32()? } }
+            Record::Page { content: within(&mut r, false)? }
         }
         code::VALUE => Record::Value(lanes::value(flags, &mut r)?),
         code::COMMIT..=code::FORGET | code::TX_DROP => Record::Transaction(transactions::decode(code, flags, &mut r)?),

@@ -4,7 +4,7 @@ use super::transactions;
 use crate::bytes_io::{Malformed, Reader, put_u32, put_u64};
 use crate::index::{Facts, Marks, Note, Place, Stored, Suspect};
 use crate::page::{self, Page, Paged};
-use crate::record::{self, Ranges, close, open, put_overlay};
+use crate::record::{self, Ranges, Records, close, open, put_overlay};
 use crate::transactions::{Branch, IdKey, Outcome, ProducerKey, Session, StoredWork};
 use packhorse_model::{ClientSession, EntryKey, Head, LaneId, LargeId, QueueId, TxnId, Xid};
 use packhorse_store::{Blame, LaneOp, Meta, OriginRun};
@@ -121,27 +121,15 @@ pub(crate) enum Item<'a> {
 }
 
 /// Reads the items of a section one by one.
-pub(crate) struct Items<'a> {
-    rest: &'a [u8],
-}
+pub(crate) struct Items<'a>(Records<'a>);
 
 impl<'a> Items<'a> {
     pub(crate) fn new(section: &'a [u8]) -> Items<'a> {
-        Items { rest: section }
+        Items(Records::new(section))
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Item<'a>>, Malformed> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        let mut header = Reader::new(self.rest);
-        let (code, flags, _, length) = (header.u8()?, header.u8()?, header.u16()?, header.u32()? as usize);
-        if length < 8 || !length.is_multiple_of(8) {
-            return Err(Malformed);
-        }
-        let (item, rest) = self.rest.split_at_checked(length).ok_or(Malformed)?;
-        self.rest = rest;
-        decode(code, flags, &item[8..]).map(Some)
+        self.0.next_with(decode)
     }
 }
 
@@ -231,7 +219,7 @@ pub(super) fn flags(stored: Option<&Stored>, note: Option<&Note>) -> u8 {
 /// Writes the table of segments, which ends a checkpoint.
 pub(crate) fn put_segments(out: &mut Vec<u8>, held: impl Iterator<Item = Held>) {
     for Held { id, salt, end, listed, whole } in held {
-        let start = open(out, code::SEGMENT, 0, 0, 0);
+        let start = open(out, code::SEGMENT, 0);
         put_u32(out, id);
         put_u32(out, salt);
         [end, listed, whole].into_iter().for_each(|n| put_u64(out, n));

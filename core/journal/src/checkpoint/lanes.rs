@@ -24,7 +24,7 @@ pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
 }
 
 pub(super) fn put_origins_item(out: &mut Vec<u8>, queue: QueueId, origins: &[OriginRun]) {
-    let start = open(out, code::ORIGINS, 0, 0, 0);
+    let start = open(out, code::ORIGINS, 0);
     put_u64(out, queue.0);
     put_origins(out, origins);
     close(out, start);

@@ -134,32 +134,32 @@ impl TransactionWriter {
                 self.add(txn, queue, true, part.lists);
             }
         } else if let Some(((txn, queue), ahead)) = transactions.open.next_in_snapshot(budget) {
-            let start = open(out, code::AHEAD, 0, 0, 0);
+            let start = open(out, code::AHEAD, 0);
             put_txn(out, txn);
             put_u64(out, queue.0);
             put_u32(out, ahead.records);
             close(out, start);
             self.add(txn, queue, false, ahead.part.lists);
         } else if let Some((xid, outcome)) = transactions.completed.outcomes.next_in_snapshot(budget) {
-            let start = open(out, code::COMPLETED, if outcome.committed { COMMITTED } else { 0 }, 0, 0);
+            let start = open(out, code::COMPLETED, if outcome.committed { COMMITTED } else { 0 });
             [outcome.at_ms, outcome.order].into_iter().for_each(|n| put_u64(out, n));
             put_xid(out, &xid);
             close(out, start);
         } else if let Some((id, session)) = transactions.sessions.entries.next_in_snapshot(budget) {
-            let start = open(out, code::SESSION, 0, 0, 0);
+            let start = open(out, code::SESSION, 0);
             out.extend_from_slice(&id.0);
             [session.floor, session.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, session.runs.into_iter());
             close(out, start);
         } else if let Some(((queue, producer), known)) = transactions.producers.entries.next_in_snapshot(budget) {
-            let start = open(out, code::PRODUCER, 0, 0, 0);
+            let start = open(out, code::PRODUCER, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
             [known.floor, known.used_ms].into_iter().for_each(|n| put_u64(out, n));
             put_ranges(out, known.runs.into_iter());
             close(out, start);
         } else if let Some(((queue, id), at_ms)) = transactions.ids.entries.next_in_snapshot(budget) {
-            let start = open(out, code::DUPLICATE_ID, 0, 0, 0);
+            let start = open(out, code::DUPLICATE_ID, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
             put_u64(out, at_ms);
@@ -186,7 +186,7 @@ impl List {
         };
         let count = self.works[self.from..].iter().take(*budget).take_while(fits).count();
         *budget -= count;
-        let start = open(out, code::OPERATIONS, if self.in_doubt { IN_DOUBT } else { 0 }, 0, 0);
+        let start = open(out, code::OPERATIONS, if self.in_doubt { IN_DOUBT } else { 0 });
         put_txn(out, self.txn);
         put_u64(out, self.queue.0);
         put_u32(out, count as u32);
@@ -225,7 +225,7 @@ fn bytes(work: &StoredWork) -> usize {
 fn put_branch(out: &mut Vec<u8>, txn: TxnId, branch: &Branch) {
     let Branch { facts, lost, volatile, decided, parts: _ } = branch;
     let flags = decided.as_ref().map_or(0, |decided| DECIDED | if decided.commit { COMMITTED } else { 0 });
-    let start = open(out, code::BRANCH, flags, 0, 0);
+    let start = open(out, code::BRANCH, flags);
     put_txn(out, txn);
     [facts.at_ms, facts.wall_ms as u64, *volatile].into_iter().for_each(|n| put_u64(out, n));
     put_xid(out, &facts.xid);

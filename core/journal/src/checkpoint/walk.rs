@@ -128,7 +128,7 @@ impl Walk {
         let queue = index.queue(id).expect("ids are those of queues");
         queue.normalize_marks();
         let Facts { name, settings, next, reserved, marks } = &queue.facts;
-        let start = open(out, code::QUEUE, 0, 0, 0);
+        let start = open(out, code::QUEUE, 0);
         [id.0, *next, *reserved].into_iter().for_each(|n| put_u64(out, n));
         put_bytes(out, name.as_str().as_bytes());
         put_settings(out, settings);
@@ -151,7 +151,7 @@ impl Walk {
         for (key, page) in queue.pages.iter_after(after) {
             if !page.volatile {
                 page.pins().for_each(|used| self.whole.add(used.segment, used.bodies.into()));
-                let start = open(out, code::PAGE, 0, 0, 0);
+                let start = open(out, code::PAGE, 0);
                 put_u64(out, id.0);
                 page.put(out);
                 close(out, start);
@@ -213,7 +213,7 @@ impl Walk {
             if let Stored::Body { place, .. } = stored {
                 self.whole.add(place.segment, 1);
             }
-            let start = open(out, code::MOVED, flags(Some(&stored), None), 0, 0);
+            let start = open(out, code::MOVED, flags(Some(&stored), None));
             put_key(out, key);
             put_stored(out, &stored);
             close(out, start);
@@ -223,7 +223,7 @@ impl Walk {
 
 fn put_entries(out: &mut Vec<u8>, queue: QueueId, entries: &Encoder<'_>) {
     if !entries.bytes.is_empty() {
-        let start = open(out, code::ENTRIES, 0, 0, 0);
+        let start = open(out, code::ENTRIES, 0);
         put_u64(out, queue.0);
         put_bytes(out, &entries.bytes);
         close(out, start);
@@ -232,7 +232,7 @@ fn put_entries(out: &mut Vec<u8>, queue: QueueId, entries: &Encoder<'_>) {
 
 fn put_entry(out: &mut Vec<u8>, queue: QueueId, entry: &Entry, note: &Note) {
     let stored = entry.stored(Some(note));
-    let start = open(out, code::ENTRY, flags(Some(&stored), Some(note)), 0, 0);
+    let start = open(out, code::ENTRY, flags(Some(&stored), Some(note)));
     put_key(out, EntryKey { queue, sequence: entry.sequence });
     put_stored(out, &stored);
     put_head(out, &entry.head);

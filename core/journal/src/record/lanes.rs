@@ -20,7 +20,7 @@ pub(crate) fn put_lane(out: &mut Vec<u8>, id: LaneId, op: &LaneOp) {
         LaneOp::Close { up_to } => (code::LANE_CLOSE, up_to),
         LaneOp::Forget => (code::LANE_FORGET, 0),
     };
-    let start = open(out, code, if id.role == LaneRole::Target { TARGET } else { 0 }, 0, 0);
+    let start = open(out, code, if id.role == LaneRole::Target { TARGET } else { 0 });
     put_u64(out, id.queue.0);
     out.extend_from_slice(&id.peer.0);
     put_u64(out, id.peer_queue.0);
@@ -92,7 +92,7 @@ pub(crate) fn origins(r: &mut Reader<'_>) -> Result<Vec<OriginRun>, Malformed> {
 }
 
 pub(crate) fn put_value(out: &mut Vec<u8>, meta: &Meta) {
-    let start = open(out, code::VALUE, if meta.value.is_none() { DELETED } else { 0 }, 0, 0);
+    let start = open(out, code::VALUE, if meta.value.is_none() { DELETED } else { 0 });
     out.push(meta.kind);
     put_bytes(out, &meta.key);
     if let Some(value) = &meta.value {

@@ -193,21 +193,21 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
     let start;
     match op {
         Op::TxOps(ops) => {
-            start = open(out, code::TX_OPS, 0, 0, 0);
+            start = open(out, code::TX_OPS, 0);
             put_txn(out, ops.txn);
             put_u64(out, ops.queue.0);
             put_u32(out, ops.record);
             put_ops(out, &ops.ops, content, large);
         }
         Op::TxDrop { txn, queue } => {
-            start = open(out, code::TX_DROP, 0, 0, 0);
+            start = open(out, code::TX_DROP, 0);
             put_txn(out, *txn);
             put_u64(out, queue.0);
         }
         Op::Commit(commit) => {
             let flag = |set, flag| if set { flag } else { 0 };
             let flags = flag(commit.token.is_some(), TOKEN) | flag(commit.xid.is_some(), XID);
-            start = open(out, code::COMMIT, flags, 0, 0);
+            start = open(out, code::COMMIT, flags);
             put_txn(out, commit.txn);
             put_u64(out, commit.at_ms);
             if let Some(Token { broker, session, counter }) = &commit.token {
@@ -224,7 +224,7 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             }
         }
         Op::Prepare(prepare) => {
-            start = open(out, code::PREPARE, 0, 0, 0);
+            start = open(out, code::PREPARE, 0);
             put_txn(out, prepare.txn);
             put_u64(out, prepare.at_ms);
             put_u64(out, prepare.wall_ms as u64);
@@ -236,17 +236,17 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             }
         }
         Op::Decide(decide) => {
-            start = open(out, code::DECIDE, if decide.commit { COMMIT } else { 0 }, 0, 0);
+            start = open(out, code::DECIDE, if decide.commit { COMMIT } else { 0 });
             put_u64(out, decide.at_ms);
             put_xid(out, &decide.xid);
             put_numbers_of(out, &decide.numbers);
         }
         Op::Heuristic(heuristic) => {
-            start = open(out, code::HEURISTIC, if heuristic.commit { COMMIT } else { 0 }, 0, 0);
+            start = open(out, code::HEURISTIC, if heuristic.commit { COMMIT } else { 0 });
             put_heuristic(out, heuristic);
         }
         Op::Forget { xid } => {
-            start = open(out, code::FORGET, 0, 0, 0);
+            start = open(out, code::FORGET, 0);
             put_xid(out, xid);
         }
         other => unreachable!("no operation of a transaction: {other:?}"),
@@ -534,7 +534,8 @@ fn redelivery(r: &mut Reader<'_>, changed: bool) -> Result<Redelivery, Malformed
 }
 
 /// Reads the location of a message's content within its batch, or of its large-message file.
-fn within(r: &mut Reader<'_>, large: bool) -> Result<Where, Malformed> {
+#[inline]
+pub(super) fn within(r: &mut Reader<'_>, large: bool) -> Result<Where, Malformed> {
     Ok(if large {
         Where::Large { id: LargeId(r.u64()?), length: r.u64()? }
     } else {
