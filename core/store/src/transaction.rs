@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::AddAssign;
 use packhorse_model::{Content, DuplicateId, Head, Overlay, ProducerId, QueueId, Sequence, Token, TxnId, Xid};
 
 /// One operation of a transaction in a queue.
@@ -164,6 +165,22 @@ pub struct Figures {
     pub bytes: u64,
 }
 
+impl Figures {
+    /// Returns the number of operations that the queue has received or will receive.
+    #[must_use]
+    pub fn operations(self) -> u64 {
+        self.adds + self.removes
+    }
+}
+
+impl AddAssign for Figures {
+    fn add_assign(&mut self, more: Figures) {
+        self.adds += more.adds;
+        self.removes += more.removes;
+        self.bytes += more.bytes;
+    }
+}
+
 /// Prepares a branch, which is then in doubt. The store keeps the bodies that it adds, and *holds* the entries that it
 /// removes.
 ///
@@ -200,7 +217,7 @@ pub struct Decide {
 }
 
 /// The outcome of an operator's decision for a branch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HeuristicOutcome {
     /// Committed.
     Committed,
@@ -234,7 +251,7 @@ pub struct Heuristic {
     pub at_ms: u64,
 }
 
-/// A part of a branch that an operator rolled back separately.
+/// A part of a branch that an operator rolled back separately, by forcing the purge or deletion of its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostPart {
     /// The queue.

@@ -10,7 +10,6 @@ mod watch;
 pub use view::{Page, Stats, View};
 
 use crate::memory::Memory;
-use crate::parts::Parts;
 use crate::state::{State, Verb};
 use crate::{
     Audit, Cause, Config, Control, Effect, Heuristic, Input, Limit, LostPart, NoWork, Part, Recovered, RecoveredBranch,
@@ -22,6 +21,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, ConnectionId, QueueId, Recent, ShardId, Token, TxnId, Xid};
 use packhorse_store::Ticket;
+
+/// A transaction's parts, sorted by queue id.
+type Parts = BTreeMap<QueueId, Part>;
 
 /// Holds the transactions whose home is this shard. `P` is one queue's part of a record: its operations with their
 /// bodies.

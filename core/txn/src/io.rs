@@ -3,7 +3,7 @@
 //! Plain data only. An [`Effect`] is at most 64 bytes, and the caller reuses the vector that collects them.
 
 use crate::state::Verb;
-use crate::{Cause, Code, Control, LostPart, Page, Part, Refusal, ReplyTo};
+use crate::{Cause, Code, Control, Heuristic, LostPart, Page, Part, Refusal, ReplyTo};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -88,19 +88,6 @@ pub enum Gathered<P> {
     Failed(Cause),
     /// The queue was deleted.
     Gone,
-}
-
-/// The outcome of a heuristic decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Heuristic {
-    /// Committed.
-    Committed,
-    /// Rolled back.
-    RolledBack,
-    /// One part was rolled back by force, and the others follow the decision.
-    Mixed,
-    /// The part in this queue was rolled back. The other parts stay prepared.
-    PartRolledBack(QueueId),
 }
 
 /// Whether a branch's parts take effect. Every record that completes a prepared branch carries one.

@@ -2,8 +2,8 @@
 
 use packhorse_model::QueueId;
 use packhorse_store as store;
-use packhorse_store::{Batch, Figures, HeuristicOutcome, Numbers, Op, TxnPart};
-use packhorse_txn::{Act, Audit, Decision, Heuristic, LostPart, Part, Record, RecoveredBranch, SessionInput};
+use packhorse_store::{Batch, Figures, Numbers, Op, TxnPart};
+use packhorse_txn::{Act, Audit, Decision, Heuristic, Record, RecoveredBranch, SessionInput};
 
 /// A record in the store's words. The bodies that it has go into the batch.
 pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
@@ -24,13 +24,9 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
                 part.hand_over(batch);
                 let Figures { adds, bytes, .. } = part.duplicates;
                 let found = figures.binary_search_by_key(&queue, |(queue, _)| *queue);
-                let figures = found.map_or(Part::default(), |at| figures[at].1);
-                let told = figures_of(figures);
-                (
-                    queue,
-                    part,
-                    Figures { adds: told.adds.saturating_sub(adds), bytes: told.bytes.saturating_sub(bytes), ..told },
-                )
+                let all = found.map_or(Figures::default(), |at| figures[at].1);
+                let (adds, bytes) = (all.adds.saturating_sub(adds), all.bytes.saturating_sub(bytes));
+                (queue, part, Figures { adds, bytes, ..all })
             };
             let parts = parts.into_iter().map(with_figures).collect();
             Op::Prepare(Box::new(store::Prepare { txn, xid, client, parts, wall_ms, at_ms }))
@@ -40,12 +36,6 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
             Op::Decide(Box::new(store::Decide { xid, commit, numbers, at_ms }))
         }
         Record::Heuristic { xid, outcome, decision, parts, who, reason, wall_ms, at_ms } => {
-            let outcome = match outcome {
-                Heuristic::Committed => HeuristicOutcome::Committed,
-                Heuristic::RolledBack => HeuristicOutcome::RolledBack,
-                Heuristic::Mixed => HeuristicOutcome::Mixed,
-                Heuristic::PartRolledBack(queue) => HeuristicOutcome::PartRolledBack(queue),
-            };
             let (commit, numbers) = (decision == Decision::Commit, numbers(&parts));
             Op::Heuristic(Box::new(store::Heuristic { xid, outcome, commit, numbers, who, reason, wall_ms, at_ms }))
         }
@@ -55,10 +45,6 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
 
 fn numbers(parts: &[(QueueId, TxnPart)]) -> Vec<(QueueId, Numbers)> {
     parts.iter().filter_map(|(queue, part)| Some((*queue, part.numbers?))).collect()
-}
-
-fn figures_of(part: Part) -> Figures {
-    Figures { adds: part.adds, removes: part.removes, bytes: part.bytes }
 }
 
 /// Something recovered, and for whom.
@@ -87,22 +73,15 @@ pub(super) fn recovered(recovered: store::Recovered) -> Option<Recovered> {
 
 fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranch {
     let store::RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided } = branch;
-    let part = |f: Figures| Part { adds: f.adds, removes: f.removes, bytes: f.bytes };
-    let lost: Vec<LostPart> = lost
-        .into_iter()
-        .map(|store::LostPart { queue, who, reason, wall_ms }| LostPart { queue, who, reason, wall_ms })
-        .collect();
     let audit =
         |act, who: String, reason: String, wall_ms| Box::new(Audit { xid: xid.clone(), act, who, reason, wall_ms });
     let decided = match decided {
         Some(decided) => {
             let store::Heuristic { outcome, commit, who, reason, wall_ms, .. } = *decided;
-            let (outcome, act) = match (outcome, commit) {
-                (HeuristicOutcome::Committed, _) => (Heuristic::Committed, Act::Commit),
-                (HeuristicOutcome::RolledBack, _) => (Heuristic::RolledBack, Act::Rollback),
-                (HeuristicOutcome::Mixed, true) => (Heuristic::Mixed, Act::Commit),
-                (HeuristicOutcome::Mixed, false) => (Heuristic::Mixed, Act::Rollback),
-                (HeuristicOutcome::PartRolledBack(queue), _) => (Heuristic::PartRolledBack(queue), Act::Force(queue)),
+            let act = match (outcome, commit) {
+                (Heuristic::Committed, _) | (Heuristic::Mixed, true) => Act::Commit,
+                (Heuristic::RolledBack, _) | (Heuristic::Mixed, false) => Act::Rollback,
+                (Heuristic::PartRolledBack(queue), _) => Act::Force(queue),
             };
             Some((outcome, audit(act, who, reason, wall_ms)))
         }
@@ -112,6 +91,5 @@ fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranch {
             (Heuristic::PartRolledBack(lost.queue), audit)
         }),
     };
-    let parts = parts.into_iter().map(|(queue, figures)| (queue, part(figures))).collect();
     RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided }
 }

@@ -1,7 +1,6 @@
 //! The three steps of a decision: gather the parts, write one record, apply.
 
-use super::{BranchRequest, Completion, Goal, Home, Txn, apply, undo};
-use crate::parts::Parts;
+use super::{BranchRequest, Completion, Goal, Home, Parts, Txn, apply, undo};
 use crate::state::State;
 use crate::{
     Act, Audit, Cause, Code, Completed, Decision, Effect, Gathered, Heuristic, LostPart, Purpose, Record, Reply,
