@@ -20,10 +20,9 @@ use crate::record::transactions::Work;
 use crate::record::{Record, Records, Where};
 use crate::transactions::Refused;
 use checkpoint::Listed;
-use packhorse_model::QueueId;
+use packhorse_model::{Map, QueueId};
 use packhorse_store::Remember;
 use pages::{PagedBodies, ReadPage};
-use std::collections::BTreeMap;
 
 /// The state of a store after the checkpoint and the blocks that were replayed so far.
 pub(crate) struct Fold {
@@ -31,7 +30,7 @@ pub(crate) struct Fold {
     listed: Listed,
     paged_bodies: PagedBodies,
     /// The entries of all pages, after [`Fold::list_pages`].
-    paged: BTreeMap<QueueId, Vec<Paged>>,
+    paged: Map<QueueId, Vec<Paged>>,
     /// [`Fold::finish`] reports long queues as pages, even where their entries are in memory.
     pub(crate) summarize: bool,
 }

@@ -46,7 +46,7 @@ pub(crate) use lookup::{Lookup, Request};
 pub(crate) use pages::Draft;
 
 /// A position in the journal. Places are ordered as they were written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Place {
     pub(crate) segment: u32,
     pub(crate) offset: u32,

@@ -70,6 +70,7 @@ enum Work {
 /// A disk operation that was handed out. `verb` and `subject` describe it if it fails.
 #[derive(Debug)]
 struct Running {
+    id: IoId,
     work: Work,
     verb: &'static str,
     subject: Subject,
@@ -133,7 +134,7 @@ pub struct Log {
     reclaimer: Reclaimer,
     retention: Retention,
 
-    running: BTreeMap<IoId, Running>,
+    running: Vec<Running>,
     last_io: u64,
     /// The side lane may have work, or a new deadline.
     side_due: bool,
@@ -161,7 +162,7 @@ impl Log {
             reclaimer: Reclaimer::new(&begin.checkpoints, segment_bytes, begin.now.mono_us),
             checkpoints: begin.checkpoints,
             retention: Retention::default(),
-            running: BTreeMap::new(),
+            running: Vec::new(),
             last_io: 0,
             side_due: true,
             is_checkpoint_turn: false,
@@ -268,13 +269,14 @@ impl Log {
         };
         self.last_io += 1;
         let id = IoId(self.last_io);
-        self.running.insert(id, Running { work, verb: op.verb(), subject: op.subject() });
+        self.running.push(Running { id, work, verb: op.verb(), subject: op.subject() });
         Some((id, op))
     }
 
     /// Takes the result of an operation.
     pub fn on_io(&mut self, id: IoId, result: IoResult, now: Now) {
-        let Some(Running { work, verb, subject }) = self.running.remove(&id) else { return };
+        let Some(at) = self.running.iter().position(|running| running.id == id) else { return };
+        let Running { work, verb, subject, .. } = self.running.swap_remove(at);
         if self.failed.is_some() {
             return;
         }
@@ -921,7 +923,7 @@ impl Log {
         let is_reading = !self.loads.is_empty() || !self.reads.is_empty();
         let is_writing =
             !self.idle() || self.index.is_behind() || !self.large.is_idle() || self.retention.has_removals();
-        !(is_reading || is_writing || self.running.values().any(is_request)) || self.failed.is_some()
+        !(is_reading || is_writing || self.running.iter().any(is_request)) || self.failed.is_some()
     }
 }
 

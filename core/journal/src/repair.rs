@@ -21,10 +21,9 @@ use crate::io::{BlockingDisk, FileName};
 use crate::recover::{Replayed, replay_as_start};
 use bytes::Bytes;
 use layout::Layout;
-use packhorse_model::{QueueId, QueueName, Xid};
+use packhorse_model::{Map, QueueId, QueueName, Xid};
 use packhorse_store::{RecoveredEntry, RecoveredOp};
 use source::Source;
-use std::collections::BTreeMap;
 use walk::Item;
 
 pub use findings::{Findings, Gap, Messages, Progress, Sequences};
@@ -53,7 +52,7 @@ pub struct Inspection<'a> {
     /// Broker time and wall time of the last block, in ms.
     time: Option<(u64, i64)>,
     /// The operations of branches that no walk has visited, by queue.
-    work: BTreeMap<QueueId, Vec<(RecoveredOp, Option<Stored>)>>,
+    work: Map<QueueId, Vec<(RecoveredOp, Option<Stored>)>>,
     findings: Findings,
 }
 
@@ -97,7 +96,7 @@ impl<'a> Inspection<'a> {
         findings.queues = fold.queue_ids().count() as u64;
         findings.branches = fold.branches_in_doubt();
         source.progress.total_messages = fold.message_count();
-        let mut work: BTreeMap<QueueId, Vec<_>> = BTreeMap::new();
+        let mut work: Map<QueueId, Vec<_>> = Map::default();
         fold.branch_ops().into_iter().for_each(|op| work.entry(op.0.queue).or_default().push(op));
         Ok(Inspection { source, layout, fold, time, work, findings })
     }

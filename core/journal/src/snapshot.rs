@@ -10,7 +10,8 @@ use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKin
 use crate::recover::TRIM_MARGIN;
 use crate::segment::encode_store;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::Map;
+use std::collections::BTreeSet;
 
 /// The state of a running log at one instant. See [`crate::Log::begin_snapshot`].
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl Snapshot {
         let copied = |(name, copied_bytes)| SnapshotFile { name, copied_bytes, suffix: Bytes::new() };
         let given = |name, suffix| SnapshotFile { name, copied_bytes: 0, suffix };
         let mut files: Vec<SnapshotFile> = disk.list(Dir::Large)?.into_iter().map(copied).collect();
-        let sizes: BTreeMap<FileName, u64> = disk.list(Dir::Journal)?.into_iter().collect();
+        let sizes: Map<FileName, u64> = disk.list(Dir::Journal)?.into_iter().collect();
         for name in self.segments.iter().filter(|id| **id != self.head.segment).map(|id| FileName::Segment(*id)) {
             files.push(copied((name, *sizes.get(&name).ok_or_else(|| error(format!("{name} is missing")))?)));
         }

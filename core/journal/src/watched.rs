@@ -42,13 +42,13 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
 
     /// The entries from this key on, or all entries.
     pub(crate) fn iter_from(&self, from: Option<K>) -> impl Iterator<Item = (&K, &V)> {
-        let from = from.map_or(Bound::Unbounded, Bound::Included);
+        let from = from.as_ref().map_or(Bound::Unbounded, Bound::Included);
         self.entries.range((from, Bound::Unbounded)).map(|(key, (_, value))| (key, value))
     }
 
     /// Keys from this one on.
     pub(crate) fn keys_from(&self, from: K) -> impl Iterator<Item = &K> {
-        self.entries.range(from..).map(|(key, _)| key)
+        self.iter_from(Some(from)).map(|(key, _)| key)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -2,7 +2,8 @@
 
 use crate::block::UNIT;
 use crate::record::ENQUEUE_BYTES;
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::Map;
+use std::collections::BTreeSet;
 
 /// A pass takes further victims only up to this many bodies.
 const PASS_BODIES: u64 = 1 << 17;
@@ -33,7 +34,7 @@ pub(crate) struct Selector {
     /// Compaction begins when more than this is wasted.
     allowance: u64,
     /// The weights of the sparse segments at the last selection.
-    previous: BTreeMap<u32, u64>,
+    previous: Map<u32, u64>,
     /// A sparse segment was new or shrinking at the last selection, so the next may choose differently.
     pub(crate) is_unsettled: bool,
 }

@@ -8,7 +8,7 @@ use crate::page::Paged;
 use crate::record::transactions::{Transactional, Work};
 use crate::record::{Record, Records, Where};
 use crate::transactions::Open;
-use packhorse_model::{EntryKey, Head, QueueId, Sequence};
+use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence};
 use packhorse_store::Runs;
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub(super) struct Listed {
     /// Inclusive ranges, sorted.
     pub(super) ranges: BTreeMap<QueueId, Vec<(Sequence, Sequence)>>,
-    notes: BTreeMap<EntryKey, Note>,
+    notes: Map<EntryKey, Note>,
 }
 
 impl Listed {

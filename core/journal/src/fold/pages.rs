@@ -5,8 +5,7 @@ use crate::index::{Index, Place, Stored};
 use crate::page::{Extent, Page, Paged};
 use crate::transactions::Refused;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, QueueId, QueueName, Sequence};
-use std::collections::BTreeMap;
+use packhorse_model::{EntryKey, Map, QueueId, QueueName, Sequence};
 
 /// Pages kept decoded for the replay of relocations.
 const MAX_DECODED: usize = 1024;
@@ -24,7 +23,7 @@ pub(super) fn read_entries(page: &Page, queue: &QueueName, read: ReadPage<'_>) -
 
 /// A cache of the bodies in pages, by the page's place.
 #[derive(Default)]
-pub(super) struct PagedBodies(BTreeMap<Place, Vec<(Sequence, Stored)>>);
+pub(super) struct PagedBodies(Map<Place, Vec<(Sequence, Stored)>>);
 
 impl PagedBodies {
     /// Returns the body of an entry, if the entry is in a page.

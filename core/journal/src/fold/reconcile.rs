@@ -6,9 +6,9 @@ use crate::index::{Place, Stored};
 use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
 use crate::transactions::StoredWork;
-use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueKind, Sequence, TxnId};
+use packhorse_model::{ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, TxnId};
 use packhorse_store::{Handover, LaneOp, Meta, RESERVE};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Queue ids that are left unused after a gap, which may have used some.
@@ -82,7 +82,7 @@ impl Fold {
     }
 
     /// Resolves the contradictions that gaps leave. Returns the new id of each queue that has one.
-    pub(crate) fn reconcile(&mut self, tolerance: &mut Tolerance) -> BTreeMap<QueueId, QueueId> {
+    pub(crate) fn reconcile(&mut self, tolerance: &mut Tolerance) -> Map<QueueId, QueueId> {
         self.index.restore_next_queue(self.index.next_queue() + SKIPPED_QUEUE_IDS);
         for id in self.index.queue_ids() {
             let facts = &mut self.index.queue(id).expect("it was just listed").facts;
@@ -92,7 +92,7 @@ impl Fold {
         let keys: BTreeSet<_> = self.index.values.iter_after(None).map(|value| value.key.clone()).collect();
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(id.serial()));
-        let (mut names, mut renamed) = (BTreeSet::new(), BTreeMap::new());
+        let (mut names, mut renamed) = (BTreeSet::new(), Map::default());
         for id in ids {
             let name = self.queue_name(id).as_str().to_owned();
             // A broker deletes a subscription that no value defines, with its messages.

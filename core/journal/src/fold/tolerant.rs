@@ -6,9 +6,9 @@ use crate::page::Paged;
 use crate::record::transactions::{Part, Transactional};
 use crate::record::{Record, Records};
 use crate::transactions::Refused;
-use packhorse_model::{QueueId, QueueName, QueueSettings, Sequence, TxnId};
+use packhorse_model::{Map, QueueId, QueueName, QueueSettings, Sequence, TxnId};
 use packhorse_store::Numbers;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What a replay with gaps keeps beside its fold.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(crate) struct Tolerance {
     /// Queues whose definition was in a gap.
     pub(super) undefined: BTreeSet<QueueId>,
     /// For each queue, the sequence after its latest message and the number of gaps before that message.
-    latest: BTreeMap<QueueId, (Sequence, usize)>,
+    latest: Map<QueueId, (Sequence, usize)>,
     /// The last sequence of each queue in the checkpoint.
     checkpointed: Vec<(QueueId, Sequence)>,
     skipped: Vec<(QueueId, Sequence, Option<Sequence>)>,

@@ -10,7 +10,7 @@ use crate::page::{Encoder, Extent, Page, PageKey, Paging};
 use crate::record::PAGE_BYTES;
 use crate::tally::Tally;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, QueueId, Sequence};
+use packhorse_model::{EntryKey, Map, QueueId, Sequence};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Only entries with long overlays reach this size of a page.
@@ -40,7 +40,7 @@ pub(crate) struct Pager {
     /// Verified bytes of pages, oldest first.
     cache: VecDeque<(Place, Bytes)>,
     /// The paged entries that the next block relocates.
-    pub(super) sources: BTreeMap<EntryKey, Entry>,
+    pub(super) sources: Map<EntryKey, Entry>,
     pub(super) spares: Spares,
 }
 
@@ -62,7 +62,7 @@ impl Pager {
             stale: Vec::new(),
             replay_cost: 0,
             cache: VecDeque::new(),
-            sources: BTreeMap::new(),
+            sources: Map::default(),
             spares: Spares::default(),
         }
     }
@@ -271,7 +271,7 @@ impl Index {
     /// Returns the pages that must be cached first, each with its entries.
     pub(crate) fn resolve_sources(&mut self, keys: &[EntryKey]) -> Vec<(Extent, Vec<EntryKey>)> {
         let mut by_page: BTreeMap<Place, (&Page, Vec<EntryKey>)> = BTreeMap::new();
-        for key in keys.iter().filter(|key| !self.pager.sources.contains_key(key)) {
+        for key in keys.iter().filter(|key| !self.pager.sources.contains_key(*key)) {
             if let Some(page) = self.queues.get(&key.queue).and_then(|queue| queue.pages.find(key.sequence)) {
                 by_page.entry(page.extent.place).or_insert((page, Vec::new())).1.push(*key);
             }

@@ -8,7 +8,7 @@ use crate::compaction::{ColdSegment, Compaction, Next, Occupancy, Pass, Selector
 use crate::index::Index;
 use crate::io::{DiskOp, IoError, IoErrorKind, IoResult};
 use crate::supply::Supply;
-use std::collections::BTreeMap;
+use packhorse_model::Map;
 
 /// While batches arrive, a step is followed by a pause of this many times its write. Fewer than one confirm in a hundred can
 /// then meet such a write.
@@ -80,7 +80,7 @@ pub(super) struct Compactor {
     write_us: u64,
     not_before_us: u64,
     /// Segments that are not compacted before the given time.
-    postponed: BTreeMap<u32, u64>,
+    postponed: Map<u32, u64>,
     statistics: Compaction,
 }
 
@@ -123,10 +123,11 @@ impl Compactor {
         self.postponed.retain(|_, until_us| *until_us > now_us);
         let (cold, postponed) = (self.cold.as_ref().map(ColdSegment::id), &self.postponed);
         let full = cx.segments.all().range(..cx.writer.durable_end().segment);
-        let candidates = full.filter(|(id, _)| Some(**id) != cold && !postponed.contains_key(id)).map(|(&id, kept)| {
-            let (bodies, bytes) = cx.index.occupancy(id);
-            Occupancy { id, size: kept.size, bodies, bytes }
-        });
+        let candidates =
+            full.filter(|(id, _)| Some(**id) != cold && !postponed.contains_key(*id)).map(|(&id, kept)| {
+                let (bodies, bytes) = cx.index.occupancy(id);
+                Occupancy { id, size: kept.size, bodies, bytes }
+            });
         let victims = self.selector.select(candidates, cx.supply.segment_bytes());
         self.pass = (!victims.is_empty()).then(|| Pass::new(victims, cx.supply.max_block_bytes(), slice_entries));
         self.pass.is_none() && self.selector.is_unsettled

@@ -7,8 +7,9 @@ use super::shards::Shards;
 use crate::index::{Entry, Index, Lookup, Request};
 use crate::load::LoadJob;
 use bytes::Bytes;
+use packhorse_model::Map;
 use packhorse_store::{Event, Load, LoadedEntries, RecoveredEntry};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// What a load looks at, and where its reads and its answer go.
 pub(super) struct LoadContext<'a> {
@@ -22,7 +23,7 @@ pub(super) struct LoadContext<'a> {
 /// Loads that wait for their bodies to be read, or for blocks to become durable.
 #[derive(Debug, Default)]
 pub(super) struct Loads {
-    jobs: BTreeMap<u64, LoadJob>,
+    jobs: Map<u64, LoadJob>,
     next_job: u64,
     /// Each with its shard, and the block that must be durable and applied before it is tried again.
     parked: VecDeque<(u64, u16, Request)>,

@@ -3,9 +3,9 @@
 use crate::index::{Index, Lookup, Place};
 use crate::io::{DiskOp, FileName};
 use crate::page::{Extent, PageKey};
-use packhorse_model::{EntryKey, QueueId};
+use packhorse_model::{EntryKey, Map, QueueId};
 use packhorse_store::LoadLarge;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// What a read is for.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ pub(super) enum Waiter {
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     queue: VecDeque<Read>,
-    waiters: BTreeMap<Place, Vec<Waiter>>,
+    waiters: Map<Place, Vec<Waiter>>,
     /// The number of [`Waiter::Relocation`]s.
     blocking: usize,
 }

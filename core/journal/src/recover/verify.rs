@@ -9,6 +9,7 @@ use crate::head::LogHead;
 use crate::io::{BlockingDisk, Dir, FileName};
 use crate::large;
 use crate::repair::content::LargeHeader;
+use packhorse_model::Map;
 use packhorse_store::Remember;
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ pub(super) fn check_large_files(
     store: [u8; 16],
     is_strict: bool,
 ) -> Result<(), JournalError> {
-    let sizes: BTreeMap<FileName, u64> = disk.list(Dir::Large)?.into_iter().collect();
+    let sizes: Map<FileName, u64> = disk.list(Dir::Large)?.into_iter().collect();
     let mut problems = Vec::new();
     for (id, length) in fold.large() {
         let (name, expected) = (FileName::Large(id.0), large::file_bytes(length));

@@ -9,10 +9,10 @@ use crate::index::{Place, Stored};
 use crate::io::FileName;
 use crate::page::Paged;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, LargeId, QueueId, Sequence, TxnId};
+use packhorse_model::{EntryKey, LargeId, Map, QueueId, Sequence, TxnId};
 use packhorse_store::{LargeOp, RecoveredEntry, RecoveredOp, RecoveredWork};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BinaryHeap, VecDeque};
 
 /// Entries that are read ahead, shared by all queues.
 const READ_AHEAD_ENTRIES: usize = 1 << 18;
@@ -44,9 +44,9 @@ struct Walk<'w, 'a> {
     batch: Vec<(Item, Option<Stored>)>,
     batch_bytes: u64,
     /// Whether each large content that was visited is intact.
-    large: BTreeMap<LargeId, bool>,
+    large: Map<LargeId, bool>,
     /// The position in the findings of each loss that the next message of its queue or branch may continue.
-    open_losses: BTreeMap<(QueueId, Option<TxnId>), usize>,
+    open_losses: Map<(QueueId, Option<TxnId>), usize>,
     /// The queue and position of each loss of entries.
     losses: Vec<(QueueId, usize)>,
 }
