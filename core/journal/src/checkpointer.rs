@@ -6,6 +6,7 @@
 use crate::block::UNIT;
 use crate::bytes_io::Draw;
 use crate::checkpoint::{Header, Held, Moment, SECTION_HEADER, Walk, finish_section, put_segments};
+use crate::collect::collect_tree;
 use crate::index::Index;
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult, Slot};
 use bytes::Bytes;
@@ -308,7 +309,7 @@ impl Checkpointer {
                         Some(Held { id, salt: kept.salt, end: kept.end.min(job.moment.block + 1), listed, whole })
                     });
                     let held: Vec<Held> = held.collect();
-                    job.held = held.iter().map(|held| held.id).collect();
+                    job.held = collect_tree(held.iter().map(|held| held.id));
                     put_segments(&mut section, held.into_iter());
                 }
                 job.sum = finish_section(&mut section, job.sum);

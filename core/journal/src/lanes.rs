@@ -3,6 +3,7 @@
 //! Every operation sets or clears state regardless of what was there, or raises a floor. Replaying the log over a
 //! checkpoint that already contains some of it therefore gives the same result.
 
+use crate::collect::collect_tree;
 use bytes::Bytes;
 use packhorse_model::{LaneId, QueueId, Sequence};
 use packhorse_store::{Handover, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane, Runs};
@@ -81,9 +82,8 @@ impl Lanes {
     pub(crate) fn moving(&self, queue: QueueId) -> BTreeSet<Sequence> {
         let lanes = self.lanes.range(LaneId::first_of(queue)..).take_while(|(id, _)| id.queue == queue);
         let runs = lanes.flat_map(|(_, lane)| &lane.open).flat_map(|open| open.handovers.iter_from(0));
-        runs.filter(|run| run.tag == Handover::Moving)
-            .flat_map(|run| run.keys().map(|number| run.value_of(number)))
-            .collect()
+        let moving = runs.filter(|run| run.tag == Handover::Moving);
+        collect_tree(moving.flat_map(|run| run.keys().map(|number| run.value_of(number))))
     }
 
     /// Copies of the lanes that follow `after`, or of all lanes.

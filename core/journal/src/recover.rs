@@ -20,6 +20,7 @@ use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::Draw;
 use crate::checkpoint::{self, Header, Held, Moment};
 use crate::checkpointer::{Checkpointer, SegmentInfo, Summary};
+use crate::collect::collect_tree;
 use crate::compaction::COLD_END;
 use crate::error::JournalError;
 use crate::fold::Fold;
@@ -467,7 +468,7 @@ struct Newest {
 impl Newest {
     fn summary(&self) -> Summary {
         let Header { number, moment: Moment { place, block, .. }, .. } = self.header;
-        let held = self.held.iter().map(|held| held.id).collect();
+        let held = collect_tree(self.held.iter().map(|held| held.id));
         Summary { number, slot: self.slot, segment: place.segment, block, held }
     }
 }
@@ -507,7 +508,7 @@ impl Checkpoint {
                 Some(Ok(header)) => headers.push((header, slot, size)),
             }
         }
-        headers.sort_unstable_by_key(|(header, ..)| std::cmp::Reverse(header.number));
+        headers.sort_by_cached_key(|(header, ..)| u64::MAX - header.number);
         for (header, slot, size) in headers {
             // Do not allocate or read more than the file holds.
             if header.length > size.saturating_sub(UNIT) {

@@ -9,6 +9,7 @@ mod producers;
 mod sessions;
 
 use crate::bytes_io::Malformed;
+use crate::collect::collect_tree;
 use crate::index::{Place, Stored};
 use crate::record::Where;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
@@ -354,7 +355,7 @@ impl Transactions {
                 let Heuristic { who, reason, wall_ms, .. } = heuristic;
                 branch.lost.push(LostPart { queue, who, reason, wall_ms });
                 let part = branch.parts.remove(&queue).map(|part| (queue, part));
-                ended_parts(part.into_iter().collect(), false, &[], heuristic.at_ms)
+                ended_parts(collect_tree(part), false, &[], heuristic.at_ms)
             }
             _ => {
                 let parts = std::mem::take(&mut branch.parts);

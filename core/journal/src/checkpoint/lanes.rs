@@ -12,7 +12,7 @@ pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
     let RecoveredLane { id, epoch: current, label, mut open } = lane;
     let is_closed = open.iter().all(|open| open.epoch != current);
     // The epoch that is opened last becomes the current one.
-    open.sort_by_key(|open| open.epoch == current);
+    open.sort_by_cached_key(|open| u64::from(open.epoch == current));
     for RecoveredEpoch { epoch, floor, handovers } in open {
         put_lane(out, id, &LaneOp::Open { epoch, label: label.clone() });
         put_lane(out, id, &LaneOp::Leave { epoch, floor, handovers });

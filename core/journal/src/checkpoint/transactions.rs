@@ -4,6 +4,7 @@
 use super::item::{Item, put_stored, stored};
 use super::walk::SLICE_BYTES;
 use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64};
+use crate::collect::collect_tree;
 use crate::index::Stored;
 use crate::record::transactions::{
     self, Work, put_add, put_heuristic, put_id, put_number, put_remove, put_txn, put_xid,
@@ -64,13 +65,13 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
         }
         code::SESSION => {
             let (id, floor, used_ms) = (ClientSession(transactions::id(r)?), r.u64()?, r.u64()?);
-            let runs = Ranges::new(r.rest())?.collect();
+            let runs = collect_tree(Ranges::new(r.rest())?);
             Item::Session { id, session: Session { floor, runs, used_ms } }
         }
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(r)?));
             let (floor, used_ms) = (r.u64()?, r.u64()?);
-            let runs = Ranges::new(r.rest())?.collect();
+            let runs = collect_tree(Ranges::new(r.rest())?);
             Item::Producer { key, producer: Session { floor, runs, used_ms } }
         }
         code::DUPLICATE_ID => {

@@ -45,7 +45,7 @@ impl Selector {
     }
 
     /// Returns the victims of the next pass, the emptiest first, if the segments that consumers have left alone since the last
-    /// call exceed twice their live bytes by more than the allowance.
+    /// call exceed twice their live bytes by more than the allowance. `segments` are in order of id.
     pub(crate) fn select(&mut self, segments: impl Iterator<Item = Occupancy>, segment_bytes: u64) -> BTreeSet<u32> {
         let mut sparse: Vec<Occupancy> = segments.filter(Occupancy::is_sparse).collect();
         let previous = std::mem::replace(&mut self.previous, sparse.iter().map(|s| (s.id, s.weight())).collect());
@@ -54,7 +54,8 @@ impl Selector {
         if sparse.iter().map(|s| s.size.saturating_sub(2 * s.weight())).sum::<u64>() <= self.allowance {
             return BTreeSet::new();
         }
-        sparse.sort_by_key(|s| (s.weight() * 1024 / s.size, s.id));
+        // Equally sparse segments keep their order, which is by id.
+        sparse.sort_by_cached_key(|s| s.weight() * 1024 / s.size);
         let (mut victims, mut weight, mut bodies) = (BTreeSet::new(), 0, 0);
         for segment in sparse {
             (weight, bodies) = (weight + segment.weight(), bodies + segment.bodies);

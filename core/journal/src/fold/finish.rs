@@ -65,7 +65,7 @@ impl Fold {
             }
             live.restore(id, paged);
         }
-        listed.sort_by_key(|entry| entry.key.sequence);
+        listed.sort_by_cached_key(|entry| entry.key.sequence);
         out.extend(summaries.into_iter().map(|page| Recovered::Page(Box::new(page))));
         out.extend(listed.into_iter().map(Recovered::Entry));
     }

@@ -2,6 +2,7 @@
 
 use super::tolerant::{Tolerance, substitute_name};
 use super::{Fold, ReadPage};
+use crate::collect::collect_tree;
 use crate::index::{Place, Stored};
 use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
@@ -89,14 +90,15 @@ impl Fold {
             facts.reserved = facts.reserved.saturating_add(RESERVE);
         }
         self.drop_repeated_removals();
-        let keys: BTreeSet<_> = self.index.values.iter_after(None).map(|value| value.key.clone()).collect();
+        let keys = self.index.values.iter_after(None).filter_map(|value| value.key[..].try_into().ok());
+        let keys: BTreeSet<u64> = collect_tree(keys.map(u64::from_be_bytes));
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
-        ids.sort_unstable_by_key(|id| std::cmp::Reverse(id.serial()));
+        ids.sort_by_cached_key(|id| u64::MAX - id.serial());
         let (mut names, mut renamed) = (BTreeSet::new(), Map::default());
         for id in ids {
             let name = self.queue_name(id).as_str().to_owned();
             // A broker deletes a subscription that no value defines, with its messages.
-            let is_orphan = id.kind() == QueueKind::Subscription && !keys.contains(&id.0.to_be_bytes()[..]);
+            let is_orphan = id.kind() == QueueKind::Subscription && !keys.contains(&id.0);
             let what = if tolerance.undefined.contains(&id) {
                 "a queue whose definition is lost".to_owned()
             } else if is_orphan {

@@ -95,7 +95,7 @@ impl Fold {
             let all = super::pages::read_entries(page, &queue.facts.name, read)?;
             entries.extend(all.into_iter().filter(|paged| (from..=last).contains(&paged.entry.sequence)).take(limit));
         }
-        entries.sort_by_key(|paged| paged.entry.sequence);
+        entries.sort_by_cached_key(|paged| paged.entry.sequence);
         entries.truncate(limit);
         Ok(entries)
     }

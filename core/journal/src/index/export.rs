@@ -9,7 +9,7 @@ impl Index {
     /// See [`crate::Log::export`].
     pub(crate) fn export(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
         let mut found = self.prepared(load, txn);
-        found.sort_unstable_by_key(|entry| entry.sequence);
+        found.sort_by_cached_key(|entry| entry.sequence);
         let mut bytes = 0;
         let fitting = found.iter().take(load.count as usize).take_while(|entry| {
             bytes += u64::from(entry.length);

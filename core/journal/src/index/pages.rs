@@ -282,7 +282,7 @@ impl Index {
                 missing.push((page.extent, keys));
                 continue;
             };
-            keys.sort_unstable();
+            keys.sort_by_cached_key(|key| key.sequence);
             let key_of = |entry: &Entry| EntryKey { sequence: entry.sequence, ..keys[0] };
             let found = page.select(bytes, |entry| keys.binary_search(&key_of(entry)).is_ok());
             let found = found.expect("the page has passed its checksum");

@@ -2,6 +2,7 @@
 
 use super::segments::Segments;
 use crate::checkpointer::Summary;
+use crate::collect::collect_tree;
 use crate::head::LogHead;
 use crate::index::Place;
 use crate::io::FileName;
@@ -75,7 +76,8 @@ impl Retention {
             return None;
         }
         let log = segments.all().range(newest.map_or(0, |newest| newest.segment)..=end.segment).map(|(id, _)| *id);
-        let segments: BTreeSet<u32> = log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()).collect();
+        let segments: BTreeSet<u32> =
+            collect_tree(log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()));
         let checkpoint = newest.map(|newest| (newest.slot, newest.number));
         self.pins = Some(Pins { segments: segments.clone(), removals: Some(Vec::new()), is_revoked: false });
         Some(Snapshot { head, end: end.offset.into(), checkpoint, segments })

@@ -139,7 +139,7 @@ impl Files {
             }
             files.segments.push(Found { header, size, blocks, cold });
         }
-        files.segments.sort_unstable_by_key(|s| s.header.id);
+        files.segments.sort_by_cached_key(|s| u64::from(s.header.id));
         Ok(files)
     }
 }

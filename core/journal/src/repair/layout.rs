@@ -92,8 +92,8 @@ impl Layout {
 
     /// Headers take precedence over names. Among copies, the file with the proper name is used.
     fn choose_segments(&mut self, mut files: Vec<(FileName, u64, Option<SegmentHeader>)>) {
-        files.sort_by_key(|(name, _, header)| {
-            header.map_or(2, |header| u8::from(*name != FileName::Segment(header.id)))
+        files.sort_by_cached_key(|(name, _, header)| {
+            header.map_or(2, |header| u64::from(*name != FileName::Segment(header.id)))
         });
         for (name, size, header) in files {
             let id = match (header, name) {
