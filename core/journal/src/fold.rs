@@ -54,30 +54,21 @@ impl Fold {
         let mut batch = BatchSpan::new(content);
         let mut bodies = Vec::new();
         while let Some(record) = records.next()? {
+            let mut add = |body: Where| {
+                let Where::Body { offset, length, crc } = body else { return Ok(()) };
+                if u64::from(batch.start.offset) + u64::from(offset) + u64::from(length) > u64::from(batch.end) {
+                    return Err(Malformed);
+                }
+                bodies.push((Place { offset: batch.start.offset + offset, ..content }, length, crc));
+                Ok(())
+            };
             match record {
                 Record::Batch { content } => batch.advance(content)?,
-                record => {
-                    let mut add = |body: Where| {
-                        let Where::Body { offset, length, crc } = body else { return Ok(()) };
-                        let end = u64::from(batch.start.offset) + u64::from(offset) + u64::from(length);
-                        if end > u64::from(batch.end) {
-                            return Err(Malformed);
-                        }
-                        bodies.push((
-                            Place { segment: content.segment, offset: batch.start.offset + offset },
-                            length,
-                            crc,
-                        ));
-                        Ok(())
-                    };
-                    match &record {
-                        Record::Enqueue { content, .. }
-                        | Record::Reinsert { content, .. }
-                        | Record::Page { content, .. } => add(*content)?,
-                        Record::Transaction(record) => record.works().filter_map(Work::content).try_for_each(add)?,
-                        _ => {}
-                    }
+                Record::Enqueue { content, .. } | Record::Reinsert { content, .. } | Record::Page { content } => {
+                    add(content)?
                 }
+                Record::Transaction(record) => record.works().filter_map(Work::content).try_for_each(add)?,
+                _ => {}
             }
         }
         Ok(bodies)

@@ -38,6 +38,7 @@ use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs}
 use pages::Pager;
 pub(crate) use queue::{Contents, QueueIndex};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter::once;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -271,6 +272,7 @@ impl Marks {
 }
 
 /// The entries, queues, transactions, lanes and keyed values that result from the records applied so far.
+#[derive(Default)]
 pub(crate) struct Index {
     queues: Map<QueueId, Box<QueueIndex>>,
     /// The settings of the newest queue. Most queues share them.
@@ -321,25 +323,7 @@ impl RecentMarks {
 
 impl Index {
     pub(crate) fn new(seed: u64) -> Index {
-        Index {
-            transactions: Transactions::default(),
-            lanes: Lanes::default(),
-            values: Values::default(),
-            backlog: Backlog::default(),
-            slice: SLICE_OPERATIONS,
-            queues: Seed::fixed(seed).map(),
-            recent_settings: Arc::default(),
-            ids: BTreeSet::new(),
-            next_queue: 0,
-            references: BTreeMap::new(),
-            live: Tally::default(),
-            moved: None,
-            recorded_sources: BTreeMap::new(),
-            is_replay: false,
-            recent_marks: RecentMarks::default(),
-            pager: Pager::new(),
-            frozen: false,
-        }
+        Index { slice: SLICE_OPERATIONS, queues: Seed::fixed(seed).map(), ..Index::default() }
     }
 
     /// Applies the metadata of a block whose content begins at `content`. Appends to `unlinks` the files of large
@@ -402,11 +386,11 @@ impl Index {
                 }
             }
             Record::Redeliver { entry, deliveries, attempts, overlay } => {
-                self.catch_up_for_entries(entry.queue, single_range(entry.sequence), unlinks)?;
+                self.catch_up_for_entries(entry.queue, once((entry.sequence, entry.sequence)), unlinks)?;
                 self.redeliver(entry.queue, entry.sequence, Redelivery { deliveries, attempts, overlay });
             }
             Record::Relocate { from, to, head, deliveries, attempts, overlay } => {
-                self.catch_up_for_entries(from.queue, single_range(from.sequence), unlinks)?;
+                self.catch_up_for_entries(from.queue, once((from.sequence, from.sequence)), unlinks)?;
                 let note = Note { deliveries, attempts, overlay: Some(overlay), ..Note::default() };
                 self.relocate(from, to, head, note, unlinks);
             }
@@ -452,7 +436,7 @@ impl Index {
                 self.lanes.on_queue_deleted(id);
                 let gone = self.transactions.on_queue_deleted(id);
                 self.discard_parts(gone);
-                self.acknowledge(id, std::iter::once((0, Sequence::MAX)), unlinks);
+                self.acknowledge(id, once((0, Sequence::MAX)), unlinks);
                 self.take_queue(id);
             }
             Record::Reserve { queue, up_to } => {
@@ -642,11 +626,6 @@ impl Index {
         self.transactions.watch(watch);
     }
 
-    /// The state of transactions, for a checkpoint.
-    pub(crate) fn transactions(&mut self) -> &mut Transactions {
-        &mut self.transactions
-    }
-
     /// Returns the previous key and content of the entries that were relocated since the last call.
     pub(crate) fn moved(&mut self) -> Vec<(EntryKey, Stored)> {
         self.moved.as_mut().map(std::mem::take).unwrap_or_default()
@@ -668,11 +647,6 @@ impl Index {
     pub(crate) fn mark_expiry_ms(&self) -> Option<u64> {
         self.recent_marks.0.front()?.checked_add(BLAME_MS)
     }
-}
-
-/// The ranges that contain only this sequence.
-fn single_range(sequence: Sequence) -> impl Iterator<Item = (Sequence, Sequence)> {
-    std::iter::once((sequence, sequence))
 }
 
 fn refer(references: &mut BTreeMap<LargeId, u32>, id: LargeId) {

@@ -195,11 +195,6 @@ pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
     out
 }
 
-/// The metadata of a batch whose content is these index pages.
-pub(crate) fn pages_meta(pages: &[(QueueId, Extent)]) -> Vec<u8> {
-    copies_meta(&[], pages)
-}
-
 /// The metadata of a batch whose content is the bodies of these entries, followed by these index pages.
 pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(BATCH_BYTES + entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);

@@ -10,7 +10,7 @@ mod reserve;
 use crate::block::UNIT;
 use crate::bytes_io::{Draw, ZEROS, zeros};
 use crate::index::Place;
-use crate::io::{Dir, DiskOp, FileName, IoErrorKind, IoResult};
+use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult};
 use crate::segment::SegmentHeader;
 use bytes::Bytes;
 use reserve::Reserve;
@@ -238,11 +238,9 @@ impl Supply {
             None => steps.push_back(DiskOp::Create { name, length: size }),
         }
         if spare.is_none() && pre_write.is_some() {
-            let mut offset = 0;
-            while offset < size {
-                let length = ZERO_STEP.min(size - offset);
-                steps.push_back(DiskOp::Write { name, offset, pieces: zero_pieces(length), sync: false });
-                offset += length;
+            for offset in (0..size).step_by(ZERO_STEP as usize) {
+                let pieces = zero_pieces(ZERO_STEP.min(size - offset));
+                steps.push_back(DiskOp::Write { name, offset, pieces, sync: false });
             }
         }
         let salt = self.draw.next() as u32;
@@ -401,7 +399,7 @@ impl Supply {
     }
 
     /// Takes the result of an operation. An error ends the log.
-    pub(crate) fn on_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), crate::io::IoError> {
+    pub(crate) fn on_io(&mut self, part: Part, result: IoResult, now_us: u64) -> Result<(), IoError> {
         match part {
             Part::Next => self.next_done(result, now_us),
             Part::Fill => self.fill_done(result, now_us),
@@ -417,7 +415,7 @@ impl Supply {
         }
     }
 
-    fn next_done(&mut self, result: IoResult, now_us: u64) -> Result<(), crate::io::IoError> {
+    fn next_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         match &mut self.next {
             Next::Making { segment, source, job } => {
                 job.running = false;
@@ -447,7 +445,7 @@ impl Supply {
         Ok(())
     }
 
-    fn fill_done(&mut self, result: IoResult, now_us: u64) -> Result<(), crate::io::IoError> {
+    fn fill_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let idle = Fill::Idle { not_before_us: now_us };
         if result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NotFound) {
             // Somebody has deleted the spare.
@@ -509,14 +507,7 @@ impl Job {
 
 /// `length` zeros in shared pieces.
 fn zero_pieces(length: u64) -> Vec<Bytes> {
-    let mut pieces = Vec::new();
-    let mut left = length as usize;
-    while left > 0 {
-        let n = left.min(ZEROS);
-        pieces.push(zeros(n));
-        left -= n;
-    }
-    pieces
+    (0..length as usize).step_by(ZEROS).map(|at| zeros(ZEROS.min(length as usize - at))).collect()
 }
 
 #[cfg(test)]

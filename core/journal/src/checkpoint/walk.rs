@@ -90,7 +90,7 @@ impl Walk {
             queues -= 1;
             match self.at.clone() {
                 At::Transactions => {
-                    let transactions = index.transactions();
+                    let transactions = &mut index.transactions;
                     if self.writer.write_slice(transactions, &mut entries, out, &mut self.whole) {
                         self.at = At::After(None);
                     }

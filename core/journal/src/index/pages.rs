@@ -51,8 +51,8 @@ pub(crate) struct Draft {
     pub(crate) bytes: Bytes,
 }
 
-impl Pager {
-    pub(super) fn new() -> Pager {
+impl Default for Pager {
+    fn default() -> Pager {
         Pager {
             rules: Paging::for_segments(u64::MAX),
             resident: 0,
@@ -66,7 +66,9 @@ impl Pager {
             spares: Spares::default(),
         }
     }
+}
 
+impl Pager {
     /// Adds an entry to a queue's memory. It replaces an entry with the same sequence, and that entry's note, because a
     /// replay adds entries again that its checkpoint already holds.
     #[inline]

@@ -153,10 +153,9 @@ impl QueueIndex {
         None
     }
 
-    /// Sorts and merges the marks, drops those far below all entries, and returns the rest.
-    pub(crate) fn normalize_marks(&mut self) -> &[(Sequence, Sequence)] {
+    /// Sorts and merges the marks, and drops those far below all entries.
+    pub(crate) fn normalize_marks(&mut self) {
         let floor = self.floor();
         self.facts.marks.normalize(floor);
-        &self.facts.marks.ranges
     }
 }

@@ -5,7 +5,7 @@ use super::reads::{Reads, Waiter};
 use crate::index::{Draft, Index, Place};
 use crate::io::{IoError, IoErrorKind};
 use crate::page::{Extent, PageKey};
-use crate::record::{BATCH_BYTES, pages_meta};
+use crate::record::{BATCH_BYTES, copies_meta};
 use packhorse_model::QueueId;
 
 /// A block may page one entry for this many bytes of its metadata, which is more than it can add, and a few pages besides.
@@ -31,7 +31,7 @@ impl PageBatch {
         }
         let pages: Vec<_> = drafts.iter().map(|draft| (draft.queue, draft.page.extent)).collect();
         let content = pages.iter().map(|(_, extent)| u64::from(extent.length)).sum();
-        PageBatch { drafts, meta: pages_meta(&pages), content }
+        PageBatch { drafts, meta: copies_meta(&[], &pages), content }
     }
 }
 

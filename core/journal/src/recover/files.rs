@@ -15,6 +15,7 @@ use crate::supply::Supply;
 const UNCACHED: u32 = 8;
 
 /// The files in `journal/` and `pool/`.
+#[derive(Default)]
 pub(super) struct Files {
     /// Sorted by id.
     pub(super) segments: Vec<Found>,
@@ -47,15 +48,7 @@ impl Files {
 
     /// `newest` is the checkpoint that the start begins with.
     pub(super) fn find(disk: &mut Disk<'_>, store: [u8; 16], newest: Option<&Summary>) -> Result<Files, JournalError> {
-        let mut files = Files {
-            segments: Vec::new(),
-            spares: Vec::new(),
-            unused: Vec::new(),
-            garbage: Vec::new(),
-            run: 0,
-            next_id: 1,
-            next_pool: 1,
-        };
+        let mut files = Files { next_id: 1, next_pool: 1, ..Files::default() };
         let names = [disk.list(Dir::Journal)?, disk.list(Dir::Pool)?].concat();
         let ids = names.iter().filter_map(|(name, _)| match name {
             FileName::Segment(id) => Some(*id),
