@@ -3,23 +3,24 @@
 //!
 //! This module must not know about tickets, flushes or shards.
 
+mod aged;
 mod branches;
-mod ids;
 mod lanes;
 mod pages;
 mod producers;
 mod remembered;
 
 use crate::{Blame, LargeOp, Load, Loaded, LoadedBody, Meta, Op, RESERVE, Recovered, RecoveredEntry, Remember, Stored};
+use aged::Aged;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use branches::Branches;
 use bytes::Bytes;
 use core::ops::Bound::{Excluded, Unbounded};
-use ids::Ids;
 use packhorse_model::{
-    Content, EntryKey, Head, LaneId, LargeId, Origin, Overlay, QueueId, QueueName, QueueSettings, Resident, Sequence,
+    Content, DuplicateId, EntryKey, Head, LaneId, LargeId, Origin, Overlay, QueueId, QueueName, QueueSettings,
+    Resident, Sequence,
 };
 use producers::Producers;
 use remembered::Remembered;
@@ -73,7 +74,7 @@ struct File {
 }
 
 /// The complete state of a store.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Image {
     queues: BTreeMap<QueueId, Queue>,
     next_queue: u64,
@@ -81,7 +82,9 @@ pub(crate) struct Image {
     branches: Branches,
     remembered: Remembered,
     producers: Producers,
-    ids: Ids,
+    ids: Aged<(QueueId, DuplicateId), ()>,
+    /// Maximum gaps in the stored numbers of a producer.
+    gaps_max: u32,
     lanes: BTreeMap<LaneId, lanes::Lane>,
     meta: BTreeMap<(u8, Bytes), Meta>,
 }
@@ -149,8 +152,11 @@ impl Entry {
 impl Image {
     /// Creates the state of an empty store with the given limits.
     pub(crate) fn new(remember: Remember) -> Image {
-        let (remembered, producers) = (Remembered::new(remember), Producers::new(remember));
-        Image { remembered, producers, ids: Ids::new(remember), ..Image::default() }
+        let (queues, files, branches, lanes, meta) = Default::default();
+        let (remembered, gaps_max) = (Remembered::new(remember), remember.gaps_max);
+        let producers = Aged::new(remember.producers_ms, remember.producers_max);
+        let ids = Aged::new(remember.ids_ms, remember.ids_max);
+        Image { queues, next_queue: 0, files, branches, remembered, producers, ids, gaps_max, lanes, meta }
     }
 
     /// Applies one batch.
@@ -243,8 +249,8 @@ impl Image {
                 entries.into_iter().flatten().for_each(|(_, entry)| self.drop_content(&entry.content));
                 self.drop_queue_parts(*id);
                 self.end_handovers(*id);
-                self.producers.on_queue_deleted(*id);
-                self.ids.on_queue_deleted(*id);
+                self.producers.retain(|(queue, _)| queue != id);
+                self.ids.retain(|(queue, _)| queue != id);
             }
             Op::Reserve { queue, up_to } => {
                 if let Some(q) = self.queues.get_mut(queue) {
@@ -254,13 +260,13 @@ impl Image {
             Op::Producer { queue, producer, floor, stored, at_ms } => {
                 self.producers.expire(*at_ms);
                 if self.queues.contains_key(queue) {
-                    self.producers.take((*queue, *producer), *floor, *stored, *at_ms);
+                    self.producers.take((*queue, *producer), *floor, *stored, *at_ms, self.gaps_max);
                 }
             }
             Op::DuplicateId { queue, id, at_ms } => {
                 self.ids.expire(*at_ms);
                 if self.queues.contains_key(queue) {
-                    self.ids.take((*queue, *id), *at_ms);
+                    self.ids.insert((*queue, *id), *at_ms, ());
                 }
             }
             Op::TxOps(ops) => self.tx_ops(ops, pieces),
@@ -430,7 +436,8 @@ impl Image {
     pub(crate) fn recover_transactions(&self, owned: impl Fn(QueueId) -> bool, all: bool) -> VecDeque<Recovered> {
         let mut out: VecDeque<Recovered> = self.branches.recover_ops(&owned).collect();
         out.extend(self.producers.recover(&owned));
-        out.extend(self.ids.recover(&owned));
+        let ids = self.ids.entries().iter().filter(|((queue, _), _)| owned(*queue));
+        out.extend(ids.map(|(&(queue, id), &(at_ms, ()))| Recovered::DuplicateId { queue, id, at_ms }));
         if all {
             out.extend(self.branches.recover());
             out.extend(self.remembered.recover_completed());

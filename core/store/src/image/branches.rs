@@ -245,11 +245,11 @@ impl Image {
                 }
                 Work::Number { producer, number, floor } => {
                     self.producers.expire(at_ms);
-                    self.producers.take((queue, producer), floor, Some(number), at_ms);
+                    self.producers.take((queue, producer), floor, Some(number), at_ms, self.gaps_max);
                 }
                 Work::DuplicateId(id) => {
                     self.ids.expire(at_ms);
-                    self.ids.take((queue, id), at_ms);
+                    self.ids.insert((queue, id), at_ms, ());
                 }
             }
         }

@@ -2,9 +2,10 @@
 //!
 //! This module must not know about in-doubt branches or queues.
 
+use super::aged::Aged;
 use crate::{Recovered, RecoveredSession, Remember};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use packhorse_model::{ClientSession, Token, Xid};
 
 #[derive(Clone, Copy, Debug)]
@@ -19,23 +20,22 @@ struct Session {
     floor: u64,
     /// Inclusive ranges of committed numbers, as a map from first to last.
     runs: BTreeMap<u64, u64>,
-    used_ms: u64,
 }
 
 /// The remembered branch outcomes and client sessions, each indexed by age for eviction.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Remembered {
     bounds: Remember,
     outcomes: BTreeMap<Xid, Outcome>,
     by_order: BTreeMap<(u64, u64), Xid>,
     completed: u64,
-    sessions: BTreeMap<ClientSession, Session>,
-    by_use: BTreeSet<(u64, ClientSession)>,
+    sessions: Aged<ClientSession, Session>,
 }
 
 impl Remembered {
     pub(super) fn new(bounds: Remember) -> Remembered {
-        Remembered { bounds, ..Remembered::default() }
+        let sessions = Aged::new(bounds.sessions_ms, bounds.sessions_max);
+        Remembered { bounds, outcomes: BTreeMap::new(), by_order: BTreeMap::new(), completed: 0, sessions }
     }
 
     /// Remembers that a branch completed at broker time `at_ms`.
@@ -63,38 +63,26 @@ impl Remembered {
         let Token { session, counter, .. } = *token;
         // Expire first, so that an expired session starts afresh with its lower numbers unknown.
         self.expire(at_ms);
-        let new = Session { floor: counter, runs: BTreeMap::new(), used_ms: at_ms };
-        let s = self.sessions.entry(session).or_insert(new);
-        self.by_use.remove(&(s.used_ms, session));
-        s.used_ms = s.used_ms.max(at_ms);
-        self.by_use.insert((s.used_ms, session));
+        let new = (at_ms, Session { floor: counter, runs: BTreeMap::new() });
+        let (used_ms, mut s) = self.sessions.remove(session).unwrap_or(new);
         s.commit(counter);
         while s.runs.len() as u64 > u64::from(self.bounds.gaps_max) + 1 {
             let Some((_, last)) = s.runs.pop_first() else { break };
             s.floor = s.floor.max(last.saturating_add(1));
         }
-        while self.sessions.len() > self.bounds.sessions_max as usize {
-            let Some((_, oldest)) = self.by_use.pop_first() else { break };
-            self.sessions.remove(&oldest);
-        }
+        self.sessions.insert(session, used_ms.max(at_ms), s);
     }
 
     /// Forgets the outcomes and sessions that have expired at `now_ms`.
     pub(super) fn expire(&mut self, now_ms: u64) {
-        let Remember { branches_ms, sessions_ms, .. } = self.bounds;
         while let Some((&(at_ms, _), _)) = self.by_order.first_key_value()
-            && at_ms.saturating_add(branches_ms) <= now_ms
+            && at_ms.saturating_add(self.bounds.branches_ms) <= now_ms
         {
             if let Some((_, oldest)) = self.by_order.pop_first() {
                 self.outcomes.remove(&oldest);
             }
         }
-        while let Some(&(used_ms, session)) = self.by_use.first()
-            && used_ms.saturating_add(sessions_ms) <= now_ms
-        {
-            self.by_use.pop_first();
-            self.sessions.remove(&session);
-        }
+        self.sessions.expire(now_ms);
     }
 
     /// Returns the outcomes in time order.
@@ -106,9 +94,9 @@ impl Remembered {
     }
 
     pub(super) fn recover_sessions(&self) -> impl Iterator<Item = Recovered> {
-        self.sessions.iter().map(|(&session, s)| {
+        self.sessions.entries().iter().map(|(&session, &(used_ms, ref s))| {
             let runs = s.runs.iter().map(|(first, last)| (*first, *last)).collect();
-            Recovered::Session(Box::new(RecoveredSession { session, floor: s.floor, runs, used_ms: s.used_ms }))
+            Recovered::Session(Box::new(RecoveredSession { session, floor: s.floor, runs, used_ms }))
         })
     }
 }
