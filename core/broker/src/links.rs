@@ -22,7 +22,6 @@ mod peer;
 mod producer;
 mod relay;
 mod reports;
-mod retain;
 mod settle;
 mod subscribe;
 mod temporary;
@@ -31,7 +30,7 @@ mod txn_access;
 mod txn_work;
 
 pub(crate) use crate::topology::{check_not_service, virtual_topic_of};
-pub(crate) use consumer::{Consumer, DeliveryId, Window};
+pub(crate) use consumer::{Consumer, Control, DeliveryId, Window};
 pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
@@ -45,7 +44,7 @@ pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published};
 pub(crate) use settle::{RETURN_SEEN, Settlement, Settling};
 pub(crate) use subscribe::TopicSpec;
 pub(crate) use transact::{Asker, Ended, TxnMark, TxnRequest, TxnResponse};
-pub(crate) use txn_work::{TransactedDelivery, TxnWork};
+pub(crate) use txn_work::TxnWork;
 
 use crate::config::Config;
 use crate::context::Context;

@@ -33,7 +33,7 @@ pub(crate) use node_login::NodeLogin;
 pub(crate) use output::{KEPT_BYTES, Output, Piece};
 pub(crate) use peer_login::{DialReply, DialStep, PeerLogin};
 pub(crate) use publish::{Body, Message, Resumed, Upload};
-pub(crate) use pump::{Control, Delivery, Pump, Sink, Stored, Unsent};
+pub(crate) use pump::{Delivery, Pump, Sink, Stored, Unsent};
 pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 
 use crate::error::Error;

@@ -155,7 +155,7 @@ impl Connection {
                     confirm,
                     txn: self.txn,
                 };
-                self.consumer.as_mut().unwrap().settle(broker, &mut self.session.txns, settlement);
+                self.consumer.as_mut().unwrap().consumer.settle(broker, &mut self.session.txns, settlement);
             }
             "begin" => self.session.txns.transact(broker, asker, TxnRequest::Declare { client: node.client_id }),
             "commit" | "rollback" => {

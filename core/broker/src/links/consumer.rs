@@ -27,8 +27,49 @@ pub(crate) struct Window {
     pub(crate) drain: bool,
 }
 
-impl Window {
-    pub(crate) const CLOSED: Window = Window { credit: 0, drain: false };
+/// A request to a consumer other than sending and settling.
+pub(crate) enum Control<'a> {
+    /// The peer has issued credit, for deliveries that are acquired in the transaction if it names one.
+    Credit(&'a mut TxnWork, Option<TxnHandle>),
+    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
+    BridgeWindow(u32, Window),
+    /// Withdraws all credit from the queue until the pump runs again.
+    RevokeCredit,
+    /// Returns the deliveries that have not been sent to their queue.
+    ReturnPending,
+    /// Stops dispatch until [`Control::EndHalt`], and sends `Answer::Halted` to this link.
+    Halt(LinkRef),
+    /// Returns all deliveries of a halted consumer. Those for which the function is true were seen, and use an attempt.
+    TakeBack(&'a dyn Fn(DeliveryId) -> bool),
+    /// Lets the next [`Consumer::pass_credit`] reach the queue.
+    EndHalt,
+    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
+    RetainOnRollback,
+    /// The transaction of a retained delivery has committed.
+    Committed(DeliveryId),
+    /// The client has given a delivery to its application again.
+    Redelivered(DeliveryId),
+    /// The client has discarded a delivery as expired.
+    Expired(DeliveryId),
+}
+
+/// What the layers above may know about a consumer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConsumerState {
+    pub(crate) link: LinkRef,
+    pub(crate) queue: QueueId,
+    pub(crate) subscription: Subscription,
+    /// Deliveries wait to be sent.
+    pub(crate) has_pending: bool,
+    /// The number of deliveries that are pending or unsettled.
+    pub(crate) in_flight: u64,
+    /// The peer holds deliveries that it could settle.
+    pub(crate) has_unsettled: bool,
+    /// The consumer has been given a message that a settlement removes.
+    pub(crate) has_consumed: bool,
+    pub(crate) is_halted: bool,
+    /// The `limit` of an `Answer::Drained` that is current and leaves credit unused.
+    pub(crate) unused_limit: Option<u64>,
 }
 
 /// What the consumer's credit is for.
@@ -87,26 +128,56 @@ impl Consumer {
         }
     }
 
-    pub(crate) fn link(&self) -> LinkRef {
-        self.link
+    #[inline]
+    pub(crate) fn state(&self) -> ConsumerState {
+        let subscription = self.spec.subscription;
+        ConsumerState {
+            link: self.link,
+            queue: self.queue,
+            subscription,
+            has_pending: self.has_pending(),
+            in_flight: self.in_flight(),
+            has_unsettled: !subscription.browses && self.unsettled.len() > 0,
+            has_consumed: !subscription.browses && self.received > 0,
+            is_halted: self.halted,
+            unused_limit: (self.received < self.granted).then_some(self.granted),
+        }
     }
 
-    /// Returns whether it has been given a message that a settlement removes.
-    pub(crate) fn has_consumed(&self) -> bool {
-        self.received > 0 && !self.spec.subscription.browses
-    }
-
-    pub(crate) fn queue(&self) -> QueueId {
-        self.queue
-    }
-
-    /// The queue learns of it with the next [`Consumer::pass_credit`].
-    pub(crate) fn set_bridge_window(&mut self, window: u32) {
-        self.bridge_window = Some(window);
+    #[inline]
+    pub(crate) fn control(&mut self, broker: &mut Broker<'_>, control: Control<'_>) {
+        match control {
+            Control::Credit(txns, txn) => {
+                let txn = txn.filter(|_| !self.spec.subscription.browses);
+                self.drained = false;
+                self.set_acquisition(txns, txn.map_or(Acquisition::Plain, Acquisition::In));
+            }
+            Control::BridgeWindow(limit, window) => {
+                self.bridge_window = Some(limit);
+                self.pass_credit(broker, window);
+            }
+            Control::RevokeCredit => self.pass_credit(broker, Window { credit: 0, drain: false }),
+            Control::ReturnPending => self.return_pending(broker),
+            Control::Halt(answer_to) => {
+                self.halted = true;
+                broker.request(self.queue, Request::Halt { consumer: self.id, answer_to });
+            }
+            Control::TakeBack(was_seen) => self.take_back(broker, was_seen),
+            Control::EndHalt => self.halted = false,
+            Control::RetainOnRollback => broker.request(self.queue, Request::Retain { consumer: self.id }),
+            Control::Committed(delivery) => _ = self.unsettled.remove(delivery),
+            Control::Redelivered(delivery) if let Some(key) = self.unsettled.get(delivery) => {
+                broker.request(self.queue, Request::Redelivered { key })
+            }
+            Control::Expired(delivery) if let Some(key) = self.unsettled.remove(delivery) => {
+                broker.request(self.queue, Request::Expire { key })
+            }
+            Control::Redelivered(_) | Control::Expired(_) => {}
+        }
     }
 
     /// Returns how many deliveries are pending or unsettled.
-    pub(crate) fn in_flight(&self) -> u64 {
+    fn in_flight(&self) -> u64 {
         (self.pending.len() + self.unsettled.len()) as u64
     }
 
@@ -122,19 +193,6 @@ impl Consumer {
         }
     }
 
-    pub(crate) fn is_halted(&self) -> bool {
-        self.halted
-    }
-
-    /// Lets the next [`Consumer::pass_credit`] reach the queue.
-    pub(crate) fn end_halt(&mut self) {
-        self.halted = false;
-    }
-
-    pub(crate) fn subscription_mode(&self) -> Subscription {
-        self.spec.subscription
-    }
-
     pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -146,20 +204,6 @@ impl Consumer {
     /// Returns true once per drain, when the queue has nothing more and no delivery is pending.
     pub(crate) fn take_drained(&mut self) -> bool {
         self.pending.is_empty() && std::mem::take(&mut self.drained)
-    }
-
-    /// Returns the `limit` of an `Answer::Drained` that is current and leaves credit unused.
-    pub(crate) fn unused_limit(&self) -> Option<u64> {
-        (self.received < self.granted).then_some(self.granted)
-    }
-
-    /// Notes that the peer has issued credit, for deliveries that are acquired in `txn` if it names one.
-    pub(crate) fn on_credit(&mut self, txns: &mut TxnWork, txn: Option<TxnHandle>) {
-        self.drained = false;
-        self.set_acquisition(
-            txns,
-            txn.filter(|_| !self.spec.subscription.browses).map_or(Acquisition::Plain, Acquisition::In),
-        );
     }
 
     fn set_acquisition(&mut self, txns: &mut TxnWork, new: Acquisition) {
@@ -305,20 +349,14 @@ impl Consumer {
     }
 
     /// Returns the deliveries that have not been sent to their queue.
-    pub(crate) fn return_pending(&mut self, broker: &mut Broker<'_>) {
+    fn return_pending(&mut self, broker: &mut Broker<'_>) {
         while let Some(deliver) = self.pending.pop_front() {
             self.settle_key(broker, deliver.key, Outcome::ReturnUnseen, None);
         }
     }
 
-    /// Stops dispatch to a consumer until [`Consumer::end_halt`]. `answer_to` gets `Answer::Halted`.
-    pub(crate) fn halt(&mut self, broker: &mut Broker<'_>, answer_to: LinkRef) {
-        self.halted = true;
-        broker.request(self.queue, Request::Halt { consumer: self.id, answer_to });
-    }
-
     /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen use an attempt.
-    pub(crate) fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: impl Fn(DeliveryId) -> bool) {
+    fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: &dyn Fn(DeliveryId) -> bool) {
         let sent = self.unsettled.take_all().map(|(id, key)| (key, was_seen(id)));
         let mut deliveries: Vec<_> = sent.chain(self.pending.drain(..).map(|deliver| (deliver.key, false))).collect();
         deliveries.sort_unstable();

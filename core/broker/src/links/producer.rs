@@ -5,7 +5,7 @@
 
 use super::credit::CreditPolicy;
 use super::relay::{Recipient, Relay};
-use super::{Broker, Event, ProducerSpec, TxnWork};
+use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
     Answer, ClientKey, CloseReason, Completion, LinkRef, Message, Pacing, Payload, Principal, ProducerSignal, TxnHandle,
@@ -415,7 +415,7 @@ impl Broker<'_> {
                 } else {
                     Cause::OperationFailed
                 };
-                txns.fail_all_txns(self, cause);
+                txns.mark_txn(self, TxnMark::AllFailed(cause));
             }
         }
         if reason != CloseReason::Lost {

@@ -81,14 +81,9 @@ impl Unsettled {
 }
 
 impl Consumer {
-    /// Returns whether the peer holds deliveries that it could settle.
-    pub(crate) fn has_unsettled(&self) -> bool {
-        !self.spec.subscription.browses && !self.unsettled.keys.is_empty()
-    }
-
     /// Returns the transaction that an unsettled delivery is part of.
     #[inline]
-    pub(crate) fn transaction_of(&self, delivery: DeliveryId) -> Option<TxnHandle> {
+    pub(crate) fn enlisted_in(&self, delivery: DeliveryId) -> Option<TxnHandle> {
         self.unsettled.enlisted.get(&delivery).map(|enlisted| enlisted.txn)
     }
 
@@ -208,8 +203,24 @@ impl Consumer {
         keys.len()
     }
 
+    /// Acknowledges deliveries in a transaction. They stay unsettled until [`super::Control::Committed`].
+    pub(crate) fn accept_retained(
+        &self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        deliveries: impl Iterator<Item = DeliveryId>,
+    ) {
+        let Some((txn, control)) = txns.consume_in(handle) else { return };
+        let keys = txns.key_buffer();
+        keys.extend(deliveries.filter_map(|id| self.unsettled.get(id)));
+        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
+            broker.queues.stage_accept(broker.cx, self.queue, txn, keys);
+        }
+    }
+
     /// Registers settlements with the transaction's home. Returns whether it took them.
-    pub(super) fn add_removals(&self, broker: &mut Broker<'_>, txn: TxnId, control: Control, count: usize) -> bool {
+    fn add_removals(&self, broker: &mut Broker<'_>, txn: TxnId, control: Control, count: usize) -> bool {
         let part = Part { removes: count as u64, ..Part::default() };
         let Err(why) = broker.transactions.add_work(broker.cx, broker.queues, txn, control, self.queue, part) else {
             return true;

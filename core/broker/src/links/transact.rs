@@ -182,11 +182,10 @@ impl TxnWork {
 
     /// Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
     fn leave_branch(&mut self, broker: &mut Broker<'_>, handle: TxnHandle) {
-        match self.get(handle) {
-            Some((txn, control)) if self.deactivate(handle) => {
-                broker.transactions.watch(broker.cx, txn, control, handle)
-            }
-            _ => drop(self.remove(handle)),
+        if self.deactivate(handle) {
+            self.mark_txn(broker, TxnMark::Watched(handle))
+        } else {
+            drop(self.remove(handle))
         }
     }
 
@@ -232,8 +231,11 @@ impl TxnWork {
     pub(crate) fn mark_txn(&self, broker: &mut Broker<'_>, mark: TxnMark) {
         match mark {
             TxnMark::Failed(handle, cause) => self.fail_txn(broker, handle, cause),
-            TxnMark::AllFailed(cause) => self.fail_all_txns(broker, cause),
-            TxnMark::Watched(handle) => self.watch_outcome(broker, handle),
+            TxnMark::AllFailed(cause) => self.active().for_each(|handle| self.fail_txn(broker, handle, cause)),
+            TxnMark::Watched(handle) if let Some((txn, control)) = self.get(handle) => {
+                broker.transactions.watch(broker.cx, txn, control, handle)
+            }
+            TxnMark::Watched(_) => {}
         }
     }
 
@@ -242,11 +244,6 @@ impl TxnWork {
         if let Some((txn, _)) = self.get(handle) {
             broker.transactions.submit(broker.cx, broker.queues, Input::Failed { txn, cause });
         }
-    }
-
-    /// Marks all active transactions rollback-only, because work of any of them may be dropped unseen.
-    pub(super) fn fail_all_txns(&self, broker: &mut Broker<'_>, cause: Cause) {
-        self.active().for_each(|handle| self.fail_txn(broker, handle, cause));
     }
 
     /// Rolls back the active transactions of a control link. They must have no acquirers left.

@@ -52,7 +52,7 @@ impl Session {
                 LinkEnd::Producer(producer, unconfirmed) => {
                     LinkReport { unsettled: unconfirmed.into(), ..broker.producer_report(producer) }
                 }
-                LinkEnd::Consumer(pump) => pump.describe(broker),
+                LinkEnd::Consumer(pump) => pump.consumer.consumer_report(broker),
                 LinkEnd::Coordinator => LinkReport { role: "coordinator", ..LinkReport::default() },
             };
             LinkReport { session: id(session), name, credit: credit.into(), ..report }

@@ -4,13 +4,12 @@
 //! drains. A pump that cannot send is *blocked*: its queue dispatches nothing more to it, and other links are unaffected.
 
 use super::download::{Download, Failure};
-use crate::command::LinkReport;
 use crate::content;
 use crate::content::stream::{Outline, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, Consumer, DeliveryId, Settlement, Settling, TransactedDelivery, TxnWork, Window};
-use crate::mail::{Answer, CloseReason, Deliver, LinkRef, TxnHandle};
+use crate::links::{Broker, Consumer, Control, DeliveryId, Settlement, TxnWork, Window};
+use crate::mail::{Answer, CloseReason, Deliver, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Content, Outcome, QueueId, TxnId};
 use packhorse_queue::DeliveryKey;
@@ -90,49 +89,6 @@ pub(crate) trait Sink {
     fn drained(&mut self) {}
 }
 
-/// A request to a consumer other than sending and settling.
-pub(crate) enum Control<'a> {
-    /// The peer has issued credit, for deliveries that are acquired in the transaction if it names one.
-    Credit(&'a mut TxnWork, Option<TxnHandle>),
-    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
-    BridgeWindow(u32, Window),
-    /// Withdraws all credit from the queue until the pump runs again.
-    RevokeCredit,
-    /// Returns the deliveries that have not been sent to their queue.
-    ReturnPending,
-    /// Stops dispatch, and sends `Answer::Halted` to this link.
-    Halt(LinkRef),
-    /// Returns all deliveries of a halted consumer. Those for which the function is true were seen, and use an attempt.
-    TakeBack(&'a dyn Fn(DeliveryId) -> bool),
-    EndHalt,
-    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers them itself.
-    RetainOnRollback,
-    /// The transaction of a retained delivery has committed.
-    Committed(DeliveryId),
-    /// The client has given a delivery to its application again.
-    Redelivered(DeliveryId),
-    /// The client has discarded a delivery as expired.
-    Expired(DeliveryId),
-}
-
-/// What a front end may know about a pump.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PumpState {
-    pub(crate) link: LinkRef,
-    pub(crate) queue: QueueId,
-    /// Deliveries wait to be sent.
-    pub(crate) has_pending: bool,
-    /// The number of deliveries that are pending or unsettled.
-    pub(crate) in_flight: u64,
-    /// The peer holds deliveries that it could settle.
-    pub(crate) has_unsettled: bool,
-    /// The consumer has been given a message that a settlement removes.
-    pub(crate) has_consumed: bool,
-    pub(crate) is_halted: bool,
-    /// The `limit` of an `Answer::Drained` that is current and leaves credit unused.
-    pub(crate) unused_limit: Option<u64>,
-}
-
 /// A large message that is being sent.
 #[derive(Debug)]
 struct Streaming {
@@ -149,7 +105,7 @@ struct Stopped;
 
 #[derive(Debug)]
 pub(crate) struct Pump {
-    consumer: Box<Consumer>,
+    pub(crate) consumer: Box<Consumer>,
     streaming: Option<Box<Streaming>>,
     /// A read is in progress for a large message that has been taken back.
     has_stale_read: bool,
@@ -162,21 +118,6 @@ impl From<Box<Consumer>> for Pump {
 }
 
 impl Pump {
-    #[inline]
-    pub(crate) fn pump_state(&self) -> PumpState {
-        let consumer = &self.consumer;
-        PumpState {
-            link: consumer.link(),
-            queue: consumer.queue(),
-            has_pending: consumer.has_pending(),
-            in_flight: consumer.in_flight(),
-            has_unsettled: consumer.has_unsettled(),
-            has_consumed: consumer.has_consumed(),
-            is_halted: consumer.is_halted(),
-            unused_limit: consumer.unused_limit(),
-        }
-    }
-
     /// Handles an answer for the link. Without one, sends what waits and passes the peer's credit on.
     ///
     /// Returns whether the pump is blocked. It must then run again when the sink can take more.
@@ -282,7 +223,7 @@ impl Pump {
             is_converted = !is_whole;
         }
         let (id, txn) = self.consumer.register_delivery(txns, &message);
-        let mut delivery = Delivery { id, txn, queue: self.consumer.queue(), message };
+        let mut delivery = Delivery { id, txn, queue: self.consumer.state().queue, message };
         let (Content::Body(place), false) = (delivery.message.content, is_converted) else {
             return self.announce(broker, txns, delivery, is_converted || target != Target::Amqp10, sink);
         };
@@ -305,7 +246,7 @@ impl Pump {
         let converted = converted.map_err(|why| self.reject(broker, message.key, None, &why.into())).ok()?;
         let Some(body) = converted else { return Some(false) };
         // The queue has kept even a pre-settled message, in case the conversion fails.
-        if self.consumer.subscription_mode().pre_settled {
+        if self.consumer.state().subscription.pre_settled {
             self.consumer.end_with(broker, message.key, None, Outcome::Acknowledge);
         }
         (place.length, message.body) = (body.len() as u32, Some(body));
@@ -324,8 +265,8 @@ impl Pump {
         if let Err(why) = sink.announce(broker, &mut delivery, is_converted) {
             return self.refuse(broker, &delivery, why);
         }
-        let (target, browses) = (is_converted.then(|| sink.target()), self.consumer.subscription_mode().browses);
-        let download = Download::new(broker, self.consumer.link(), &delivery.message, target, browses);
+        let (target, state) = (is_converted.then(|| sink.target()), self.consumer.state());
+        let download = Download::new(broker, state.link, &delivery.message, target, state.subscription.browses);
         self.streaming = Some(Box::new(Streaming { delivery, download, outline: None, has_begun: !is_converted }));
         self.continue_streaming(broker, txns, sink)
     }
@@ -421,7 +362,7 @@ impl Pump {
             return self.refuse(broker, delivery, why);
         }
         if let Some(delivery) = delivery.id.filter(|_| sink.settles_when_written()) {
-            self.settle(broker, txns, Settlement { delivery, outcome: None, confirm: None, txn: None });
+            self.consumer.settle(broker, txns, Settlement { delivery, outcome: None, confirm: None, txn: None });
         }
         Ok(())
     }
@@ -431,7 +372,7 @@ impl Pump {
         match (why, delivery.id) {
             (Unsent::Unconvertible(error), id) => self.reject(broker, delivery.message.key, id, &error),
             (Unsent::TooLarge(text), Some(id)) => {
-                broker.log(Level::Warn, self.consumer.link().connection, text);
+                broker.log(Level::Warn, self.consumer.state().link.connection, text);
                 self.consumer.pass_over(broker, id);
             }
             (Unsent::TooLarge(_) | Unsent::Failed, _) => return Err(Stopped),
@@ -443,89 +384,16 @@ impl Pump {
     #[cold]
     fn reject(&mut self, broker: &mut Broker<'_>, key: DeliveryKey, id: Option<DeliveryId>, why: &Error) {
         let detail = format!("cannot be converted: {}", why.text);
-        broker.log(Level::Warn, self.consumer.link().connection, format!("message {} {detail}", key.sequence));
+        broker.log(Level::Warn, self.consumer.state().link.connection, format!("message {} {detail}", key.sequence));
         self.consumer.end_with(broker, key, id, Outcome::Reject { detail });
     }
 
-    #[inline]
-    pub(crate) fn settle(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, settlement: Settlement) -> Settling {
-        self.consumer.settle(broker, txns, settlement)
-    }
-
-    /// Returns the transaction that an unsettled delivery is part of.
-    #[inline]
-    pub(crate) fn enlisted_in(&self, delivery: DeliveryId) -> Option<TxnHandle> {
-        self.consumer.transaction_of(delivery)
-    }
-
-    pub(super) fn stop_acquiring(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, window: Window) {
-        self.consumer.stop_acquiring(broker, txns, window);
-    }
-
-    pub(super) fn complete_transacted(
-        &mut self,
-        broker: &mut Broker<'_>,
-        delivery: TransactedDelivery,
-        committed: bool,
-        is_sending: bool,
-    ) -> Result<Settling, Error> {
-        self.consumer.complete_transacted(broker, delivery, committed, is_sending)
-    }
-
-    /// Acknowledges the leading `deliveries` in a transaction with one request, and without confirms.
-    ///
-    /// Returns how many it took. The next one needs [`Pump::settle`].
-    pub(crate) fn accept_in(
-        &mut self,
-        broker: &mut Broker<'_>,
-        txns: &mut TxnWork,
-        handle: TxnHandle,
-        deliveries: impl Iterator<Item = DeliveryId>,
-    ) -> usize {
-        self.consumer.accept_in(broker, txns, handle, deliveries)
-    }
-
-    /// Acknowledges deliveries in a transaction. They stay unsettled until [`Control::Committed`].
-    pub(crate) fn accept_retained(
-        &mut self,
-        broker: &mut Broker<'_>,
-        txns: &mut TxnWork,
-        handle: TxnHandle,
-        deliveries: impl Iterator<Item = DeliveryId>,
-    ) {
-        self.consumer.accept_retained(broker, txns, handle, deliveries);
-    }
-
+    /// As [`Consumer::control`]. A large message that is taken back is no longer read.
     #[inline]
     pub(crate) fn control_consumer(&mut self, broker: &mut Broker<'_>, control: Control<'_>) {
-        let consumer = &mut *self.consumer;
-        match control {
-            Control::Credit(txns, txn) => consumer.on_credit(txns, txn),
-            Control::BridgeWindow(limit, window) => {
-                consumer.set_bridge_window(limit);
-                consumer.pass_credit(broker, window);
-            }
-            Control::RevokeCredit => consumer.pass_credit(broker, Window::CLOSED),
-            Control::ReturnPending => consumer.return_pending(broker),
-            Control::Halt(answer_to) => consumer.halt(broker, answer_to),
-            Control::TakeBack(was_seen) => {
-                consumer.take_back(broker, was_seen);
-                self.has_stale_read |= self.drop_streaming(broker);
-            }
-            Control::EndHalt => consumer.end_halt(),
-            Control::RetainOnRollback => consumer.retain_on_rollback(broker),
-            Control::Committed(delivery) => consumer.on_committed(delivery),
-            Control::Redelivered(delivery) => consumer.count_redelivery(broker, delivery),
-            Control::Expired(delivery) => consumer.expire(broker, delivery),
-        }
-    }
-
-    pub(crate) fn free_spare(&mut self) {
-        self.consumer.free_spare();
-    }
-
-    pub(super) fn describe(&self, broker: &Broker<'_>) -> LinkReport {
-        self.consumer.consumer_report(broker)
+        let takes_back = matches!(control, Control::TakeBack(_));
+        self.consumer.control(broker, control);
+        self.has_stale_read |= takes_back && self.drop_streaming(broker);
     }
 
     pub(super) fn close(mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {

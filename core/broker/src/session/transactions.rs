@@ -93,7 +93,7 @@ impl Session {
     fn stop_acquirers(&mut self, broker: &mut Broker<'_>, handle: TxnHandle, links: &mut impl TxnLinks) {
         for link in self.txns.take_acquirers(handle) {
             if let Some(end) = links.consumer_end(link) {
-                end.pump.stop_acquiring(broker, &mut self.txns, end.window);
+                end.pump.consumer.stop_acquiring(broker, &mut self.txns, end.window);
             }
         }
     }
@@ -122,7 +122,7 @@ impl Session {
             let link = delivery.link;
             let has_failed = concluded.failed.iter().any(|(failed, _)| *failed == link);
             let Some(end) = links.consumer_end(link).filter(|_| !has_failed) else { continue };
-            match end.pump.complete_transacted(broker, delivery, committed, end.is_sending) {
+            match end.pump.consumer.complete_transacted(broker, delivery, committed, end.is_sending) {
                 Ok(settling) => links.on_completed(link, settling),
                 Err(error) => concluded.failed.push((link, error)),
             }

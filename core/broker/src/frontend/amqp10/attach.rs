@@ -171,7 +171,7 @@ impl Connection {
     }
 
     pub(super) fn accept_consumer(&mut self, broker: &mut Broker<'_>, pump: Pump) {
-        let token = token_of(pump.pump_state().link);
+        let token = token_of(pump.consumer.state().link);
         let Opening { termini, tags, credit_txn, .. } = self.take_opening(token);
         self.accept(broker, token, Kind::Consumer(Outbound::new(pump, tags)), &termini, None);
         // The peer may have issued credit before the reply.

@@ -7,9 +7,9 @@ use super::rollback::Tags;
 use super::{Connection, txn_id};
 use crate::content::amqp10::{Front, Stamp, put_front};
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, Window};
+use crate::links::{Broker, Control, Window};
 use crate::mail::Answer;
-use crate::session::{Control, Delivery, Pump, Sink, Unsent, clip};
+use crate::session::{Delivery, Pump, Sink, Unsent, clip};
 use bytes::{Buf, Bytes};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{DeliveryState, Map, TransactionalState};
@@ -41,8 +41,8 @@ impl Outbound {
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
-        self.pump.free_spare();
-        if let Some(tags) = self.tags.as_mut().filter(|_| self.pump.pump_state().in_flight == 0) {
+        self.pump.consumer.free_spare();
+        if let Some(tags) = self.tags.as_mut().filter(|_| self.pump.consumer.state().in_flight == 0) {
             tags.forget_deliveries();
         }
     }

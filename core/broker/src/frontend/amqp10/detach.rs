@@ -62,7 +62,7 @@ impl Connection {
     ) {
         let Some(name) = self.links.get(token).map(|link| link.wire.name.clone()) else { return };
         let reason = self.peer_reason(broker, format_args!("detached link \"{}\"", clip(&name)), error);
-        let consumed = self.links.outbound(token).map(|(_, outbound)| outbound.pump.pump_state().queue);
+        let consumed = self.links.outbound(token).map(|(_, outbound)| outbound.pump.consumer.state().queue);
         if !answered {
             self.await_settlements(broker, token);
         }
@@ -114,7 +114,7 @@ impl Connection {
 
     /// Makes the reply to a consumer's end wait until its settlements are durable.
     fn await_settlements(&mut self, broker: &mut Broker<'_>, token: u64) {
-        if self.links.outbound(token).is_some_and(|(_, outbound)| outbound.pump.pump_state().has_consumed) {
+        if self.links.outbound(token).is_some_and(|(_, outbound)| outbound.pump.consumer.state().has_consumed) {
             self.await_operation(broker, token, Operation::Barrier);
         }
     }
@@ -254,7 +254,7 @@ impl Connection {
             }
             Kind::Producer(inbound) => self.close_inbound(broker, token, inbound, reason),
             Kind::Consumer(outbound) => {
-                let state = outbound.pump.pump_state();
+                let state = outbound.pump.consumer.state();
                 self.teardown.has_consumed |= state.has_consumed;
                 if matches!(reason, CloseReason::Failed | CloseReason::Stolen) && state.has_unsettled {
                     self.teardown.revoked.insert((link.wire.session, token));

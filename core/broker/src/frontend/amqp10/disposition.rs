@@ -56,7 +56,12 @@ impl Connection {
         let run = outcomes.iter().take_while(|next| {
             next.link_token == token && next.settled && !next.repeated && matches!(next.state, Decision::Transactional)
         });
-        outbound.pump.accept_in(broker, &mut self.session.txns, handle, run.map(|next| DeliveryId(next.token as usize)))
+        outbound.pump.consumer.accept_in(
+            broker,
+            &mut self.session.txns,
+            handle,
+            run.map(|next| DeliveryId(next.token as usize)),
+        )
     }
 
     #[inline]
@@ -83,7 +88,7 @@ impl Connection {
                 unknown_outcome()
             }),
         };
-        let (txn, outcome) = match (given.state, state, outbound.pump.enlisted_in(delivery)) {
+        let (txn, outcome) = match (given.state, state, outbound.pump.consumer.enlisted_in(delivery)) {
             _ if given.repeated => return Ok(()),
             (Decision::Transactional, Some(DeliveryState::Transactional(state)), _) => in_txn(
                 broker,
@@ -96,8 +101,11 @@ impl Connection {
         };
         // Outside transactions the engine has already applied the default outcome.
         if outcome.is_some() || txn.is_some() && given.settled {
-            let settling =
-                outbound.pump.settle(broker, &mut self.session.txns, Settlement { delivery, outcome, confirm, txn });
+            let settling = outbound.pump.consumer.settle(
+                broker,
+                &mut self.session.txns,
+                Settlement { delivery, outcome, confirm, txn },
+            );
             wire.after_settlement(&mut self.engine, settling);
         }
         Ok(())

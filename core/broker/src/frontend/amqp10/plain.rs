@@ -14,10 +14,12 @@ use super::remote::session_of;
 use crate::command::{LinkState, Stall, Traffic};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, ConsumerSpec, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec, Settlement};
+use crate::links::{
+    Broker, ConsumerSpec, Control, DeliveryId, Destination, LinkSpec, PeerReport, ProducerSpec, Settlement,
+};
 use crate::mail::{CloseReason, LinkRole, PlainStatus, Principal, ProducerSignal, Subscription};
 use crate::options::Bridge;
-use crate::session::{Control, Peer, Session};
+use crate::session::{Peer, Session};
 use bridge_link::BridgeLink;
 use packhorse_amqp10::codec::{
     self, Attach, AttachTarget, DeliveryState, Role, SenderSettleMode, Source, Symbols, Target,
@@ -187,7 +189,7 @@ impl Plain {
             outbound.pump.control_consumer(broker, Control::BridgeWindow(0, window(engine, wire.id)));
         }
         let settlement = Settlement { delivery: DeliveryId(given.token as usize), outcome, confirm: None, txn: None };
-        outbound.pump.settle(broker, &mut session.txns, settlement);
+        outbound.pump.consumer.settle(broker, &mut session.txns, settlement);
     }
 
     fn pop_due(&mut self, now_ms: u64) -> Option<Key> {
@@ -399,7 +401,7 @@ impl Connection {
         };
         let is_busy = |link: &Link| {
             link.has_pending_work()
-                || matches!(&link.kind, Kind::Consumer(outbound) if outbound.pump.pump_state().has_unsettled)
+                || matches!(&link.kind, Kind::Consumer(outbound) if outbound.pump.consumer.state().has_unsettled)
         };
         if now_ms < until_ms && self.links.iter().any(is_busy) {
             return Ok(Some(until_ms));
@@ -415,7 +417,7 @@ impl Connection {
         let moving = match kind {
             Kind::Consumer(outbound) => {
                 outbound.pump.control_consumer(broker, Control::BridgeWindow(limit, window));
-                outbound.pump.pump_state().in_flight
+                outbound.pump.consumer.state().in_flight
             }
             Kind::Producer(_) => {
                 self.on_signal(broker, token, ProducerSignal::BridgeWindow(limit));

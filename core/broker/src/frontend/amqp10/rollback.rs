@@ -7,9 +7,9 @@
 use super::errors::Refused;
 use super::link::LinkTable;
 use super::{Connection, txn_id};
-use crate::links::{Asker, Broker, DeliveryId};
+use crate::links::{Asker, Broker, Control, DeliveryId};
 use crate::mail::TxnHandle;
-use crate::session::{Control, TxnCommand};
+use crate::session::TxnCommand;
 use packhorse_amqp10::rollback::{Enrollment, MAX_CONSUMERS, Position, Rollback, RollbackResult, Tag};
 use std::collections::BTreeMap;
 
@@ -91,7 +91,7 @@ fn find_consumers(
         {
             enrolled.insert(
                 tags.consumer,
-                (link, tags.next.epoch == request.epoch && !outbound.pump.pump_state().is_halted),
+                (link, tags.next.epoch == request.epoch && !outbound.pump.consumer.state().is_halted),
             );
         }
     }

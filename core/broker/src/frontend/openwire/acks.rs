@@ -8,9 +8,8 @@ use super::replies::Replies;
 use super::subscriber::Subscriber;
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Operation, Settlement, TxnMark, TxnWork};
+use crate::links::{Broker, Control, Operation, Settlement, TxnMark, TxnWork};
 use crate::mail::{DecidedBy, TxnHandle};
-use crate::session::Control;
 use packhorse_model::Outcome;
 use packhorse_openwire::{AckKind, MessageAck, TransactionId};
 use packhorse_txn::Cause;
@@ -76,7 +75,7 @@ impl Subscriber {
             }
             let settlement =
                 Settlement { delivery: delivery.id, outcome: Some(outcome.clone()), confirm: None, txn: None };
-            sources.get_mut(&delivery.link)?.pump.settle(broker, txns, settlement);
+            sources.get_mut(&delivery.link)?.pump.consumer.settle(broker, txns, settlement);
             None
         });
     }
@@ -126,7 +125,7 @@ impl Subscriber {
             };
             let confirm = if *browses { None } else { replies.confirm() };
             let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm, txn: None };
-            pump.settle(broker, txns, settlement);
+            pump.consumer.settle(broker, txns, settlement);
             None
         });
     }
@@ -222,9 +221,12 @@ impl Connection {
         });
         for run in accepted.chunk_by(|a, b| a.0 == b.0) {
             match sources.get_mut(&run[0].0) {
-                Some(source) => {
-                    source.pump.accept_retained(broker, &mut self.session.txns, handle, run.iter().map(|(_, id)| *id))
-                }
+                Some(source) => source.pump.consumer.accept_retained(
+                    broker,
+                    &mut self.session.txns,
+                    handle,
+                    run.iter().map(|(_, id)| *id),
+                ),
                 None => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::QueueGone)),
             }
         }

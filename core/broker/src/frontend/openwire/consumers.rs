@@ -8,10 +8,10 @@ use super::subscriber::{Outlet, Subscriber};
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
 use crate::links::{
-    Broker, ConsumerSpec, DirectoryEvent, LinkSpec, Operation, RETURN_SEEN, Settlement, TopicSpec, Watch,
+    Broker, ConsumerSpec, Control, DirectoryEvent, LinkSpec, Operation, RETURN_SEEN, Settlement, TopicSpec, Watch,
 };
 use crate::mail::{Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle};
-use crate::session::{Control, Link};
+use crate::session::Link;
 use packhorse_model::{Outcome, Pattern, QueueName};
 use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, Text};
 use packhorse_queue::ConsumerOptions;
@@ -351,7 +351,7 @@ impl Connection {
                 State::Prefetched | State::Seen | State::Enlisted(_) => return None,
             };
             let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm: None, txn: None };
-            sources.get_mut(&delivery.link)?.pump.settle(broker, &mut self.session.txns, settlement);
+            sources.get_mut(&delivery.link)?.pump.consumer.settle(broker, &mut self.session.txns, settlement);
             None
         });
         for (number, mut source) in sources {

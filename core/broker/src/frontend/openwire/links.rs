@@ -5,9 +5,9 @@ use super::members::Member;
 use super::{Connection, Key};
 use crate::config::Config;
 use crate::error::{Error, ErrorKind};
-use crate::links::{Broker, Destination, LinkSpec, Operation, Producer};
+use crate::links::{Broker, Control, Destination, LinkSpec, Operation, Producer};
 use crate::mail::{CloseReason, LinkRef, Receipt};
-use crate::session::{Control, Link, Pump};
+use crate::session::{Link, Pump};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -131,7 +131,7 @@ impl Connection {
     }
 
     pub(super) fn on_consumer_opened(&mut self, broker: &mut Broker<'_>, mut pump: Pump) {
-        let link = pump.pump_state().link;
+        let link = pump.consumer.state().link;
         let Opening { owner: Owner::Consumer(key), member: Some(member), tag } = self.finish_opening(broker, link)
         else {
             unreachable!("a consumer's link has a destination")

@@ -13,9 +13,9 @@ use super::redelivery::{self, Duplicate};
 use crate::content;
 use crate::content::stream::{Outline, Target};
 use crate::error::Error;
-use crate::links::{Broker, TxnWork, Window};
+use crate::links::{Broker, Control, TxnWork, Window};
 use crate::mail::{Answer, LinkRef};
-use crate::session::{Control, Delivery, Pump, Sink, Stored, Unsent};
+use crate::session::{Delivery, Pump, Sink, Stored, Unsent};
 use bytes::Bytes;
 use packhorse_model::EntryKey;
 use std::collections::{BTreeMap, VecDeque};
@@ -192,7 +192,7 @@ impl Subscriber {
     pub(super) fn on_answer(&mut self, outlet: &mut Outlet<'_, '_>, link: u32, answer: Answer) -> bool {
         let is_draining = self.is_draining();
         let Some(source) = self.sources.get_mut(&link) else { return false };
-        let before = source.pump.pump_state();
+        let before = source.pump.consumer.state();
         match answer {
             Answer::Deliver(_) => {
                 if !self.run(outlet, link, Some(answer), self.ready.is_empty()) {
@@ -223,7 +223,7 @@ impl Subscriber {
         let Source { pump, member, is_exhausted } = self.sources.get_mut(&link).expect("the link is attached");
         let mut dispatcher = Dispatcher {
             key: self.key,
-            link: pump.pump_state().link,
+            link: pump.consumer.state().link,
             member,
             links,
             browses: self.browses,
@@ -236,7 +236,7 @@ impl Subscriber {
             output: outlet.output,
         };
         pump.pump(outlet.broker, outlet.txns, answer, &mut dispatcher);
-        let has_pending = pump.pump_state().has_pending;
+        let has_pending = pump.consumer.state().has_pending;
         if had_pull && self.demand.pull.is_none() {
             self.set_pull(None);
         }
@@ -296,7 +296,7 @@ impl Subscriber {
         } else if *self.surplus_until_ms.get_or_insert(broker.env().mono_ms + SURPLUS_MS) <= broker.env().mono_ms {
             (self.surplus_until_ms, self.demand.is_idle, self.demand.grants_are_stale) = (None, true, true);
             for Source { pump, .. } in self.sources.values_mut() {
-                let state = pump.pump_state();
+                let state = pump.consumer.state();
                 if state.has_pending && !state.is_halted {
                     pump.control_consumer(broker, Control::Halt(state.link));
                 }

@@ -193,7 +193,7 @@ impl Subscriptions {
 
     pub(super) fn add(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>, pump: Pump) {
         let (generation, (terms, receipt)) =
-            (pump.pump_state().link.generation, self.opening.take().expect("a subscription is opening"));
+            (pump.consumer.state().link.generation, self.opening.take().expect("a subscription is opening"));
         self.by_name.insert(terms.name.clone(), generation);
         let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
         self.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
@@ -256,7 +256,7 @@ impl Subscriptions {
             // A barrier does not cover the move to the dead-letter queue.
             let confirm = failure.as_ref().and_then(|_| outlet.receipts.expect_answer(command));
             let settlement = Settlement { delivery: sent.delivery, outcome: failure.clone(), confirm, txn: None };
-            pump.settle(outlet.broker, &mut outlet.session.txns, settlement);
+            pump.consumer.settle(outlet.broker, &mut outlet.session.txns, settlement);
         }
         self.serve(outlet, last.subscriber, None);
     }
@@ -281,7 +281,7 @@ impl Subscriptions {
     fn stage(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, txn: TxnHandle, of: Option<u32>) {
         for (id, Sent { delivery, .. }, outcome) in self.unacked.take_deferred(txn, of) {
             let settlement = Settlement { delivery, outcome, confirm: None, txn: Some(txn) };
-            self.subscribers.get_mut(&id.subscriber).expect(OPEN).pump.settle(broker, txns, settlement);
+            self.subscribers.get_mut(&id.subscriber).expect(OPEN).pump.consumer.settle(broker, txns, settlement);
         }
     }
 
@@ -324,7 +324,7 @@ impl Subscriptions {
     }
 
     pub(super) fn free_spare(&mut self) {
-        self.subscribers.values_mut().for_each(|subscriber| subscriber.pump.free_spare());
+        self.subscribers.values_mut().for_each(|subscriber| subscriber.pump.consumer.free_spare());
     }
 }
 
