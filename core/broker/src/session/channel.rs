@@ -28,7 +28,7 @@ use packhorse_txn::Cause;
 use receipts::Receipts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use subscriptions::{Outlet, Subscriptions};
+use subscriptions::Subscriptions;
 
 /// One step of a client's command. Only the last step of a command passes its receipt.
 pub(crate) enum Command<'a> {
@@ -164,14 +164,6 @@ impl<E: Encoder> Channel<E> {
         self.transactions.get(name).copied().ok_or_else(unknown)
     }
 
-    pub(crate) fn find_subscriber(&self, target: SubscriberTarget<'_>) -> Option<u32> {
-        self.subscriptions.find_subscriber(target)
-    }
-
-    pub(crate) fn find_delivery(&self, target: AckTarget<'_>) -> Found {
-        self.subscriptions.find_delivery(target)
-    }
-
     /// Returns false if the command must run again after the wait, because it would interrupt a large message.
     pub(crate) fn run_command(
         &mut self,
@@ -208,11 +200,17 @@ impl<E: Encoder> Channel<E> {
                 self.subscriptions.expect(terms, receipt.map_or(0, |_| self.command));
                 self.open(broker, link, Some(address), LinkSpec::Consumer(spec))?;
             }
-            Command::Unsubscribe { subscriber, durable } => self.unsubscribe(broker, subscriber, durable)?,
-            Command::Settle { last, failure, txn } => {
-                let (number, (subscriptions, mut outlet)) = (self.command, self.outlet(broker));
-                subscriptions.settle(&mut outlet, last, failure, txn, number);
+            Command::Unsubscribe { subscriber, durable } => {
+                if let Some(subscriber) = subscriber {
+                    self.close_subscriber(broker, subscriber, CloseReason::Clean);
+                }
+                if let Some(key) = durable {
+                    let (link, operation) = (self.next_link()?, Operation::RemoveSubscription(key));
+                    self.wait = Some(Wait::Removal(link));
+                    broker.operate(Receipt { link, tag: self.command }, &self.session.peer.user, operation)?;
+                }
             }
+            Command::Settle { last, failure, txn } => self.settle(broker, last, failure, txn),
             Command::Begin(name) if self.transactions.contains_key(name) => {
                 return Err(invalid(format!("transaction \"{}\" is already open", clip(name))));
             }
@@ -224,7 +222,7 @@ impl<E: Encoder> Channel<E> {
                 let handle = self.find_transaction(name)?;
                 self.transactions.remove(name);
                 self.receipts.expect_answer(self.command);
-                self.subscriptions.end_transaction(broker, &mut self.session.txns, handle, commits);
+                self.end_transaction(broker, handle, commits);
                 let request = TxnRequest::Discharge { handle, fail: !commits, token: None };
                 self.transact(broker, Wait::Outcome(handle), request);
             }
@@ -270,23 +268,6 @@ impl<E: Encoder> Channel<E> {
         let result = self.session.publish(broker, relay, Message { confirm, pacing, ..message })?;
         self.wait = relay.has_backlog().then_some(Wait::Backlog);
         check(result)
-    }
-
-    fn unsubscribe(
-        &mut self,
-        broker: &mut Broker<'_>,
-        subscriber: Option<u32>,
-        durable: Option<SubscriptionKey>,
-    ) -> Result<(), Error> {
-        if let Some(subscriber) = subscriber {
-            self.subscriptions.close(broker, &mut self.session.txns, subscriber, CloseReason::Clean);
-        }
-        if let Some(key) = durable {
-            let (link, tag) = (self.next_link()?, self.command);
-            self.wait = Some(Wait::Removal(link));
-            broker.operate(Receipt { link, tag }, &self.session.peer.user, Operation::RemoveSubscription(key))?;
-        }
-        Ok(())
     }
 
     fn transact(&mut self, broker: &mut Broker<'_>, wait: Wait, request: TxnRequest) {
@@ -360,8 +341,7 @@ impl<E: Encoder> Channel<E> {
             }
             Event::ConsumerOpened(consumer) => {
                 self.wait = None;
-                let (subscriptions, mut outlet) = self.outlet(broker);
-                subscriptions.add(&mut outlet, consumer.into());
+                self.add_subscriber(broker, consumer.into());
             }
             _ => {}
         }
@@ -373,8 +353,7 @@ impl<E: Encoder> Channel<E> {
         match answer {
             Answer::LargeLoaded(_) if self.session.peer.is_lost => {}
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
-                let (subscriptions, mut outlet) = self.outlet(broker);
-                subscriptions.serve(&mut outlet, link.generation, Some(answer));
+                self.serve(broker, link.generation, Some(answer));
                 if !self.subscriptions.is_streaming() {
                     self.wait.take_if(|wait| *wait == Wait::Streaming);
                     if self.output.fill().is_mid_frame && !self.session.peer.is_lost {
@@ -425,11 +404,6 @@ impl<E: Encoder> Channel<E> {
         self.wait.take_if(|wait| matches!(*wait, Wait::Outcome(handle) if self.session.txns.is_decided(handle)));
     }
 
-    fn outlet<'a, 'b>(&'a mut self, broker: &'a mut Broker<'b>) -> (&'a mut Subscriptions, Outlet<'a, 'b, E>) {
-        let Channel { session, output, encoder, temporaries, subscriptions, receipts, .. } = self;
-        (subscriptions, Outlet { broker, session, output, encoder, temporaries, receipts })
-    }
-
     /// Writes what waits, as far as there is space. Receipts go first.
     fn flush(&mut self, broker: &mut Broker<'_>) {
         while self.output.fill().is_ready
@@ -437,8 +411,7 @@ impl<E: Encoder> Channel<E> {
         {
             self.encoder.reply(&mut self.output, &reply, true);
         }
-        let (subscriptions, mut outlet) = self.outlet(broker);
-        subscriptions.take_turns(&mut outlet);
+        self.take_turns(broker);
     }
 
     /// `has_unread` tells whether input waits behind the running command.
@@ -478,7 +451,7 @@ impl<E: Encoder> Channel<E> {
             self.failure = Some(Box::new(Reply::Error { text: text.into(), receipt }));
         }
         self.cancel_wait(broker);
-        self.subscriptions.close_all(broker, &mut self.session.txns, reason);
+        self.close_subscribers(broker, reason);
         for producer in self.producers.relay.take().into_iter().chain(self.producers.owners.drain(..)) {
             let kept = self.session.close_link(broker, Link::Producer(producer), CloseReason::Lost);
             assert!(kept.is_none(), "the link layer takes over a lost producer's backlog");

@@ -4,13 +4,13 @@
 //! reaches its queue only with the commit. After a rollback the client still holds the message and acknowledges it
 //! again, as it does with ActiveMQ Classic.
 
-use super::Temporaries;
-use super::receipts::{Receipts, Reply};
+use super::receipts::Reply;
 use super::unacked::{AckId, Sent, Unacked, all_of};
+use super::{Channel, Temporaries};
 use crate::content::stream::{Outline, Target};
-use crate::links::{Broker, Settlement, TxnWork, Window};
+use crate::links::{Broker, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
-use crate::session::{Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Session, Sink, Stored, Unsent, clip};
+use crate::session::{Delivery, LinkEnd, LinkPart, Output, Part, Piece, Pump, Sink, Stored, Unsent, clip};
 use bytes::Bytes;
 use packhorse_model::Outcome;
 use std::collections::{BTreeMap, VecDeque};
@@ -85,16 +85,6 @@ pub(crate) trait Encoder {
     fn reply(&self, output: &mut Output, reply: &Reply, is_authenticated: bool);
 }
 
-/// What subscriptions borrow from their channel in order to deliver.
-pub(super) struct Outlet<'a, 'b, E> {
-    pub(super) broker: &'a mut Broker<'b>,
-    pub(super) session: &'a mut Session,
-    pub(super) output: &'a mut Output,
-    pub(super) encoder: &'a E,
-    pub(super) temporaries: &'a Temporaries,
-    pub(super) receipts: &'a mut Receipts,
-}
-
 /// A subscriber's limits, and how much of them is used.
 struct Prefetch {
     terms: Box<Terms>,
@@ -163,156 +153,8 @@ impl Subscriptions {
         self.streaming = None;
     }
 
-    pub(super) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
-        match by {
-            SubscriberTarget::Name(name) => self.by_name.get(name).copied(),
-            SubscriberTarget::Destination(texts) => {
-                let is_named = |subscriber: &Subscriber| texts.contains(&&*subscriber.prefetch.terms.destination);
-                self.subscribers.iter().find(|(_, subscriber)| is_named(subscriber)).map(|(generation, _)| *generation)
-            }
-        }
-    }
-
-    pub(super) fn find_delivery(&self, target: AckTarget<'_>) -> Found {
-        let (found, could_be_late) = match target {
-            AckTarget::Id(id) => (self.unacked.contains(id).then_some(id), id.number <= self.unacked.last_number()),
-            AckTarget::Message { id, subscription } => {
-                // No subscriber has the generation 0.
-                let named = subscription.map(|name| self.by_name.get(name).copied().unwrap_or(0));
-                let terms = named.and_then(|named| self.terms(named));
-                let is_exact = terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
-                (self.unacked.find(id, named), !is_exact && self.unacked.last_number() > 0)
-            }
-        };
-        found.map_or(if could_be_late { Found::PossiblyLate } else { Found::Unknown }, Found::Unacknowledged)
-    }
-
     pub(super) fn expect(&mut self, terms: Box<Terms>, receipt: u64) {
         self.opening = Some((terms, receipt));
-    }
-
-    pub(super) fn add(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>, pump: Pump) {
-        let (generation, (terms, receipt)) =
-            (pump.consumer.state().link.generation, self.opening.take().expect("a subscription is opening"));
-        self.by_name.insert(terms.name.clone(), generation);
-        let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
-        self.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
-        self.serve(outlet, generation, None);
-    }
-
-    /// Runs a subscriber's pump. If the subscriber may not write afterwards, it waits for its turn.
-    pub(super) fn serve(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>, generation: u32, answer: Option<Answer>) {
-        // The queue takes back the deliveries of a closed link.
-        let Some(Subscriber { pump, prefetch, receipt, awaits_turn }) = self.subscribers.get_mut(&generation) else {
-            return;
-        };
-        let mut writer = Writer {
-            encoder: outlet.encoder,
-            output: outlet.output,
-            temporaries: outlet.temporaries,
-            unacked: &mut self.unacked,
-            streaming: &mut self.streaming,
-            generation,
-            prefetch,
-            may_write: !outlet.session.peer.is_lost && outlet.receipts.is_durable(*receipt),
-        };
-        pump.pump(outlet.broker, &mut outlet.session.txns, answer, &mut writer);
-        if writer.is_suspended() && !std::mem::replace(awaits_turn, true) {
-            self.turns.push_back(generation);
-        }
-    }
-
-    /// Reads more of a large message, or lets the waiting subscribers write.
-    pub(super) fn take_turns(&mut self, outlet: &mut Outlet<'_, '_, impl Encoder>) {
-        if let Some(generation) = self.streaming {
-            self.serve(outlet, generation, None);
-        }
-        for _ in 0..self.turns.len() {
-            let has_space = outlet.output.fill().is_ready && self.streaming.is_none();
-            let Some(generation) = self.turns.pop_front_if(|_| has_space) else { break };
-            self.subscribers.get_mut(&generation).expect(OPEN).awaits_turn = false;
-            self.serve(outlet, generation, None);
-        }
-    }
-
-    /// Settles `last` and what its mode includes, for the running `command`.
-    pub(super) fn settle(
-        &mut self,
-        outlet: &mut Outlet<'_, '_, impl Encoder>,
-        last: AckId,
-        failure: Option<Outcome>,
-        txn: Option<TxnHandle>,
-        command: u64,
-    ) {
-        let Subscriber { pump, prefetch, .. } = self.subscribers.get_mut(&last.subscriber).expect(OPEN);
-        let first = if prefetch.terms.ack == AckMode::Cumulative { AckId { number: 0, ..last } } else { last };
-        while let Some((id, sent)) = self.unacked.pop(first..=last) {
-            prefetch.unacked -= 1;
-            prefetch.unacked_bytes -= sent.bytes;
-            if let Some(txn) = txn {
-                self.unacked.defer(txn, id, sent, failure.clone());
-                continue;
-            }
-            // A barrier does not cover the move to the dead-letter queue.
-            let confirm = failure.as_ref().and_then(|_| outlet.receipts.expect_answer(command));
-            let settlement = Settlement { delivery: sent.delivery, outcome: failure.clone(), confirm, txn: None };
-            pump.consumer.settle(outlet.broker, &mut outlet.session.txns, settlement);
-        }
-        self.serve(outlet, last.subscriber, None);
-    }
-
-    /// Passes a transaction's settlements on to their queues, or makes their messages unacknowledged again.
-    pub(super) fn end_transaction(
-        &mut self,
-        broker: &mut Broker<'_>,
-        txns: &mut TxnWork,
-        txn: TxnHandle,
-        commits: bool,
-    ) {
-        if commits {
-            return self.stage(broker, txns, txn, None);
-        }
-        for (id, sent, _) in self.unacked.take_deferred(txn, None) {
-            self.subscribers.get_mut(&id.subscriber).expect(OPEN).prefetch.charge(sent.bytes);
-            self.unacked.put(id, sent);
-        }
-    }
-
-    fn stage(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, txn: TxnHandle, of: Option<u32>) {
-        for (id, Sent { delivery, .. }, outcome) in self.unacked.take_deferred(txn, of) {
-            let settlement = Settlement { delivery, outcome, confirm: None, txn: Some(txn) };
-            self.subscribers.get_mut(&id.subscriber).expect(OPEN).pump.consumer.settle(broker, txns, settlement);
-        }
-    }
-
-    /// Open transactions keep what they have settled.
-    pub(super) fn close(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, generation: u32, reason: CloseReason) {
-        let mut previous = None;
-        while let Some(txn) = self.unacked.next_transaction(previous) {
-            self.stage(broker, txns, txn, Some(generation));
-            previous = Some(txn);
-        }
-        let Subscriber { pump, prefetch, awaits_turn, .. } = self.subscribers.remove(&generation).expect(OPEN);
-        self.by_name.remove(&prefetch.terms.name);
-        while self.unacked.pop(all_of(Some(generation))).is_some() {}
-        if awaits_turn && let Some(index) = self.turns.iter().position(|other| *other == generation) {
-            self.turns.remove(index);
-        }
-        let reason = match reason {
-            // The application may have seen the messages, so they return flagged, but without using an attempt.
-            CloseReason::Clean if prefetch.unacked > 0 => CloseReason::Stolen,
-            CloseReason::Clean | CloseReason::Shutdown => reason,
-            // Only unsent deliveries return. They are flagged, because later messages may have gone to others meanwhile.
-            _ if prefetch.unacked == 0 => CloseReason::Stolen,
-            _ => reason,
-        };
-        pump.close(broker, txns, reason);
-    }
-
-    pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, txns: &mut TxnWork, reason: CloseReason) {
-        while let Some(&generation) = self.subscribers.keys().next() {
-            self.close(broker, txns, generation, reason);
-        }
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = Part<'_>> {
@@ -325,6 +167,156 @@ impl Subscriptions {
 
     pub(super) fn free_spare(&mut self) {
         self.subscribers.values_mut().for_each(|subscriber| subscriber.pump.consumer.free_spare());
+    }
+}
+
+impl<E: Encoder> Channel<E> {
+    pub(crate) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
+        let Subscriptions { subscribers, by_name, .. } = &self.subscriptions;
+        match by {
+            SubscriberTarget::Name(name) => by_name.get(name).copied(),
+            SubscriberTarget::Destination(texts) => {
+                let is_named = |subscriber: &Subscriber| texts.contains(&&*subscriber.prefetch.terms.destination);
+                subscribers.iter().find(|(_, subscriber)| is_named(subscriber)).map(|(generation, _)| *generation)
+            }
+        }
+    }
+
+    pub(crate) fn find_delivery(&self, target: AckTarget<'_>) -> Found {
+        let Subscriptions { unacked, by_name, .. } = &self.subscriptions;
+        let (found, could_be_late) = match target {
+            AckTarget::Id(id) => (unacked.contains(id).then_some(id), id.number <= unacked.last_number()),
+            AckTarget::Message { id, subscription } => {
+                // No subscriber has the generation 0.
+                let named = subscription.map(|name| by_name.get(name).copied().unwrap_or(0));
+                let terms = named.and_then(|named| self.subscriptions.terms(named));
+                let is_exact = terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
+                (unacked.find(id, named), !is_exact && unacked.last_number() > 0)
+            }
+        };
+        found.map_or(if could_be_late { Found::PossiblyLate } else { Found::Unknown }, Found::Unacknowledged)
+    }
+
+    pub(super) fn add_subscriber(&mut self, broker: &mut Broker<'_>, pump: Pump) {
+        let (generation, (terms, receipt)) = (
+            pump.consumer.state().link.generation,
+            self.subscriptions.opening.take().expect("a subscription is opening"),
+        );
+        self.subscriptions.by_name.insert(terms.name.clone(), generation);
+        let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
+        self.subscriptions.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
+        self.serve(broker, generation, None);
+    }
+
+    /// Runs a subscriber's pump. If the subscriber may not write afterwards, it waits for its turn.
+    pub(super) fn serve(&mut self, broker: &mut Broker<'_>, generation: u32, answer: Option<Answer>) {
+        let Subscriptions { subscribers, unacked, streaming, turns, .. } = &mut self.subscriptions;
+        // The queue takes back the deliveries of a closed link.
+        let Some(Subscriber { pump, prefetch, receipt, awaits_turn }) = subscribers.get_mut(&generation) else {
+            return;
+        };
+        let mut writer = Writer {
+            encoder: &self.encoder,
+            output: &mut self.output,
+            temporaries: &self.temporaries,
+            unacked,
+            streaming,
+            generation,
+            prefetch,
+            may_write: !self.session.peer.is_lost && self.receipts.is_durable(*receipt),
+        };
+        pump.pump(broker, &mut self.session.txns, answer, &mut writer);
+        if writer.is_suspended() && !std::mem::replace(awaits_turn, true) {
+            turns.push_back(generation);
+        }
+    }
+
+    /// Reads more of a large message, or lets the waiting subscribers write.
+    pub(super) fn take_turns(&mut self, broker: &mut Broker<'_>) {
+        if let Some(generation) = self.subscriptions.streaming {
+            self.serve(broker, generation, None);
+        }
+        for _ in 0..self.subscriptions.turns.len() {
+            let has_space = self.output.fill().is_ready && self.subscriptions.streaming.is_none();
+            let Some(generation) = self.subscriptions.turns.pop_front_if(|_| has_space) else { break };
+            self.subscriptions.subscribers.get_mut(&generation).expect(OPEN).awaits_turn = false;
+            self.serve(broker, generation, None);
+        }
+    }
+
+    /// Settles `last` and what its mode includes, for the running command.
+    pub(super) fn settle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        last: AckId,
+        failure: Option<Outcome>,
+        txn: Option<TxnHandle>,
+    ) {
+        let Subscriber { pump, prefetch, .. } = self.subscriptions.subscribers.get_mut(&last.subscriber).expect(OPEN);
+        let first = if prefetch.terms.ack == AckMode::Cumulative { AckId { number: 0, ..last } } else { last };
+        while let Some((id, sent)) = self.subscriptions.unacked.pop(first..=last) {
+            prefetch.unacked -= 1;
+            prefetch.unacked_bytes -= sent.bytes;
+            if let Some(txn) = txn {
+                self.subscriptions.unacked.defer(txn, id, sent, failure.clone());
+                continue;
+            }
+            // A barrier does not cover the move to the dead-letter queue.
+            let confirm = failure.as_ref().and_then(|_| self.receipts.expect_answer(self.command));
+            let settlement = Settlement { delivery: sent.delivery, outcome: failure.clone(), confirm, txn: None };
+            pump.consumer.settle(broker, &mut self.session.txns, settlement);
+        }
+        self.serve(broker, last.subscriber, None);
+    }
+
+    /// Passes a transaction's settlements on to their queues, or makes their messages unacknowledged again.
+    pub(super) fn end_transaction(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, commits: bool) {
+        if commits {
+            return self.stage(broker, txn, None);
+        }
+        for (id, sent, _) in self.subscriptions.unacked.take_deferred(txn, None) {
+            self.subscriptions.subscribers.get_mut(&id.subscriber).expect(OPEN).prefetch.charge(sent.bytes);
+            self.subscriptions.unacked.put(id, sent);
+        }
+    }
+
+    fn stage(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, of: Option<u32>) {
+        for (id, Sent { delivery, .. }, outcome) in self.subscriptions.unacked.take_deferred(txn, of) {
+            let settlement = Settlement { delivery, outcome, confirm: None, txn: Some(txn) };
+            let subscriber = self.subscriptions.subscribers.get_mut(&id.subscriber).expect(OPEN);
+            subscriber.pump.consumer.settle(broker, &mut self.session.txns, settlement);
+        }
+    }
+
+    /// Open transactions keep what they have settled.
+    pub(super) fn close_subscriber(&mut self, broker: &mut Broker<'_>, generation: u32, reason: CloseReason) {
+        let mut previous = None;
+        while let Some(txn) = self.subscriptions.unacked.next_transaction(previous) {
+            self.stage(broker, txn, Some(generation));
+            previous = Some(txn);
+        }
+        let Subscriptions { subscribers, by_name, unacked, turns, .. } = &mut self.subscriptions;
+        let Subscriber { pump, prefetch, awaits_turn, .. } = subscribers.remove(&generation).expect(OPEN);
+        by_name.remove(&prefetch.terms.name);
+        while unacked.pop(all_of(Some(generation))).is_some() {}
+        if awaits_turn && let Some(index) = turns.iter().position(|other| *other == generation) {
+            turns.remove(index);
+        }
+        let reason = match reason {
+            // The application may have seen the messages, so they return flagged, but without using an attempt.
+            CloseReason::Clean if prefetch.unacked > 0 => CloseReason::Stolen,
+            CloseReason::Clean | CloseReason::Shutdown => reason,
+            // Only unsent deliveries return. They are flagged, because later messages may have gone to others meanwhile.
+            _ if prefetch.unacked == 0 => CloseReason::Stolen,
+            _ => reason,
+        };
+        pump.close(broker, &mut self.session.txns, reason);
+    }
+
+    pub(super) fn close_subscribers(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
+        while let Some(&generation) = self.subscriptions.subscribers.keys().next() {
+            self.close_subscriber(broker, generation, reason);
+        }
     }
 }
 
