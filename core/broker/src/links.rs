@@ -40,7 +40,7 @@ pub(crate) use node::{FoundNode, NodeQuery};
 pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
 pub(crate) use peer::PeerReport;
-pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published};
+pub(crate) use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 pub(crate) use settle::{RETURN_SEEN, Settlement, Settling};
 pub(crate) use subscribe::TopicSpec;
 pub(crate) use transact::{Asker, Ended, TxnMark, TxnRequest, TxnResponse};
@@ -51,7 +51,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::io::{Effect, Level};
 use crate::mail::{
-    Answer, Body, ClientIdEvent, LinkRef, LinksMail, PeerEvent, ProducerSignal, QueuesMail, REGISTRY, Request,
+    Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent, ProducerSignal, QueuesMail, REGISTRY, Request,
     TransactionsMail, TxnAnswer,
 };
 use crate::options::NetworkOptions;
@@ -185,8 +185,7 @@ pub(crate) struct Environment<'a> {
 /// What belongs to one link or one connection is a method of its owner, which takes the `Broker` as an argument:
 /// [`Consumer`] has credit, deliveries and settlements, and [`TxnWork`] has transactions. The methods here are of five kinds:
 ///
-/// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`], [`Broker::branches`] and
-///    [`Broker::large_budget`].
+/// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`] and [`Broker::branches`].
 /// 2. **Opening**: [`Broker::open_link`], which ends with an event or with [`Broker::cancel_open`].
 /// 3. **Publishing**, for each message in this order: [`Broker::address_message`] on a relay, [`Broker::write_large`] and
 ///    [`Broker::finish_large`] if it is large, [`Broker::publish`], and [`Broker::renew_credit`]. After
@@ -312,7 +311,10 @@ impl<'a> Broker<'a> {
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),
             LinksMail::Resume(link, reason) => self.links.pauses.remove(self.cx, link, reason),
-            LinksMail::CatchUp(link) => self.on_catch_up(link),
+            LinksMail::CatchUp(link) => {
+                let resume = LinksMail::Resume(link, Pause::Shard(self.cx.shard()));
+                self.cx.outbox.send(link.shard, Body::Links(resume));
+            }
             LinksMail::ImplicitXa { user, input, replays } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
             LinksMail::QueueCreated(queue) => self.announce(self.on_queue_created(queue), deliver),

@@ -32,7 +32,7 @@ pub(crate) use login::LoginStep;
 pub(crate) use node_login::NodeLogin;
 pub(crate) use output::{KEPT_BYTES, Output, Piece};
 pub(crate) use peer_login::{DialReply, DialStep, PeerLogin};
-pub(crate) use publish::{Body, Message, Resumed, Upload};
+pub(crate) use publish::{Body, Message, Upload};
 pub(crate) use pump::{Delivery, Pump, Sink, Stored, Unsent};
 pub(crate) use transactions::{Concluded, ConsumerEnd, TxnCommand, TxnEvent, TxnLinks, Unfinished};
 

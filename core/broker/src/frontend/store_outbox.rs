@@ -56,7 +56,7 @@ impl StoreOutbox {
             },
             OutboxEvent::Found { queue, topic } => match broker.unknown_topic(&address) {
                 // The store offers the address again, by when the topic exists here too.
-                Some(name) if topic && (!queue || broker.look_up(&address, false).is_topic) => {
+                Some(name) if topic && (!queue || broker.addresses().means_topic(&address, false)) => {
                     broker.copy_topic(name);
                     self.requests.push_back((address, OutboxRequest::Close(None)));
                 }
@@ -119,7 +119,7 @@ impl StoreOutbox {
         };
         let destination = Destination {
             address: Some(&address),
-            bare_is_topic: broker.look_up(&address, false).is_only_topic,
+            bare_is_topic: broker.addresses().is_only_topic(&address),
             client_id: "packhorse.outbox".into(),
             link_name: address.clone(),
             peer: "database".into(),

@@ -1,6 +1,6 @@
 //! Permissions and per-user limits. A link is checked when it opens, and again whenever the users change.
 
-use super::{Addresses, Broker, Event, Producer, TxnWork};
+use super::{Addresses, Broker, Event, Producer, TxnWork, XaMode};
 use crate::error::Error;
 use crate::mail::{Answer, LinkRef, Principal};
 use packhorse_access::{Access, Permit, Resource, Right};
@@ -18,8 +18,10 @@ pub(super) struct Grant {
 }
 
 impl TxnWork {
-    /// Binds a new connection to its principal, and counts it against the user's limit until it is closed.
-    pub(crate) fn admit(&mut self, broker: &Broker<'_>, user: &Principal) -> Result<(), Error> {
+    /// Checks the login, binds the connection to its user, and counts it against the user's limit until it is closed.
+    pub(crate) fn admit(&mut self, broker: &Broker<'_>, user: &Principal, xa_mode: XaMode) -> Result<(), Error> {
+        self.xa_mode = xa_mode;
+        broker.check_login(user)?;
         self.user = user.clone();
         if self.permit.is_none() {
             self.permit = Some(broker.cx.access.acquire(user, Resource::Connection)?);

@@ -27,22 +27,17 @@ pub(super) struct CreditPolicy {
     pub(super) window: u32,
 }
 
-impl Default for CreditPolicy {
-    fn default() -> CreditPolicy {
+impl CreditPolicy {
+    pub(super) fn new(bridges: bool) -> CreditPolicy {
+        let window = if bridges { 0 } else { NO_BRIDGE };
         CreditPolicy {
             mean_bytes: 1024,
             last_bytes: u64::MAX,
             share: u64::MAX,
             asked_with: None,
             registered: false,
-            window: NO_BRIDGE,
+            window,
         }
-    }
-}
-
-impl CreditPolicy {
-    pub(super) fn new(bridges: bool) -> CreditPolicy {
-        CreditPolicy { window: if bridges { 0 } else { NO_BRIDGE }, ..CreditPolicy::default() }
     }
 
     pub(super) fn bridges(&self) -> bool {
@@ -160,6 +155,6 @@ impl CreditPolicy {
         if self.registered {
             broker.request(route.queue, Request::CloseProducer { from: link });
         }
-        *self = CreditPolicy { mean_bytes: self.mean_bytes, window: self.window, ..CreditPolicy::default() };
+        *self = CreditPolicy { mean_bytes: self.mean_bytes, window: self.window, ..CreditPolicy::new(false) };
     }
 }

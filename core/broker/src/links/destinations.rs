@@ -52,7 +52,8 @@ impl Broker<'_> {
             Operation::EndSubscription(_) => return Ok(0),
             Operation::CheckTarget(address) => return self.addresses().find_recipient(user, address, false).map(|_| 0),
             Operation::AdoptTemporary { name, alias } => {
-                self.links.temporaries.adopt(receipt.link, name, alias);
+                // The registry holds it, so that its deletion precedes its creation by a reconnected client.
+                self.links.temporaries.insert(receipt.link, name, REGISTRY, Some(alias));
                 return Ok(0);
             }
             Operation::NoteOrderedSession(session) => {
@@ -61,7 +62,7 @@ impl Broker<'_> {
             }
             Operation::RemoveKnownSubscription(key) if self.durable_subscription(&key).is_none() => return Ok(0),
             Operation::RemoveSubscription(key) | Operation::RemoveKnownSubscription(key) => {
-                self.remove_subscription(receipt, user, key)
+                self.cx.outbox.send(REGISTRY, TopicsMail::Remove(Box::new(key), user.clone(), receipt).into())
             }
             Operation::Barrier => return Ok(self.barrier(receipt)),
         }
@@ -94,10 +95,6 @@ impl Broker<'_> {
             None => self.cx.outbox.answer(receipt.link, Answer::Settled { tag: receipt.tag }),
         }
         Ok(())
-    }
-
-    fn remove_subscription(&mut self, receipt: Receipt, user: &Principal, key: SubscriptionKey) {
-        self.cx.outbox.send(REGISTRY, TopicsMail::Remove(Box::new(key), user.clone(), receipt).into());
     }
 
     /// Waits until all that this shard has asked of any queue is durable. Returns how many answers follow.

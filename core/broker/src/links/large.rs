@@ -31,18 +31,12 @@ impl WholeReads {
     }
 }
 
-/// Decides which large messages may be read whole.
-pub(crate) struct LargeBudget<'a> {
-    reads: &'a mut WholeReads,
-    limit: u64,
-}
-
-impl LargeBudget<'_> {
+impl Broker<'_> {
     /// Records how much input a connection has buffered, and returns whether it may read more. If not, ask again later.
     ///
     /// The two largest frames always continue, so that some frame completes even if one peer has stalled.
-    pub(crate) fn may_buffer_input(self, connection: ConnectionId, bytes: usize) -> bool {
-        let buffered = &mut self.reads.from_sockets;
+    pub(crate) fn may_buffer_input(&mut self, connection: ConnectionId, bytes: usize) -> bool {
+        let (limit, buffered) = (self.whole_read_limit(), &mut self.links.whole_reads.from_sockets);
         if bytes <= LARGE_FROM_BYTES {
             buffered.remove(&connection);
             return true;
@@ -50,28 +44,26 @@ impl LargeBudget<'_> {
         buffered.insert(connection, bytes as u64);
         // Sizes are rounded, or frames that grow in step would each seem the largest right after their read.
         let rank = |bytes: u64, id: ConnectionId| (bytes / LARGE_FROM_BYTES as u64, id);
-        buffered.values().sum::<u64>() <= self.limit
+        buffered.values().sum::<u64>() <= limit
             || buffered.iter().filter(|(id, other)| rank(**other, **id) > rank(bytes as u64, connection)).count() < 2
     }
 
     /// Reserves memory for all of a file, and returns whether there was enough.
-    pub(crate) fn try_read_whole(self, link: LinkRef, length: u64) -> bool {
-        let fits = self.reads.from_files.values().sum::<u64>() + length <= self.limit;
+    pub(crate) fn try_read_whole(&mut self, link: LinkRef, length: u64) -> bool {
+        let fits = self.links.whole_reads.from_files.values().sum::<u64>() + length <= self.whole_read_limit();
         if fits {
-            self.reads.from_files.insert(link, length);
+            self.links.whole_reads.from_files.insert(link, length);
         }
         fits
     }
 
-    pub(crate) fn end_whole_read(self, link: LinkRef) {
-        self.reads.from_files.remove(&link);
+    pub(crate) fn end_whole_read(&mut self, link: LinkRef) {
+        self.links.whole_reads.from_files.remove(&link);
     }
-}
 
-impl Broker<'_> {
-    pub(crate) fn large_budget(&mut self) -> LargeBudget<'_> {
-        let limit = self.cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(self.cx.config.shards);
-        LargeBudget { reads: &mut self.links.whole_reads, limit }
+    /// Returns how many bytes of large messages may be read whole, from sockets and from files each.
+    fn whole_read_limit(&self) -> u64 {
+        self.cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(self.cx.config.shards)
     }
 
     /// The chunk arrives as `Answer::LargeLoaded` in a later turn, also if it is in memory.

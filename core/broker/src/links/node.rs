@@ -31,7 +31,7 @@ impl Broker<'_> {
                 let bare_is_topic = bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(address));
                 FoundNode {
                     bare_is_topic,
-                    is_topic: self.addresses().is_topic(address, bare_is_topic),
+                    is_topic: self.addresses().means_topic(address, bare_is_topic),
                     ..FoundNode::default()
                 }
             }
@@ -42,7 +42,7 @@ impl Broker<'_> {
             NodeQuery::Subscription(key) => {
                 let binding = self.durable_subscription(&key);
                 let address = binding.as_ref().map(|binding| match binding.topic.as_str() {
-                    topic if !topic.contains('/') && self.addresses().is_topic(topic, true) => topic.into(),
+                    topic if !topic.contains('/') && self.addresses().means_topic(topic, true) => topic.into(),
                     topic => format!("topic://{topic}"),
                 });
                 FoundNode { address, bare_is_topic: true, is_topic: true, binding }

@@ -79,16 +79,6 @@ impl AddressOptions {
     }
 }
 
-/// What an address means to this broker now.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AddressInfo<'a> {
-    /// To be passed to [`AddressOptions::from_query`].
-    pub(crate) options: &'a str,
-    pub(crate) is_topic: bool,
-    /// A topic has the name and no queue has, so it means the topic when the peer has named no kind.
-    pub(crate) is_only_topic: bool,
-}
-
 impl Addresses<'_> {
     /// Splits an address into its name and its options, unless a destination has the whole text as its name.
     pub(super) fn split_address<'a>(&self, address: &'a str, bare_is_topic: bool) -> (&'a str, &'a str) {
@@ -112,9 +102,8 @@ impl Addresses<'_> {
 }
 
 impl Broker<'_> {
-    pub(crate) fn look_up<'a>(&self, address: &'a str, bare_is_topic: bool) -> AddressInfo<'a> {
-        let (is_topic, is_only_topic) =
-            (self.addresses().is_topic(address, bare_is_topic), self.addresses().is_only_topic(address));
-        AddressInfo { options: self.addresses().split_address(address, bare_is_topic).1, is_topic, is_only_topic }
+    /// Returns the part of an address that is to be passed to [`AddressOptions::from_query`].
+    pub(crate) fn options_in<'a>(&self, address: &'a str) -> &'a str {
+        self.addresses().split_address(address, false).1
     }
 }

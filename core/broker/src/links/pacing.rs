@@ -10,7 +10,6 @@ use crate::io::Level;
 use crate::mail::{Answer, Body, LinkRef, LinksMail, Pause, ProducerSignal, QueuesMail, Request, TxnAnswer, TxnHandle};
 use crate::topology::Route;
 use packhorse_model::{ConnectionId, ShardId};
-use packhorse_txn::Cause;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -89,10 +88,7 @@ impl Broker<'_> {
             self.links.starved.insert(from);
             return Ok(());
         }
-        self.cx.storage.discard(&message.payload);
-        if let Some(handle) = message.txn {
-            txns.fail_txn(self, handle, Cause::OperationFailed);
-        }
+        self.discard(txns, message);
         Err(Error::disk_full())
     }
 
@@ -141,10 +137,5 @@ impl Broker<'_> {
         let starved = self.links.starved.iter().filter(|_| self.cx.storage.pressure().low_space);
         let disk = Blocked { address: None, links: starved.map(|link| link.id()).collect() };
         self.queues.blocked().chain(Some(disk).filter(|disk| !disk.links.is_empty())).collect()
-    }
-
-    pub(super) fn on_catch_up(&mut self, link: LinkRef) {
-        let resume = LinksMail::Resume(link, Pause::Shard(self.cx.shard()));
-        self.cx.outbox.send(link.shard, Body::Links(resume));
     }
 }

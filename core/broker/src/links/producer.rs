@@ -47,6 +47,13 @@ pub(crate) enum Published {
     Refused(Error),
 }
 
+/// The result of a message that had waited in its producer's backlog.
+pub(crate) struct Resumed {
+    pub(crate) confirm: Option<u64>,
+    pub(crate) txn: Option<TxnHandle>,
+    pub(crate) result: Published,
+}
+
 /// A large message that is being written.
 #[derive(Debug)]
 struct Upload {
@@ -151,11 +158,6 @@ impl Producer {
         !self.backlog.is_empty()
     }
 
-    /// Returns the transaction of the message that [`Broker::publish_backlog`] takes next.
-    pub(crate) fn backlog_txn(&self) -> Option<TxnHandle> {
-        self.backlog.front()?.message.txn
-    }
-
     /// Returns whether the connection must not be read for this link, given whether that is so now.
     pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
         let buffered = self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.submitted - upload.written);
@@ -233,12 +235,8 @@ impl Broker<'_> {
         Published::Pending
     }
 
-    /// Publishes the next message of the backlog, if it is ready. Returns its tag and result.
-    pub(crate) fn publish_backlog(
-        &mut self,
-        from: &mut Producer,
-        txns: &mut TxnWork,
-    ) -> Option<(Option<u64>, Published)> {
+    /// Publishes the next message of the backlog, if it is ready.
+    pub(crate) fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
         let first = from.backlog.front_mut().filter(|first| first.unsynced.is_none())?;
         if !from.closed && self.awaits_space(&first.message) {
             self.links.starved.insert(from.link);
@@ -248,15 +246,22 @@ impl Broker<'_> {
         let message = from.backlog.pop_front()?.message;
         from.backlog_bytes -= message.payload.bytes_in_memory();
         txns.count_backlog(message.txn, -1);
-        match route.and_then(|route| self.check_space_after_close(from.link, &message).map(|()| route)) {
-            Ok(route) => Some((message.confirm, self.publish_now(from, route, txns, message))),
+        let (confirm, txn) = (message.confirm, message.txn);
+        let result = match route.and_then(|route| self.check_space_after_close(from.link, &message).map(|()| route)) {
+            Ok(route) => self.publish_now(from, route, txns, message),
             Err(error) => {
-                self.cx.storage.discard(&message.payload);
-                if let Some(handle) = message.txn {
-                    txns.fail_txn(self, handle, Cause::OperationFailed);
-                }
-                Some((message.confirm, Published::Refused(error)))
+                self.discard(txns, &message);
+                Published::Refused(error)
             }
+        };
+        Some(Resumed { confirm, txn, result })
+    }
+
+    /// Drops a message that will not reach its queue, which fails its transaction.
+    pub(super) fn discard(&mut self, txns: &TxnWork, message: &Publish<'_>) {
+        self.cx.storage.discard(&message.payload);
+        if let Some(handle) = message.txn {
+            txns.fail_txn(self, handle, Cause::OperationFailed);
         }
     }
 
@@ -422,11 +427,11 @@ impl Broker<'_> {
             return producer.has_backlog().then_some(producer);
         }
         producer.backlog.retain(|Backlogged { message, .. }| {
-            let Some(handle) = message.txn else { return true };
-            self.cx.storage.discard(&message.payload);
-            txns.count_backlog(message.txn, -1);
-            txns.fail_txn(self, handle, Cause::OperationFailed);
-            false
+            if message.txn.is_some() {
+                txns.count_backlog(message.txn, -1);
+                self.discard(txns, message);
+            }
+            message.txn.is_none()
         });
         self.publish_orphaned(*producer);
         None

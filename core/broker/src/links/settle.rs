@@ -94,7 +94,7 @@ impl Consumer {
         id: DeliveryId,
         key: DeliveryKey,
     ) -> Option<TxnId> {
-        let txn_id = txns.active_id(txn)?;
+        let txn_id = txns.txn_state(txn).filter(|state| state.is_active)?.txn;
         txns.hold(txn, TransactedDelivery { link: self.link, id, key, confirm: None, pending: Pending::Acquired });
         self.unsettled.enlisted.insert(id, Enlisted { txn, outcome: None });
         Some(txn_id)

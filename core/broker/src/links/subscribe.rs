@@ -38,13 +38,13 @@ impl ConsumerSpec {
 }
 
 impl Addresses<'_> {
-    /// Returns whether a name without a prefix means a topic when the peer has named no kind.
+    /// Returns whether a name without a prefix means a topic when the peer has named no kind: no queue has it.
     pub(crate) fn is_only_topic(&self, name: &str) -> bool {
         let name = self.without_options(name);
         self.topology.directory().topic(name).is_some() && self.topology.directory().by_name(name).is_none()
     }
 
-    pub(super) fn is_topic(&self, address: &str, bare_is_topic: bool) -> bool {
+    pub(crate) fn means_topic(&self, address: &str, bare_is_topic: bool) -> bool {
         matches!(self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic), Ok(Address::Topic(_)))
     }
 }

@@ -17,9 +17,8 @@ pub(super) struct Temporaries {
 }
 
 impl Temporaries {
-    /// The registry holds the destination, so that its deletion precedes its creation by a reconnected client.
-    pub(super) fn adopt(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
-        self.by_creator.insert(link, (name.clone(), REGISTRY, Some(alias)));
+    pub(super) fn insert(&mut self, link: LinkRef, name: QueueName, shard: ShardId, alias: Option<Arc<str>>) {
+        self.by_creator.insert(link, (name.clone(), shard, alias));
         self.owners.insert(name, link.connection);
     }
 
@@ -45,13 +44,8 @@ impl Broker<'_> {
     /// Names a new temporary destination, which is created when `link` opens with that address.
     /// If the open fails, even at once, call [`Broker::cancel_open`].
     pub(crate) fn name_temporary(&mut self, link: LinkRef, is_topic: bool) -> QueueName {
-        let nonce = u128::from(self.cx.random()) << 64 | u128::from(self.cx.random());
-        let name = Temporary::name(is_topic, self.cx.storage.broker_id(), nonce);
-        self.links
-            .temporaries
-            .by_creator
-            .insert(link, (name.clone(), if is_topic { REGISTRY } else { link.shard }, None));
-        self.links.temporaries.owners.insert(name.clone(), link.connection);
+        let name = Temporary::name(is_topic, self.cx.storage.broker_id(), u128::from_be_bytes(self.nonce()));
+        self.links.temporaries.insert(link, name.clone(), if is_topic { REGISTRY } else { link.shard }, None);
         name
     }
 

@@ -86,10 +86,6 @@ impl TxnWork {
         *self = TxnWork { last_handle: self.last_handle, last_question: self.last_question, ..TxnWork::default() };
     }
 
-    pub(crate) fn set_xa_mode(&mut self, xa_mode: XaMode) {
-        self.xa_mode = xa_mode;
-    }
-
     /// Returns the name under which homes know this connection's client and user.
     pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {
         self.client_name.get_or_insert_with(|| self.user.client_name(client_id)).clone()
@@ -142,12 +138,6 @@ impl TxnWork {
         self.associations.get(&handle).map(|association| (association.txn, association.control))
     }
 
-    /// Returns the transaction, if it still takes work.
-    #[inline]
-    pub(super) fn active_id(&self, handle: TxnHandle) -> Option<TxnId> {
-        self.associations.get(&handle).filter(|association| association.active).map(|association| association.txn)
-    }
-
     /// Notes work in the transaction, if it still takes work.
     #[inline]
     pub(super) fn work_in(&mut self, handle: TxnHandle) -> Option<(TxnId, Control)> {
@@ -181,8 +171,7 @@ impl TxnWork {
 
     /// Returns the active associations that `control` began.
     pub(crate) fn begun_by(&self, control: Control) -> impl Iterator<Item = TxnHandle> {
-        let is_match = move |association: &Association| association.active && association.control == control;
-        self.associations.iter().filter(move |(_, association)| is_match(association)).map(|(handle, _)| *handle)
+        self.active().filter(move |handle| self.associations[handle].control == control)
     }
 
     pub(super) fn xid(&self, handle: TxnHandle) -> Option<&Xid> {

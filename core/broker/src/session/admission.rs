@@ -131,9 +131,7 @@ impl Session {
     ///
     /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed before that.
     pub(crate) fn admit(&mut self, broker: &Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
-        let user = &self.peer.user;
-        let result = broker.check_login(user).and_then(|()| self.txns.admit(broker, user));
-        self.txns.set_xa_mode(xa_mode);
+        let result = self.txns.admit(broker, &self.peer.user, xa_mode);
         self.peer.is_authenticated |= result.is_ok();
         self.admission.deadline_ms =
             result.is_err().then(|| broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms));

@@ -50,7 +50,7 @@ impl Download {
         let may_vanish = browses && target.is_some_and(|target| target != Target::Amqp10);
         let source = match message.content {
             Content::Body(place) => Source::Memory(message.body.clone().unwrap_or_else(|| broker.share_body(place))),
-            Content::Large { id, .. } if may_vanish && broker.large_budget().try_read_whole(link, length) => {
+            Content::Large { id, .. } if may_vanish && broker.try_read_whole(link, length) => {
                 Source::Preloading(id, Vec::with_capacity(length as usize))
             }
             Content::Large { id, .. } => Source::File(id),
@@ -112,7 +112,7 @@ impl Download {
 
     /// Returns the download's share of the budget. Returns whether the answer to a read is still to come.
     pub(super) fn release(self, broker: &mut Broker<'_>) -> bool {
-        broker.large_budget().end_whole_read(self.link);
+        broker.end_whole_read(self.link);
         self.is_reading
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Session;
 use crate::error::Error;
-use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published};
+use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 use crate::mail::{Pacing, Payload, ProducerSignal, TxnHandle};
 use bytes::Bytes;
 use packhorse_model::{Head, Identity};
@@ -34,13 +34,6 @@ pub(crate) enum Upload {
     Append(Bytes),
     /// Discards the message, if there is one.
     Abort,
-}
-
-/// The result of a message that had waited in its producer's backlog.
-pub(crate) struct Resumed {
-    pub(crate) confirm: Option<u64>,
-    pub(crate) txn: Option<TxnHandle>,
-    pub(crate) result: Published,
 }
 
 impl Session {
@@ -113,12 +106,8 @@ impl Session {
         signal: ProducerSignal,
         credit: u32,
     ) -> (Vec<Resumed>, Option<u32>) {
-        let (credit, mut resumed) = (broker.on_signal(of, &self.txns, signal, credit), Vec::new());
-        while let txn = of.backlog_txn()
-            && let Some((confirm, result)) = broker.publish_backlog(of, &mut self.txns)
-        {
-            resumed.push(Resumed { confirm, txn, result });
-        }
+        let credit = broker.on_signal(of, &self.txns, signal, credit);
+        let resumed = std::iter::from_fn(|| broker.publish_backlog(of, &mut self.txns)).collect();
         self.reading.observe(of, self.uses_credit);
         (resumed, credit)
     }

@@ -50,7 +50,7 @@ impl Reading {
     ) -> (Option<Pause>, Option<u64>) {
         let is_large = turn.buffered_bytes > LARGE_FROM_BYTES;
         let asks_budget = std::mem::replace(&mut self.uses_budget, is_large) || is_large;
-        let lacks_memory = asks_budget && !broker.large_budget().may_buffer_input(connection, turn.buffered_bytes)
+        let lacks_memory = asks_budget && !broker.may_buffer_input(connection, turn.buffered_bytes)
             || self.is_uncredited && broker.store_lags();
         let by_broker = lacks_memory
             || !self.congested.is_empty()
@@ -61,7 +61,7 @@ impl Reading {
 
     pub(super) fn release_budget(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
         if std::mem::take(&mut self.uses_budget) {
-            broker.large_budget().may_buffer_input(connection, 0);
+            broker.may_buffer_input(connection, 0);
         }
     }
 }

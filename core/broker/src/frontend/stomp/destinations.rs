@@ -67,6 +67,6 @@ pub(super) fn destination<'a>(
     };
     address.clear();
     address.extend([prefix, target.name, options]);
-    let is_literal = !options.is_empty() && broker.look_up(address, false).options.is_empty();
+    let is_literal = !options.is_empty() && broker.options_in(address).is_empty();
     Ok(if is_literal { Target::parse(text, target.is_topic) } else { target })
 }
