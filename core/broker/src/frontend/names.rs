@@ -22,7 +22,7 @@ struct Claim {
 }
 
 /// The names of one shard's links.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LinkNames {
     all_shards: u64,
     holders: BTreeMap<Arc<LinkName>, LinkRef>,
@@ -32,12 +32,7 @@ pub(crate) struct LinkNames {
 
 impl LinkNames {
     pub(crate) fn new(shards: u16) -> LinkNames {
-        LinkNames {
-            all_shards: u64::MAX >> (64 - shards),
-            holders: BTreeMap::new(),
-            claims: BTreeMap::new(),
-            takeovers: Takeovers::default(),
-        }
+        LinkNames { all_shards: u64::MAX >> (64 - shards), ..LinkNames::default() }
     }
 
     pub(crate) fn on_mail(&mut self, outbox: &mut Outbox, now_ms: u64, mail: FrontendMail) {

@@ -29,7 +29,7 @@ pub(crate) struct Fill {
     pub(crate) is_ready: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Output {
     bytes: Vec<u8>,
     written: usize,

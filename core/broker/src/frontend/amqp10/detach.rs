@@ -226,11 +226,7 @@ impl Connection {
                 let _ = self.engine.steal(id);
             }
             // No transaction fails: whatever is still on its way would have been deleted with the queue.
-            _ if error.kind == ErrorKind::Lapsed => {
-                let id = wire.id;
-                self.close_link(broker, token, CloseReason::Clean);
-                let _ = self.engine.detach(id, true, Some(&Refused::from(error).error()));
-            }
+            _ if error.kind == ErrorKind::Lapsed => self.detach(broker, token, CloseReason::Clean, &error.into()),
             _ => self.fail_link(broker, token, &error.into()),
         }
     }
@@ -238,10 +234,15 @@ impl Connection {
     /// Detaches a link with an error.
     pub(super) fn fail_link(&mut self, broker: &mut Broker<'_>, token: u64, why: &Refused) {
         let Some(Link { wire, .. }) = self.links.get(token) else { return };
-        let id = wire.id;
         broker.log(Level::Warn, self.id, format!("link \"{}\" ended: {why}", clip(&wire.name)));
         self.note_link_failure(broker, token, &why.to_string());
-        self.close_link(broker, token, CloseReason::Failed);
+        self.detach(broker, token, CloseReason::Failed, why);
+    }
+
+    /// Closes a link in the broker, and tells the peer why.
+    pub(super) fn detach(&mut self, broker: &mut Broker<'_>, token: u64, reason: CloseReason, why: &Refused) {
+        let Some(id) = self.links.get(token).map(|link| link.wire.id) else { return };
+        self.close_link(broker, token, reason);
         let _ = self.engine.detach(id, true, Some(&why.error()));
     }
 

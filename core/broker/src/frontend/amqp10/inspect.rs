@@ -106,9 +106,8 @@ impl Connection {
 
     fn dismiss_link(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
         let token = self.links.tokens(None).into_iter().find(|token| self.links.link_ref(*token).generation == number);
-        let Some((token, id)) = token.and_then(|token| Some((token, self.links.get(token)?.wire.id))) else { return };
+        let Some(token) = token else { return };
         self.note_link_failure(broker, token, reason);
-        self.close_link(broker, token, CloseReason::Stolen);
-        let _ = self.engine.detach(id, true, Some(&Refused::new("amqp:link:detach-forced", reason).error()));
+        self.detach(broker, token, CloseReason::Stolen, &Refused::new("amqp:link:detach-forced", reason));
     }
 }

@@ -11,6 +11,7 @@ use super::disposition::outcome_of;
 use super::errors::describe;
 use super::link::{Kind, Link, LinkTable, Wire};
 use super::remote::session_of;
+use super::terminus::OUTCOMES;
 use crate::command::{LinkState, Stall, Traffic};
 use crate::error::Error;
 use crate::io::Level;
@@ -42,12 +43,11 @@ const TRANSIENT: [&str; 6] = [
     "amqp:unauthorized-access",
     "amqp:internal-error",
 ];
-const OUTCOMES: Symbols<'static> =
-    Symbols::from_slice(&["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"]);
 
 /// A queue, and the peer's role towards it.
 type Key = (QueueId, LinkRole);
 
+#[derive(Default)]
 pub(super) struct Plain {
     prefix: String,
     is_rabbitmq: bool,
@@ -69,16 +69,7 @@ impl Plain {
             true => "/queues/",
             false => "",
         };
-        Plain {
-            prefix: bridge.address_prefix.as_deref().unwrap_or(prefix).into(),
-            is_rabbitmq,
-            links: BTreeMap::new(),
-            by_token: BTreeMap::new(),
-            due: BTreeSet::new(),
-            sessions: Vec::new(),
-            attaches: 0,
-            closing: None,
-        }
+        Plain { prefix: bridge.address_prefix.as_deref().unwrap_or(prefix).into(), is_rabbitmq, ..Plain::default() }
     }
 
     pub(super) fn set_window(&mut self, key: Key, name: QueueName, window: u32) {
@@ -258,7 +249,7 @@ impl Plain {
         let (name, address) = (format!("bridge-{}", self.attaches), self.address(&self.links[&key].name));
         // Without the capability, Artemis would create a topic and drop the messages.
         let (address, capabilities) = (Some(address.as_str()), Symbols::one("queue"));
-        let source = Source { outcomes: OUTCOMES, ..Source::default() };
+        let source = Source { outcomes: Symbols::from_slice(&OUTCOMES), ..Source::default() };
         let (role, source, target) = match key.1 {
             LinkRole::Consumer => (Role::Sender, source, Target { address, capabilities, ..Target::default() }),
             LinkRole::Producer => (Role::Receiver, Source { address, capabilities, ..source }, Target::default()),
@@ -349,21 +340,14 @@ impl Connection {
                 self.note_session_failure(broker, *session, &reason(error));
                 self.on_end(broker, *session, None, *answered);
             }
-            _ => {
-                match event {
-                    Event::Credit { token, .. } => plain.wake(*token),
-                    Event::LinkFailed { token, fault, .. } => {
-                        self.note_link_failure(broker, *token, &fault.to_string())
-                    }
-                    Event::SessionFailed { session, fault, .. } => {
-                        self.note_session_failure(broker, *session, &fault.to_string())
-                    }
-                    _ => {}
-                }
-                return false;
+            Event::Credit { token, .. } => plain.wake(*token),
+            Event::LinkFailed { token, fault, .. } => self.note_link_failure(broker, *token, &fault.to_string()),
+            Event::SessionFailed { session, fault, .. } => {
+                self.note_session_failure(broker, *session, &fault.to_string())
             }
+            _ => return false,
         }
-        true
+        !matches!(event, Event::Credit { .. } | Event::LinkFailed { .. } | Event::SessionFailed { .. })
     }
 
     fn note_session_failure(&mut self, broker: &mut Broker<'_>, session: SessionId, why: &str) {

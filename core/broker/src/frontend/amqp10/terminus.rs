@@ -11,7 +11,8 @@ use packhorse_amqp10::codec::{
 };
 use packhorse_amqp10::engine::LinkReply;
 
-const OUTCOMES: [&str; 4] = ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
+pub(super) const OUTCOMES: [&str; 4] =
+    ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
 
 /// The encoded properties of every dynamic node: `{lifetime-policy: delete-on-close}`.
 //= amqp10 3.5.10
@@ -59,7 +60,7 @@ pub(super) fn target<'a>(attach: &Attach<'a>) -> Result<Node<'a>, Refused> {
         Some(AttachTarget::Target(Target { address, dynamic, capabilities, .. })) => {
             Ok(Node { address, dynamic, capabilities })
         }
-        Some(_) => Err(not_implemented("this kind of target is")),
+        Some(_) => Err(Refused::new("amqp:not-implemented", "this kind of target is not implemented yet")),
     }
 }
 
@@ -85,10 +86,6 @@ pub(super) fn default_outcome<'a>(source: &Source<'a>) -> Option<Outcome<'a>> {
 /// Returns whether the source allows an outcome. A source that lists none allows all.
 pub(super) fn allows(source: &Source<'_>, outcome: &str) -> bool {
     source.outcomes.is_empty() || source.outcomes.contains(outcome)
-}
-
-fn not_implemented(what: &str) -> Refused {
-    Refused::new("amqp:not-implemented", format!("{what} not implemented yet"))
 }
 
 /// The encoded termini of a reply that is yet to be sent. Empty means none.

@@ -43,11 +43,6 @@ impl LinkTable {
         LinkTable { origin, last_number: 0, opening: BTreeMap::new(), open: BTreeMap::new(), sessions: BTreeMap::new() }
     }
 
-    /// Returns the address for answers to the connection itself.
-    pub(super) fn origin(&self) -> LinkRef {
-        self.origin
-    }
-
     pub(super) fn draw(&mut self) -> LinkRef {
         loop {
             self.last_number = self.last_number.checked_add(1).unwrap_or(1);

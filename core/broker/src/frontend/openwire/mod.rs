@@ -29,7 +29,7 @@ pub(crate) use connection::Connection;
 use packhorse_openwire::{ConsumerId, ProducerId};
 
 /// Identifies a producer or a consumer within its connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     session: i64,
     value: i64,

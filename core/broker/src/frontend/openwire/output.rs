@@ -13,6 +13,7 @@ use packhorse_openwire::{
 use packhorse_txn::Code;
 use std::sync::Arc;
 
+#[derive(Default)]
 pub(crate) struct Output {
     pub(crate) buffer: session::Output,
     /// The consumer whose large message is partly written.
@@ -33,18 +34,7 @@ pub(crate) struct Output {
 
 impl Output {
     pub(super) fn new(buffer: session::Output) -> Output {
-        Output {
-            buffer,
-            mid_frame: None,
-            deferred: Deferred::default(),
-            probe: Probe::default(),
-            excess: 0,
-            sequence: 0,
-            connection_id: Arc::default(),
-            uses_jakarta: false,
-            strings: Strings::default(),
-            scratch: Scratch::default(),
-        }
+        Output { buffer, ..Output::default() }
     }
 
     /// Returns whether no message may be dispatched.

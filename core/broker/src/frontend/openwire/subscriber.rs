@@ -84,7 +84,7 @@ impl Demand {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Subscriber {
     key: Key,
     pub(super) browses: bool,
@@ -110,22 +110,8 @@ pub(super) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn new(key: Key, browses: bool, prefetch: i32) -> Subscriber {
-        Subscriber {
-            key,
-            browses,
-            sources: BTreeMap::new(),
-            deliveries: Deliveries::default(),
-            has_backlog: false,
-            is_transacted: false,
-            has_suppressed: false,
-            acks_in_order: false,
-            groups: Groups::default(),
-            unopened: 0,
-            demand: Demand { prefetch: prefetch.max(0) as u32, ..Demand::default() },
-            ready: VecDeque::new(),
-            surplus_until_ms: None,
-            has_ended_browse: false,
-        }
+        let demand = Demand { prefetch: prefetch.max(0) as u32, ..Demand::default() };
+        Subscriber { key, browses, demand, ..Subscriber::default() }
     }
 
     pub(super) fn attach(&mut self, link: u32, pump: Pump, member: Member<'static>, is_initial: bool) {

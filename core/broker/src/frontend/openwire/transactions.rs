@@ -143,7 +143,7 @@ impl Connection {
     ) -> Result<(), Error> {
         if info.operation == Operation::Recover {
             let question = Question::Recover(self.replies.take_over());
-            self.ask(broker, self.links.origin(), question, TxnRequest::Recover { after: None, max: RECOVER_MAX });
+            self.ask(broker, self.session.peer.origin, question, TxnRequest::Recover { after: None, max: RECOVER_MAX });
             return Ok(());
         }
         match (Name::of(&info.transaction_id.ok_or(NoWork::Unknown)?), info.operation) {
@@ -178,7 +178,7 @@ impl Connection {
         check_count(self.transactions.open.len(), limit, "open or refused transactions")?;
         let client = self.session.peer.client_id.clone();
         let (control, request) = match &name {
-            Name::Local(_) => (self.links.origin(), TxnRequest::Declare { client }),
+            Name::Local(_) => (self.session.peer.origin, TxnRequest::Declare { client }),
             Name::Branch(xid) => {
                 (self.links.draw(), TxnRequest::Start { xid: xid.clone(), verb: Verb::Start, timeout_ms: 0, client })
             }
@@ -212,7 +212,12 @@ impl Connection {
         match self.transactions.open.remove(name).map(|association| association.state) {
             Some(State::Active(handle)) => {
                 let question = Question::Discharge(self.replies.tag());
-                self.ask(broker, self.links.origin(), question, TxnRequest::Discharge { handle, fail, token: None });
+                self.ask(
+                    broker,
+                    self.session.peer.origin,
+                    question,
+                    TxnRequest::Discharge { handle, fail, token: None },
+                );
                 Ok(())
             }
             _ if fail => Ok(()),
@@ -225,7 +230,7 @@ impl Connection {
 
     fn decide(&mut self, broker: &mut Broker<'_>, xid: Xid, verb: Verb) {
         let question = Question::Decide(xid.clone(), verb, self.replies.take_over());
-        self.ask(broker, self.links.origin(), question, TxnRequest::Decide { xid, verb });
+        self.ask(broker, self.session.peer.origin, question, TxnRequest::Decide { xid, verb });
     }
 
     fn end_branch(&mut self, broker: &mut Broker<'_>, xid: Xid) {
@@ -242,7 +247,7 @@ impl Connection {
                 return self.on_ended(broker, &xid, expects, has_acks, *failure);
             }
             Some(Association { control, has_acks, .. }) => (control, has_acks),
-            None => (self.links.origin(), false),
+            None => (self.session.peer.origin, false),
         };
         let question = Question::End { xid: xid.clone(), expects: self.replies.take_over(), has_acks };
         self.ask(broker, control, question, TxnRequest::End { xid, verb: Verb::End });
@@ -332,7 +337,7 @@ impl Connection {
         }
         self.transactions.is_beginning = true;
         let request = TxnRequest::Declare { client: self.session.peer.client_id.clone() };
-        self.ask(broker, self.links.origin(), Question::BeginAtomicSend, request);
+        self.ask(broker, self.session.peer.origin, Question::BeginAtomicSend, request);
         self.repeat_command();
         Ok(None)
     }
@@ -350,7 +355,7 @@ impl Connection {
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
             self.transactions.atomic_send = Some(AtomicSend::Ending(handle));
             let request = TxnRequest::Discharge { handle, fail, token: None };
-            self.ask(broker, self.links.origin(), Question::EndAtomicSend(tag), request);
+            self.ask(broker, self.session.peer.origin, Question::EndAtomicSend(tag), request);
         }
     }
 }
