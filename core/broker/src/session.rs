@@ -243,7 +243,7 @@ impl Session {
             Link::Opening(link) => broker.cancel_open(link),
             Link::Consumer(pump) => pump.close(broker, &mut self.txns, reason),
             Link::Producer(producer) => {
-                let link = producer.link();
+                let link = producer.producer_state().link;
                 let kept = broker.end_producer(producer, &mut self.txns, reason);
                 self.reading.remove_producer(link, self.uses_credit && kept.is_none());
                 return kept;

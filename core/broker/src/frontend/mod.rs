@@ -139,7 +139,7 @@ impl Frontend {
                 connection.fail(broker, &Error::new(ErrorKind::NotImplemented, greeting.explain("OpenWire")));
             }
             (Frontend::Stomp(connection), _) => {
-                connection.expel(broker, CloseReason::Failed, &greeting.explain("STOMP"))
+                connection.channel.fail_channel(broker, CloseReason::Failed, &greeting.explain("STOMP"))
             }
             #[cfg(test)]
             (Frontend::Test(_), _) => {}
@@ -239,7 +239,7 @@ impl Frontend {
             Frontend::Amqp10(connection) => connection.dismiss(broker, kind, number, reason),
             Frontend::OpenWire(connection) => connection.dismiss(broker, kind, number, reason),
             // STOMP cannot tell a client that one subscription has ended.
-            Frontend::Stomp(connection) => connection.expel(broker, CloseReason::Stolen, reason),
+            Frontend::Stomp(connection) => connection.channel.fail_channel(broker, CloseReason::Stolen, reason),
             #[cfg(test)]
             Frontend::Test(_) => {}
         }

@@ -80,9 +80,11 @@ impl StoreOutbox {
 
     pub(crate) fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
         match event {
-            Event::ProducerOpened { producer, .. } => self.update(broker, producer.link(), |feed, broker| {
-                feed.credit = broker.renew_credit(feed.producer.insert(producer), 0).unwrap_or(0);
-            }),
+            Event::ProducerOpened { producer, .. } => {
+                self.update(broker, producer.producer_state().link, |feed, broker| {
+                    feed.credit = broker.renew_credit(feed.producer.insert(producer), 0).unwrap_or(0);
+                })
+            }
             Event::Link(link, answer) => self.update(broker, link, |feed, broker| feed.on_answer(broker, answer)),
             _ => {}
         }

@@ -207,11 +207,15 @@ impl Consumer {
     }
 
     fn set_acquisition(&mut self, txns: &mut TxnWork, new: Acquisition) {
-        if let Acquisition::In(old) = std::mem::replace(&mut self.acquisition, new) {
-            txns.remove_acquirer(old, self.link);
+        if let Acquisition::In(old) = std::mem::replace(&mut self.acquisition, new)
+            && let Some(acquirers) = txns.acquirers(old)
+        {
+            acquirers.remove(&self.link);
         }
-        if let Acquisition::In(handle) = new {
-            txns.add_acquirer(handle, self.link);
+        if let Acquisition::In(handle) = new
+            && let Some(acquirers) = txns.acquirers(handle)
+        {
+            acquirers.insert(self.link);
         }
     }
 

@@ -74,7 +74,7 @@ struct Backlogged {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProducerState {
     pub(crate) link: LinkRef,
-    /// Each message names its destination.
+    /// Each message names its destination, which must be passed to [`Broker::address_message`].
     pub(crate) is_relay: bool,
     /// Complete messages have not reached their queue.
     pub(crate) has_backlog: bool,
@@ -120,12 +120,8 @@ impl Producer {
 
     #[inline]
     pub(crate) fn producer_state(&self) -> ProducerState {
-        let (is_relay, has_backlog) = (self.is_relay(), self.has_backlog());
+        let (is_relay, has_backlog) = (self.relay.is_some(), !self.backlog.is_empty());
         ProducerState { link: self.link, is_relay, has_backlog, is_finished: self.closed && !has_backlog }
-    }
-
-    pub(crate) fn link(&self) -> LinkRef {
-        self.link
     }
 
     pub(super) fn user(&self) -> &Principal {
@@ -154,20 +150,10 @@ impl Producer {
         }
     }
 
-    pub(crate) fn has_backlog(&self) -> bool {
-        !self.backlog.is_empty()
-    }
-
     /// Returns whether the connection must not be read for this link, given whether that is so now.
     pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
         let buffered = self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.submitted - upload.written);
         !self.closed && buffered > if paused { BUFFERED_BYTES / 2 } else { BUFFERED_BYTES }
-    }
-
-    /// Returns whether each message names its destination, which must be passed to [`Broker::address_message`].
-    #[inline]
-    pub(crate) fn is_relay(&self) -> bool {
-        self.relay.is_some()
     }
 
     /// Takes in a signal that a backlogged message has waited for.
@@ -415,7 +401,7 @@ impl Broker<'_> {
             self.release_name(link);
             if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
                 // What the peer sends until it learns of the close is dropped, in whichever transaction that is.
-                let cause = if !producer.is_relay() && self.topology.route(queue).is_none() {
+                let cause = if producer.relay.is_none() && self.topology.route(queue).is_none() {
                     Cause::QueueGone
                 } else {
                     Cause::OperationFailed
@@ -424,7 +410,7 @@ impl Broker<'_> {
             }
         }
         if reason != CloseReason::Lost {
-            return producer.has_backlog().then_some(producer);
+            return (!producer.backlog.is_empty()).then_some(producer);
         }
         producer.backlog.retain(|Backlogged { message, .. }| {
             if message.txn.is_some() {
@@ -455,7 +441,7 @@ impl Broker<'_> {
     /// Publishes the ready part of a lost producer's backlog, and keeps the rest.
     fn publish_orphaned(&mut self, mut producer: Producer) {
         while self.publish_backlog(&mut producer, &mut TxnWork::default()).is_some() {}
-        if producer.has_backlog() {
+        if !producer.backlog.is_empty() {
             self.links.orphans.insert(producer.link, producer);
         }
     }

@@ -213,22 +213,12 @@ impl TxnWork {
 
     /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction ends.
     pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> BTreeSet<LinkRef> {
-        self.associations
-            .get_mut(&handle)
-            .map(|association| std::mem::take(&mut association.acquirers))
-            .unwrap_or_default()
+        self.acquirers(handle).map(std::mem::take).unwrap_or_default()
     }
 
-    pub(super) fn add_acquirer(&mut self, handle: TxnHandle, link: LinkRef) {
-        if let Some(association) = self.associations.get_mut(&handle) {
-            association.acquirers.insert(link);
-        }
-    }
-
-    pub(super) fn remove_acquirer(&mut self, handle: TxnHandle, link: LinkRef) {
-        if let Some(association) = self.associations.get_mut(&handle) {
-            association.acquirers.remove(&link);
-        }
+    /// Returns the consumers whose credit is for the transaction.
+    pub(super) fn acquirers(&mut self, handle: TxnHandle) -> Option<&mut BTreeSet<LinkRef>> {
+        Some(&mut self.associations.get_mut(&handle)?.acquirers)
     }
 
     /// Keeps a delivery until the transaction ends. Returns its index.

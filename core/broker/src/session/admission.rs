@@ -95,7 +95,7 @@ impl Admission {
 impl Session {
     /// Returns the SASL mechanisms to offer, strongest first.
     pub(crate) fn sasl_mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
-        self.login.mechanisms(broker)
+        Mechanism::SUPPORTED.iter().copied().filter(|m| broker.access().offers(*m, &self.login.channel)).collect()
     }
 
     /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind `Limit` is temporary.

@@ -266,7 +266,7 @@ impl<E: Encoder> Channel<E> {
         let pacing = if confirm.is_some() || message.txn.is_some() { Pacing::Refusable } else { Pacing::Unrefusable };
         let relay = self.producers.relay();
         let result = self.session.publish(broker, relay, Message { confirm, pacing, ..message })?;
-        self.wait = relay.has_backlog().then_some(Wait::Backlog);
+        self.wait = relay.producer_state().has_backlog.then_some(Wait::Backlog);
         check(result)
     }
 
@@ -357,7 +357,11 @@ impl<E: Encoder> Channel<E> {
                 if !self.subscriptions.is_streaming() {
                     self.wait.take_if(|wait| *wait == Wait::Streaming);
                     if self.output.fill().is_mid_frame && !self.session.peer.is_lost {
-                        self.expel(broker, "the large message that was being sent is damaged or gone");
+                        self.fail_channel(
+                            broker,
+                            CloseReason::Stolen,
+                            "the large message that was being sent is damaged or gone",
+                        );
                     }
                 }
             }
@@ -372,7 +376,7 @@ impl<E: Encoder> Channel<E> {
             Answer::Rejected { tag, error } => self.refuse(broker, Some(tag), &error),
             Answer::Discarded(error) => self.refuse(broker, None, &error),
             Answer::Producer(signal)
-                if let Some(relay) = self.producers.relay.as_mut().filter(|it| it.link() == link) =>
+                if let Some(relay) = self.producers.relay.as_mut().filter(|it| it.producer_state().link == link) =>
             {
                 if let Some(resumed) = self.session.on_signal(broker, relay, signal, 0).0.pop() {
                     self.wait = None;
@@ -381,7 +385,7 @@ impl<E: Encoder> Channel<E> {
             }
             // The protocol cannot tell the client that one subscription has ended.
             Answer::Ended(error) if let Some(terms) = self.subscriptions.terms(link.generation) => {
-                self.expel(broker, &format!("{}: {}", terms.destination, error.text));
+                self.fail_channel(broker, CloseReason::Stolen, &format!("{}: {}", terms.destination, error.text));
             }
             _ => {}
         }
@@ -430,8 +434,9 @@ impl<E: Encoder> Channel<E> {
         self.session.end_turn(broker, Turn { has_output, buffered_bytes, pause, deadline_ms: None, is_finished })
     }
 
-    fn expel(&mut self, broker: &mut Broker<'_>, text: &str) {
-        self.close_channel(broker, CloseReason::Stolen, Some(Failure { text, of_command: None }));
+    /// Closes the channel for a reason that no command has caused.
+    pub(crate) fn fail_channel(&mut self, broker: &mut Broker<'_>, reason: CloseReason, text: &str) {
+        self.close_channel(broker, reason, Some(Failure { text, of_command: None }));
     }
 
     /// Closes all links and rolls back open transactions. The remaining receipts follow, and then any `failure`.
@@ -467,7 +472,7 @@ impl<E: Encoder> Channel<E> {
     pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
         let relay = self.producers.relay.iter().map(|relay| {
             let link = LinkPart { end: LinkEnd::Producer(relay, 0), session: 0, name: String::new(), credit: 0 };
-            Part { number: relay.link().generation, links: 0, link: Some(link) }
+            Part { number: relay.producer_state().link.generation, links: 0, link: Some(link) }
         });
         match kind {
             ClientKind::Connection if !self.is_closing => {

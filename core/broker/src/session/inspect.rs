@@ -65,7 +65,7 @@ impl Session {
                     user: clip(peer.user.name()).into(),
                     container: clip(&peer.client_id).into(),
                     protocol,
-                    encrypted: self.login.is_encrypted(),
+                    encrypted: self.login.channel.encrypted,
                     age_ms: broker.mono_ms().saturating_sub(self.began_ms),
                     sessions: sessions as u64,
                 };

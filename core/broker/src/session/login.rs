@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// One connection's login. Dropping it cancels a pending check.
 pub(super) struct Login {
     connection: ConnectionId,
-    channel: Channel,
+    pub(super) channel: Channel,
     secret: u64,
     state: State,
 }
@@ -47,18 +47,9 @@ pub(crate) enum LoginStep {
 }
 
 impl Login {
-    pub(super) fn is_encrypted(&self) -> bool {
-        self.channel.encrypted
-    }
-
     /// `secret` must be unique to the connection and unknown to peers.
     pub(super) fn new(connection: ConnectionId, channel: Channel, secret: u64) -> Login {
         Login { connection, channel, secret, state: State::Idle }
-    }
-
-    /// Returns the mechanisms to offer, strongest first.
-    pub(super) fn mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
-        Mechanism::SUPPORTED.iter().copied().filter(|m| broker.access().offers(*m, &self.channel)).collect()
     }
 
     /// Begins a login. `response` is the client's first message, if it has sent one.

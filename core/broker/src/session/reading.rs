@@ -34,7 +34,7 @@ impl Reading {
     #[inline]
     pub(super) fn observe(&mut self, producer: &Producer, uses_credit: bool) {
         self.is_uncredited |= !uses_credit;
-        let link = producer.link().generation;
+        let link = producer.producer_state().link.generation;
         let was_congested = !self.congested.is_empty() && self.congested.remove(&link);
         if producer.pauses_reading(was_congested) {
             self.congested.insert(link);

@@ -103,7 +103,7 @@ impl Connection {
         session.peer.user = Principal::System;
         let engine = engine::Connection::client(client, broker.env().mono_ms);
         let mut connection = Connection::with_engine(session, endpoint, &Security::default(), engine, limits);
-        connection.remote.get_or_insert_default().dialing = Some(Dialing::new(token, plan));
+        connection.remote.get_or_insert_default().dialing = Some(Dialing { token, plan });
         connection
     }
 

@@ -13,14 +13,10 @@ use packhorse_amqp10::engine::{Connection, Event};
 
 pub(super) struct Dialing {
     pub(super) token: u64,
-    plan: DialPlan,
+    pub(super) plan: DialPlan,
 }
 
 impl Dialing {
-    pub(super) fn new(token: u64, plan: DialPlan) -> Dialing {
-        Dialing { token, plan }
-    }
-
     fn protocol(&self) -> BridgeProtocol {
         if let DialPlan::Bridge(bridge) = &self.plan { bridge.protocol } else { BridgeProtocol::Lanes }
     }

@@ -93,14 +93,9 @@ impl Connection {
         error
     }
 
-    /// Closes the connection for a reason that no frame has caused.
-    pub(crate) fn expel(&mut self, broker: &mut Broker<'_>, reason: CloseReason, text: &str) {
-        self.channel.close_channel(broker, reason, Some(Failure { text, of_command: None }));
-    }
-
     pub(crate) fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
         let Closing::Lost(how) = why else {
-            return self.expel(broker, CloseReason::Shutdown, "the broker is shutting down");
+            return self.channel.fail_channel(broker, CloseReason::Shutdown, "the broker is shutting down");
         };
         let peer = &self.channel.session.peer;
         broker.log(Level::Debug, peer.origin.connection, format!("connection from {} ended: {how}", peer.address));

@@ -98,21 +98,23 @@ impl Connection {
                     channel.output.next_frame().extend_from_slice(HEART_BEAT);
                 }
             }
-            Notice::Revoked(error) => self.expel(broker, CloseReason::Stolen, &error.text),
-            Notice::Evicted => self.expel(broker, CloseReason::Stolen, "a newer connection took over the client-id"),
+            Notice::Revoked(error) => channel.fail_channel(broker, CloseReason::Stolen, &error.text),
+            Notice::Evicted => {
+                channel.fail_channel(broker, CloseReason::Stolen, "a newer connection took over the client-id")
+            }
             Notice::ClientIdInUse => {
                 let id = clip(&channel.session.peer.client_id);
                 let text = format!("the client-id \"{id}\" is in use by another connection");
-                self.expel(broker, CloseReason::Lost, &text);
+                channel.fail_channel(broker, CloseReason::Lost, &text);
             }
             Notice::LoginTimeout => {
                 let text =
                     format!("no CONNECT within limits.sasl_timeout_ms = {}", broker.env().config.sasl_timeout_ms);
-                self.expel(broker, CloseReason::Lost, &text);
+                channel.fail_channel(broker, CloseReason::Lost, &text);
             }
             Notice::IdleTimeout => {
                 let text = format!("the client missed two heart-beats of {} ms", self.handshake.heart_beat.receive_ms);
-                self.expel(broker, CloseReason::Lost, &text);
+                channel.fail_channel(broker, CloseReason::Lost, &text);
             }
         }
         self.resume(broker, result);

@@ -28,7 +28,7 @@ impl Producers {
     }
 
     pub(super) fn add(&mut self, producer: Box<Producer>, temporaries: &mut Temporaries) {
-        if producer.is_relay() {
+        if producer.producer_state().is_relay {
             self.relay = Some(producer);
             return;
         }
