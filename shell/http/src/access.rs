@@ -17,8 +17,8 @@ use crate::arguments::BODY_BYTES;
 use crate::problem::Problem;
 use crate::server::{Encrypted, Peer};
 use crate::slots::Slot;
+use crate::upload::read_limited;
 use axum::RequestPartsExt;
-use axum::body::Body;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue, StatusCode, header};
@@ -62,7 +62,9 @@ async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Re
         return Ok(next.run(Request::from_parts(head, body)).await);
     }
     let is_upload = head.method == "POST" && route.is_some_and(|route| crate::upload::ROUTES.contains(&route));
-    let body = if app.node.access().is_open() || is_upload { body } else { buffer(body).await? };
+    // The body is read before the login is checked, so that a slow request cannot outlast a revocation.
+    let body =
+        if app.node.access().is_open() || is_upload { body } else { read_limited(body, BODY_BYTES).await?.into() };
     let slot = head.extensions.remove::<Arc<Slot>>();
     if let Some(slot) = slot.as_ref().filter(|_| head.headers.contains_key(header::AUTHORIZATION)) {
         slot.begin_login();
@@ -89,14 +91,6 @@ async fn serve(app: &App, channel: &Channel, request: Request, next: Next) -> Re
         return Ok(temporary::hide_in(response).await);
     }
     Ok(response)
-}
-
-/// Reads the body before the login is checked, so that a slow request cannot outlast a revocation.
-async fn buffer(body: Body) -> Result<Body, Problem> {
-    axum::body::to_bytes(body, BODY_BYTES).await.map(Body::from).map_err(|error| {
-        let detail = format!("cannot read the body: {error}; the limit is {BODY_BYTES} bytes");
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
-    })
 }
 
 async fn authorize(

@@ -5,10 +5,10 @@ use crate::erased::erase;
 use crate::metrics::{self, About};
 use crate::monitoring::survey;
 use crate::problem::Problem;
-use crate::render;
+use crate::request::Parameters;
 use crate::transactions::forward::include_other_nodes;
-use crate::{Gateway, Node, Phase, network};
-use axum::extract::{DefaultBodyLimit, Query, Request, State};
+use crate::{Gateway, Node, Phase, network, render};
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -19,13 +19,9 @@ use packhorse_api::status::{AlarmLine, BrokerState, Health, Status};
 use packhorse_broker::{
     Command, DiscardReason, NetworkCommand, QueueFilter, QueueOrder, Refusal, Reply, ShardReport, SurveyQuery,
 };
-use std::collections::BTreeMap;
+use packhorse_model::ShardId;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Default and maximum number of items on a page.
-const PAGE: usize = 100;
-const PAGE_MAX: usize = 1000;
 
 /// What handlers need.
 pub(crate) struct App {
@@ -34,7 +30,28 @@ pub(crate) struct App {
 }
 
 pub(crate) type Shared = State<Arc<App>>;
-pub(crate) type Parameters = Query<BTreeMap<String, String>>;
+pub(crate) type Answer<T> = Result<Json<T>, Problem>;
+/// An answer whose status is not always 200.
+pub(crate) type StatusAnswer<T> = Result<(StatusCode, Json<T>), Problem>;
+
+impl App {
+    /// Asks shard 0, which passes a command on to its owner. Fails unless the shards run.
+    pub(crate) async fn ask(&self, command: Command) -> Result<Reply, Problem> {
+        ready(self)?;
+        Ok(self.gateway.ask(ShardId(0), command).await?)
+    }
+
+    /// Asks every shard. Fails unless the shards run.
+    pub(crate) async fn ask_each(&self, command: Command) -> Result<Vec<Reply>, Problem> {
+        ready(self)?;
+        Ok(self.gateway.ask_each(command).await?)
+    }
+}
+
+/// Answers 201 if the resource is new, and otherwise 200.
+pub(crate) fn created_if<T>(new: bool, body: T) -> StatusAnswer<T> {
+    Ok((if new { StatusCode::CREATED } else { StatusCode::OK }, Json(body)))
+}
 
 /// The whole API. A request has `patience`, from its head to its answer.
 pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
@@ -88,14 +105,11 @@ pub(crate) async fn limit_time(request: Request, next: Next, patience: Duration)
     get, path = "/healthz",
     responses((status = 200, body = Health, description = "The process is running and its store has not failed"))
 )]
-pub(crate) async fn healthz(State(app): Shared) -> Response {
-    match app.node.phase() {
-        Phase::Failed(what) => {
-            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "store-failed", format!("the store has failed: {what}"))
-                .into_response()
-        }
-        _ => Json(Health { status: "ok".into() }).into_response(),
+pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
+    if let Phase::Failed(_) = app.node.phase() {
+        ready(&app)?;
     }
+    Ok(Json(Health { status: "ok".into() }))
 }
 
 /// Check readiness
@@ -104,36 +118,29 @@ pub(crate) async fn healthz(State(app): Shared) -> Response {
     params(("standby" = Option<String>, Query, description = "With `ok`, a standby counts as ready")),
     responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster"))
 )]
-pub(crate) async fn readyz(State(app): Shared, Query(query): Parameters) -> Result<Response, Problem> {
-    match app.node.phase() {
-        Phase::Standby if query.get("standby").is_some_and(|value| value == "ok") => {
-            crate::database::require_available(&app.node)?;
-            Ok(Json(Health { status: "standby".into() }).into_response())
-        }
+pub(crate) async fn readyz(State(app): Shared, uri: Uri) -> Answer<Health> {
+    let status = match app.node.phase() {
+        Phase::Standby if Parameters::of(&uri).get("standby").is_some_and(|value| value == "ok") => "standby",
         Phase::Ready if app.node.is_suspended() => {
             let detail = "the lease was not renewed in time, so clients are refused; check the database";
-            Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "suspended", detail))
+            return Err(Problem::unavailable("suspended", detail));
         }
-        Phase::Stopping => Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "stopping", "the broker is stopping")),
-        _ => {
-            crate::network::check_ready(&app).await?;
-            crate::database::require_available(&app.node)?;
-            Ok(Json(Health { status: "ready".into() }).into_response())
-        }
-    }
+        Phase::Stopping => return Err(Problem::unavailable("stopping", "the broker is stopping")),
+        _ => network::check_ready(&app).await.map(|()| "ready")?,
+    };
+    crate::database::require_available(&app.node)?;
+    Ok(Json(Health { status: status.into() }))
 }
 
 /// Commands reach shards only when these run.
 pub(crate) fn ready(app: &App) -> Result<(), Problem> {
-    let unavailable = |code, detail: String| Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, detail));
-    match app.node.phase() {
-        Phase::Ready | Phase::Stopping => Ok(()),
-        Phase::Standby => unavailable("standby", "this process is a standby; ask the one that holds the node".into()),
-        Phase::Recovering => {
-            unavailable("recovering", "the broker is still reading its journal; try again soon".into())
-        }
-        Phase::Failed(what) => unavailable("store-failed", format!("the store has failed: {what}")),
-    }
+    let (code, detail) = match app.node.phase() {
+        Phase::Ready | Phase::Stopping => return Ok(()),
+        Phase::Standby => ("standby", "this process is a standby; ask the one that holds the node".into()),
+        Phase::Recovering => ("recovering", "the broker is still reading its journal; try again soon".into()),
+        Phase::Failed(what) => ("store-failed", format!("the store has failed: {what}")),
+    };
+    Err(Problem::unavailable(code, detail))
 }
 
 /// Get the status of the broker
@@ -223,22 +230,13 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
 pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
     let mut reports = Vec::new();
     for reply in app.gateway.ask_each(Command::Status).await? {
-        match reply {
-            Reply::Shard(report) => reports.push(*report),
-            other => return Err(refusal(other)),
-        }
+        let Reply::Shard(report) = reply else { return Err(refusal(reply)) };
+        reports.push(*report);
     }
     let mut report = render::sum(reports);
     report.alarms.extend(app.node.database_alarms());
     report.alarms.extend(app.node.directory().and_then(|directory| directory.alarm()));
     Ok(report)
-}
-
-/// Returns the page size that a request asks for.
-pub(crate) fn limit(query: &BTreeMap<String, String>) -> Result<usize, Problem> {
-    let Some(text) = query.get("limit") else { return Ok(PAGE) };
-    let limit = text.parse().ok().filter(|n| (1..=PAGE_MAX).contains(n));
-    limit.ok_or_else(|| Problem::bad("invalid-parameter", format!("limit={text}: must be 1 to {PAGE_MAX}")))
 }
 
 /// Get the effective configuration
@@ -261,7 +259,7 @@ pub(crate) async fn openapi() -> Json<serde_json::Value> {
 
 pub(crate) async fn no_route(uri: Uri) -> Problem {
     let detail = format!("there is nothing at {}; see /api/v1/openapi.json", uri.path());
-    Problem::new(StatusCode::NOT_FOUND, "unknown-path", detail)
+    Problem::not_found("unknown-path", detail)
 }
 
 pub(crate) async fn no_method(method: Method, uri: Uri) -> Problem {
@@ -272,16 +270,5 @@ pub(crate) fn refusal(reply: Reply) -> Problem {
     match reply {
         Reply::Refused(refusal) => Refusal::into(refusal),
         _ => Problem::unexpected_reply(),
-    }
-}
-
-/// A parameter that is not known is an error: ignored, it would look like a filter that matches everything.
-pub(crate) fn parameters(query: &BTreeMap<String, String>, known: &[&str]) -> Result<(), Problem> {
-    match query.keys().find(|k| !known.contains(&k.as_str())) {
-        None => Ok(()),
-        Some(unknown) => {
-            let known = if known.is_empty() { "none".to_string() } else { known.join(", ") };
-            Err(Problem::bad("unknown-parameter", format!("unknown parameter {unknown}; this resource takes {known}")))
-        }
     }
 }

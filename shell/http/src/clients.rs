@@ -5,14 +5,13 @@ mod shapes;
 
 pub(crate) use blocked::blocked_producers;
 
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
+use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::audit_record;
 use crate::erased::erase;
 use crate::problem::Problem;
-use crate::queues::{Name, name, resolve};
-use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use crate::queues::resolve;
+use crate::request::{ApiRequest, invalid_parameter};
+use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use blocked::BlockedLinks;
@@ -23,10 +22,9 @@ use packhorse_broker::{ClientCommand, ClientFilter, ClientId, ClientKind, Client
 use std::sync::Arc;
 use utoipa::{IntoParams, OpenApi};
 
-type Answer<T> = Result<Json<T>, Problem>;
 /// A report, and whether its producers are blocked.
 type Found = (BlockedState, ClientReport);
-type Request = (Shared, Caller, Name, Parameters);
+type Request = (Shared, ApiRequest);
 
 #[derive(OpenApi)]
 #[openapi(paths(
@@ -94,9 +92,8 @@ fn by_ids(kind: ClientKind, ids: Vec<ClientId>) -> ClientCommand {
 
 /// Merges the replies of all shards.
 async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Problem> {
-    ready(app)?;
     let mut all = Vec::new();
-    for reply in app.gateway.ask_each(Command::Clients(command)).await? {
+    for reply in app.ask_each(Command::Clients(command)).await? {
         let Reply::Clients(reports) = reply else { return Err(refusal(reply)) };
         all.extend(reports);
     }
@@ -105,23 +102,18 @@ async fn ask(app: &App, command: ClientCommand) -> Result<Vec<ClientReport>, Pro
 }
 
 /// Returns a page and the `after` value of the next.
-async fn list(
-    kind: ClientKind,
-    State(app): Shared,
-    Query(query): Parameters,
-) -> Result<(Vec<Found>, Option<String>), Problem> {
+async fn list(kind: ClientKind, (State(app), request): Request) -> Result<(Vec<Found>, Option<String>), Problem> {
+    let query = request.query;
     let known = ["queue", "limit", "after", "connection", "user"];
-    parameters(&query, if kind == ClientKind::Link { &known } else { &known[1..] })?;
-    let given = |key| query.get(key).filter(|text| !text.is_empty());
+    query.allow(if kind == ClientKind::Link { &known } else { &known[1..] })?;
     let id = |key| {
-        let invalid =
-            |text| Problem::bad("invalid-parameter", format!("{key}={text}: must be an id, such as 7 or 7-2"));
-        given(key).map(|text| ClientId::parse(text).ok_or_else(|| invalid(text))).transpose()
+        let invalid = |text| invalid_parameter(key, text, "an id, such as 7 or 7-2");
+        query.given(key).map(|text| ClientId::parse(text).ok_or_else(|| invalid(text))).transpose()
     };
-    let (limit, mut filter) = (limit(&query)?, ClientFilter::default());
+    let (limit, mut filter) = (query.limit()?, ClientFilter::default());
     (filter.limit, filter.after) = (Some(limit + 1), id("after")?);
-    (filter.connection, filter.user) = (id("connection")?.map(|id| id.connection), given("user").cloned());
-    if let Some(address) = given("queue") {
+    (filter.connection, filter.user) = (id("connection")?.map(|id| id.connection), query.given("user").cloned());
+    if let Some(address) = query.given("queue") {
         filter.queue = Some(resolve(&app, address).await?);
     }
     let reports = ask(&app, ClientCommand::List(kind, filter)).await?;
@@ -130,16 +122,17 @@ async fn list(
     Ok((reports.into_iter().take(limit).map(|report| (blocked.state(report.id), report)).collect(), next))
 }
 
-async fn show(kind: ClientKind, (State(app), _, path, Query(query)): Request) -> Result<Found, Problem> {
-    parameters(&query, &[])?;
-    ask_one(&app, kind, &name(path)?, |id| by_ids(kind, vec![id])).await
+async fn show(kind: ClientKind, (State(app), request): Request) -> Result<Found, Problem> {
+    request.query.allow(&[])?;
+    ask_one(&app, kind, &request.name()?, |id| by_ids(kind, vec![id])).await
 }
 
-async fn close(kind: ClientKind, (State(app), caller, path, Query(query)): Request) -> Result<Found, Problem> {
-    parameters(&query, &["reason"])?;
-    let audit = audit_record(DecisionArguments { reason: query.get("reason").cloned(), who: None })?;
-    let reason = format!("closed by {}: {}", caller.who(None), audit.reason.as_deref().unwrap_or("no reason given"));
-    ask_one(&app, kind, &name(path)?, |id| ClientCommand::Close(kind, id, reason)).await
+async fn close(kind: ClientKind, (State(app), request): Request) -> Result<Found, Problem> {
+    request.query.allow(&["reason"])?;
+    let audit = audit_record(DecisionArguments { reason: request.query.get("reason").cloned(), who: None })?;
+    let reason =
+        format!("closed by {}: {}", request.caller.who(None), audit.reason.as_deref().unwrap_or("no reason given"));
+    ask_one(&app, kind, &request.name()?, |id| ClientCommand::Close(kind, id, reason)).await
 }
 
 async fn ask_one(
@@ -153,8 +146,7 @@ async fn ask_one(
         ClientKind::Session => ("session", "session-not-found"),
         ClientKind::Link => ("link", "link-not-found"),
     };
-    let missing =
-        || Problem::new(StatusCode::NOT_FOUND, code, format!("there is no {noun} {id}; see `packhorse {noun} list`"));
+    let missing = || Problem::not_found(code, format!("there is no {noun} {id}; see `packhorse {noun} list`"));
     let mut found = ask(app, command(ClientId::parse(id).ok_or_else(missing)?)).await?;
     let report = found.pop().ok_or_else(missing)?;
     Ok((BlockedLinks::fetch(app).await?.state(report.id), report))
@@ -166,8 +158,8 @@ async fn ask_one(
     params(ListQuery),
     responses((status = 200, body = ConnectionPage, description = "One page of connections"))
 )]
-async fn list_connections(app: Shared, query: Parameters) -> Answer<ConnectionPage> {
-    let (found, next) = list(ClientKind::Connection, app, query).await?;
+async fn list_connections(request: Request) -> Answer<ConnectionPage> {
+    let (found, next) = list(ClientKind::Connection, request).await?;
     Ok(Json(ConnectionPage { connections: found.into_iter().map(shapes::connection).collect(), next }))
 }
 
@@ -200,8 +192,8 @@ async fn close_connection(request: Request) -> Answer<Connection> {
     params(ListQuery),
     responses((status = 200, body = SessionPage, description = "One page of sessions"))
 )]
-async fn list_sessions(app: Shared, query: Parameters) -> Answer<SessionPage> {
-    let (found, next) = list(ClientKind::Session, app, query).await?;
+async fn list_sessions(request: Request) -> Answer<SessionPage> {
+    let (found, next) = list(ClientKind::Session, request).await?;
     Ok(Json(SessionPage { sessions: found.into_iter().map(shapes::session).collect(), next }))
 }
 
@@ -234,8 +226,8 @@ async fn close_session(request: Request) -> Answer<Session> {
     params(ListQuery, ("queue" = Option<String>, Query, description = "Only links of this queue")),
     responses((status = 200, body = LinkPage, description = "One page of links"))
 )]
-async fn list_links(app: Shared, query: Parameters) -> Answer<LinkPage> {
-    let (found, next) = list(ClientKind::Link, app, query).await?;
+async fn list_links(request: Request) -> Answer<LinkPage> {
+    let (found, next) = list(ClientKind::Link, request).await?;
     Ok(Json(LinkPage { links: found.into_iter().map(shapes::link).collect(), next }))
 }
 

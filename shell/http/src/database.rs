@@ -2,7 +2,6 @@
 
 use crate::Node;
 use crate::problem::Problem;
-use axum::http::StatusCode;
 use packhorse_broker::Alarm;
 use packhorse_model::Xid;
 use std::pin::Pin;
@@ -41,7 +40,7 @@ pub(crate) fn outage(node: &Node) -> Option<Alarm> {
 pub(crate) fn require_available(node: &Node) -> Result<(), Problem> {
     // The alarm's text names the server, and the probe needs no login.
     let detail = "the database is unavailable; see `packhorse status`";
-    outage(node).map_or(Ok(()), |alarm| Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, alarm.code, detail)))
+    outage(node).map_or(Ok(()), |alarm| Err(Problem::unavailable(alarm.code, detail)))
 }
 
 /// Waits until a change of the drain is in the database, if there is one, because the process may be stopped next.
@@ -50,7 +49,7 @@ pub(crate) async fn await_drain_record(node: &Node, draining: bool) -> Result<()
     holder.await_drain_record(draining).await.map_err(|why| {
         let detail =
             format!("the change is not yet in the database: {why}; repeat the request before stopping the node");
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "database-unavailable", detail)
+        Problem::unavailable("database-unavailable", detail)
     })
 }
 
@@ -66,7 +65,7 @@ pub(crate) async fn unless_unavailable<T>(
             Err(_) if outage(node).is_none() => {}
             Err(_) => {
                 let detail = "this needs the database, which is unavailable; see `packhorse status`";
-                return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "database-unavailable", detail));
+                return Err(Problem::unavailable("database-unavailable", detail));
             }
         }
     }

@@ -4,15 +4,15 @@ mod export;
 mod import;
 mod parse;
 
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, parameters, ready};
+use crate::api::{App, Shared, StatusAnswer, ready};
 use crate::erased::{blocking, erase};
 use crate::messages::QueueHandle;
 use crate::operations::{self, Progress, Wait};
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use crate::upload;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -81,8 +81,8 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
     get, path = "/api/v1/definitions",
     responses((status = 200, body = String, content_type = "application/toml", description = "The definitions"))
 )]
-async fn export_definitions(State(app): Shared, Query(query): Parameters) -> Result<impl IntoResponse, Problem> {
-    parameters(&query, &[])?;
+async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<impl IntoResponse, Problem> {
+    request.query.allow(&[])?;
     ready(&app)?;
     let tables: Vec<_> = export::current(&app).await?.into_iter().map(export::table).collect();
     Ok(([(header::CONTENT_TYPE, "application/toml")], tables.join("\n")))
@@ -103,21 +103,10 @@ async fn export_definitions(State(app): Shared, Query(query): Parameters) -> Res
         (status = 202, body = Imported, description = "The import continues as `operation`"),
     )
 )]
-async fn import_definitions(
-    State(app): Shared,
-    caller: Caller,
-    Query(mut query): Parameters,
-    body: Body,
-) -> Result<(StatusCode, Json<Imported>), Problem> {
-    let wait = Wait::take(&mut query)?;
-    parameters(&query, &["dry_run"])?;
-    let dry_run = match query.get("dry_run").map(String::as_str) {
-        None | Some("false") => false,
-        Some("" | "true") => true,
-        Some(other) => {
-            return Err(Problem::bad("invalid-parameter", format!("dry_run={other}: must be true or false")));
-        }
-    };
+async fn import_definitions(State(app): Shared, mut request: ApiRequest, body: Body) -> StatusAnswer<Imported> {
+    let wait = Wait::take(&mut request.query)?;
+    request.query.allow(&["dry_run"])?;
+    let (dry_run, caller) = (request.query.flag("dry_run")?, request.caller);
     let (bytes, permit) = upload::read(&app, body, MAX_BYTES).await?;
     let parsed = blocking(move || parse::document(&bytes)).await.ok_or_else(Problem::unexpected_reply)?;
     let parse::Document { definitions, warnings } =

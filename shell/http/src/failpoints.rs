@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 }
 
 fn points(app: &App) -> Result<Arc<dyn Failpoints>, Problem> {
-    let none = || Problem::new(StatusCode::NOT_FOUND, "no-failpoints", "this process has no failpoints");
+    let none = || Problem::not_found("no-failpoints", "this process has no failpoints");
     app.node.failpoints().ok_or_else(none)
 }
 

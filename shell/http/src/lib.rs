@@ -31,6 +31,7 @@ mod purge;
 mod queues;
 mod reload;
 mod render;
+mod request;
 mod server;
 mod settings;
 mod slots;

@@ -19,15 +19,14 @@ pub use json::{message_json, print, value_json};
 pub use readable::message_date;
 pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit, parameters};
+use crate::api::{Answer, App, Shared, StatusAnswer};
 use crate::clients::Links;
 use crate::erased::erase;
 use crate::problem::Problem;
-use crate::queues::{Name, name};
+use crate::request::{ApiRequest, Parameters};
 use crate::upload;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -35,7 +34,6 @@ use filter::Conditions;
 use packhorse_api::messages::{Enqueued, MessageFields, MessagePage};
 use packhorse_broker::MessageCommand;
 use packhorse_model::Sequence;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use utoipa::{IntoParams, OpenApi};
@@ -49,8 +47,6 @@ pub(crate) const DEEP_SCANS: usize = 8;
 /// A page ends early when its scan has taken this long, or when its messages have this much content.
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 32 << 20;
-
-type Answer<T> = Result<Json<T>, Problem>;
 
 #[derive(OpenApi)]
 #[openapi(paths(
@@ -102,23 +98,14 @@ struct QueuePath {
     name: String,
 }
 
-/// The parts of a request that name a queue and a user.
-type QueueRequest = (Shared, Caller, Name);
-
-fn open((State(app), caller, path): QueueRequest) -> Result<QueueHandle, Problem> {
-    Ok(QueueHandle::new(app, &caller, name(path)?))
+/// Returns the queue that a request names, for its caller.
+fn open(State(app): Shared, request: &ApiRequest) -> Result<QueueHandle, Problem> {
+    Ok(QueueHandle::new(app, &request.caller, request.name()?))
 }
 
 /// Returns the first sequence number of the page that a query asks for.
-fn page_start(query: &BTreeMap<String, String>) -> Result<Sequence, Problem> {
-    Ok(whole_number(query, "after")?.map_or(0, |after| after.saturating_add(1)))
-}
-
-pub(crate) fn whole_number(query: &BTreeMap<String, String>, key: &str) -> Result<Option<u64>, Problem> {
-    let Some(text) = query.get(key).filter(|text| !text.is_empty()) else { return Ok(None) };
-    text.parse()
-        .map(Some)
-        .map_err(|_| Problem::bad("invalid-parameter", format!("{key}={text}: must be a whole number")))
+fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
+    Ok(query.whole_number("after")?.map_or(0, |after| after.saturating_add(1)))
 }
 
 /// Browse or search the messages of a queue
@@ -133,10 +120,10 @@ pub(crate) fn whole_number(query: &BTreeMap<String, String>, key: &str) -> Resul
     ),
     responses((status = 200, body = MessagePage, description = "One page of messages"))
 )]
-async fn browse(request: QueueRequest, Query(query): Parameters) -> Answer<MessagePage> {
-    let (queue, limit, started) = (open(request)?, limit(&query)?, Instant::now());
-    let (mut scan, filter) = Conditions::from_query(&query, &["limit", "after"])?.parse()?;
-    (scan.from, scan.content_bytes) = (page_start(&query)?, scan.content_bytes.max(PREFIX_BYTES));
+async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
+    let (queue, limit, started) = (open(app, &request)?, request.query.limit()?, Instant::now());
+    let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
+    (scan.from, scan.content_bytes) = (page_start(&request.query)?, scan.content_bytes.max(PREFIX_BYTES));
     let _permit = queue.admit(&scan).await;
     let (mut messages, mut bytes) = (Vec::new(), 0);
     loop {
@@ -166,13 +153,9 @@ async fn browse(request: QueueRequest, Query(query): Parameters) -> Answer<Messa
     request_body = MessageFields,
     responses((status = 201, body = Enqueued, description = "The message is stored"))
 )]
-async fn send(
-    request: QueueRequest,
-    Query(query): Parameters,
-    body: Body,
-) -> Result<(StatusCode, Json<Enqueued>), Problem> {
-    let queue = open(request)?;
-    parameters(&query, &[])?;
+async fn send(app: Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
+    let queue = open(app, &request)?;
+    request.query.allow(&[])?;
     let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;
     // Unlike an import, a send names no other user even for an administrator.
     queue.app.node.access().check_user_id(&queue.user, message.user_id())?;

@@ -1,7 +1,7 @@
 //! The settings of metrics and traces, and the survey of queues that metrics and the console share.
 
 use crate::TraceCollector;
-use crate::api::{App, ready, refusal};
+use crate::api::{App, refusal};
 use crate::problem::Problem;
 use packhorse_broker::{Command, Reply, Survey, SurveyQuery};
 
@@ -22,13 +22,10 @@ impl Default for Monitoring {
 
 /// Ranks the queues of all shards. The caller must be entitled to see every queue.
 pub(crate) async fn survey(app: &App, query: SurveyQuery) -> Result<Survey, Problem> {
-    ready(app)?;
     let mut survey = Survey::default();
-    for reply in app.gateway.ask_each(Command::Survey(query.clone())).await? {
-        match reply {
-            Reply::Survey(part) => survey.merge(*part, &query),
-            other => return Err(refusal(other)),
-        }
+    for reply in app.ask_each(Command::Survey(query.clone())).await? {
+        let Reply::Survey(part) = reply else { return Err(refusal(reply)) };
+        survey.merge(*part, &query);
     }
     Ok(survey)
 }

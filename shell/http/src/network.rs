@@ -8,13 +8,13 @@ pub use definition::{check_tls_files, parse_bridge};
 pub use url::{PeerUrl, has_credentials};
 
 use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
+use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::erased::{blocking, erase};
 use crate::problem::Problem;
-use crate::queues::{self, Name};
-use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use crate::queues;
+use crate::request::ApiRequest;
+use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use packhorse_api::network::{
@@ -23,11 +23,7 @@ use packhorse_api::network::{
 use packhorse_broker::{
     BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply, Reply,
 };
-use packhorse_model::ShardId;
 use std::sync::Arc;
-
-type Answer<T> = Result<Json<T>, Problem>;
-type BridgeAnswer = Result<(StatusCode, Json<Bridge>), Problem>;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
@@ -51,14 +47,9 @@ fn not_a_url(name: String) -> Result<String, Problem> {
     Ok(name)
 }
 
-fn name(path: Name) -> Result<String, Problem> {
-    queues::name(path).and_then(not_a_url)
-}
-
 /// Shard 0 answers for the whole node.
 async fn ask(app: &App, command: NetworkCommand) -> Result<NetworkReply, Problem> {
-    ready(app)?;
-    match app.gateway.ask(ShardId(0), Command::Network(command)).await? {
+    match app.ask(Command::Network(command)).await? {
         Reply::Network(reply) => Ok(reply),
         other => Err(refusal(other)),
     }
@@ -85,11 +76,11 @@ pub(crate) async fn bridges(app: &App) -> Result<Vec<BridgeReport>, Problem> {
     }
 }
 
-async fn bridge(app: &App, command: NetworkCommand) -> BridgeAnswer {
+async fn bridge(app: &App, command: NetworkCommand) -> StatusAnswer<Bridge> {
     let NetworkReply::Bridge { bridge, new } = ask(app, command).await? else {
         return Err(Problem::unexpected_reply());
     };
-    Ok((if new { StatusCode::CREATED } else { StatusCode::OK }, Json(shapes::bridge(*bridge))))
+    created_if(new, shapes::bridge(*bridge))
 }
 
 async fn lanes(app: &App, filter: LaneFilter) -> Result<LanePage, Problem> {
@@ -116,11 +107,11 @@ pub(crate) async fn cluster(app: &App, command: NetworkCommand) -> Result<Cluste
     ),
     responses((status = 200, body = BridgePage, description = "One page of the bridges that this broker dials"))
 )]
-pub(crate) async fn list_bridges(State(app): Shared, Query(query): Parameters) -> Answer<BridgePage> {
-    parameters(&query, &["limit", "after"])?;
-    let limit = limit(&query)?;
+pub(crate) async fn list_bridges(State(app): Shared, request: ApiRequest) -> Answer<BridgePage> {
+    request.query.allow(&["limit", "after"])?;
+    let limit = request.query.limit()?;
     let mut reports = bridges(&app).await?;
-    reports.retain(|report| Some(&report.definition.name) > query.get("after"));
+    reports.retain(|report| Some(&report.definition.name) > request.query.get("after"));
     let next = (reports.len() > limit).then(|| reports[limit - 1].definition.name.clone());
     Ok(Json(BridgePage { bridges: reports.into_iter().take(limit).map(shapes::bridge).collect(), next }))
 }
@@ -131,9 +122,9 @@ pub(crate) async fn list_bridges(State(app): Shared, Query(query): Parameters) -
     params(("bridge" = String, Path, description = "Name of the bridge")),
     responses((status = 200, body = Bridge, description = "Definition, state and statistics"))
 )]
-pub(crate) async fn get_bridge(State(app): Shared, path: Name, Query(query): Parameters) -> BridgeAnswer {
-    parameters(&query, &[])?;
-    bridge(&app, NetworkCommand::BridgeGet(name(path)?)).await
+pub(crate) async fn get_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
+    request.query.allow(&[])?;
+    bridge(&app, NetworkCommand::BridgeGet(not_a_url(request.name()?)?)).await
 }
 
 /// Create or replace a bridge
@@ -148,18 +139,12 @@ pub(crate) async fn get_bridge(State(app): Shared, path: Name, Query(query): Par
         (status = 201, body = Bridge, description = "The bridge was created and is durable"),
     )
 )]
-pub(crate) async fn put_bridge(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-    body: Body,
-) -> BridgeAnswer {
-    parameters(&query, &[])?;
-    let definition = definition::into_bridge(BridgeArguments::parse(body)?, &name(path)?);
+pub(crate) async fn put_bridge(State(app): Shared, request: ApiRequest, body: Body) -> StatusAnswer<Bridge> {
+    request.query.allow(&[])?;
+    let definition = definition::into_bridge(BridgeArguments::parse(body)?, &not_a_url(request.name()?)?);
     let definition = definition.map_err(|detail| Problem::bad("invalid-argument", detail))?;
     let packhorse_broker::Bridge { direction, peer, include, exclude, tls, .. } = &definition;
-    caller.record_change(format!("{} {peer}, include {include:?}, exclude {exclude:?}", direction.as_str()));
+    request.caller.record_change(format!("{} {peer}, include {include:?}, exclude {exclude:?}", direction.as_str()));
     if let Some(tls) = tls.clone() {
         let checked = blocking(move || check_tls_files(&tls)).await;
         checked.ok_or_else(Problem::unexpected_reply)?.map_err(|detail| Problem::bad("invalid-argument", detail))?;
@@ -178,21 +163,16 @@ pub(crate) async fn put_bridge(
     ),
     responses((status = 200, body = RemovedBridge, description = "The removal is durable"))
 )]
-pub(crate) async fn delete_bridge(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Answer<RemovedBridge> {
-    parameters(&query, &["force"])?;
-    let (force, _) = queues::forced(&query, &caller)?;
-    let name = name(path)?;
+pub(crate) async fn delete_bridge(State(app): Shared, request: ApiRequest) -> Answer<RemovedBridge> {
+    request.query.allow(&["force"])?;
+    let (force, _) = queues::forced(&request)?;
+    let name = not_a_url(request.name()?)?;
     let held = match ask(&app, NetworkCommand::BridgeGet(name.clone())).await? {
         NetworkReply::Bridge { bridge, .. } if bridge.state != LinkState::Up => bridge.traffic.moving,
         _ => 0,
     };
     let command = if force { NetworkCommand::BridgeForceRemove } else { NetworkCommand::BridgeRemove };
-    let discarded = discarded(&caller, &ask(&app, command(name.clone())).await?);
+    let discarded = discarded(&request.caller, &ask(&app, command(name.clone())).await?);
     Ok(Json(RemovedBridge { name, held, discarded }))
 }
 
@@ -209,9 +189,9 @@ fn discarded(caller: &Caller, reply: &NetworkReply) -> u64 {
     params(("bridge" = String, Path, description = "Name of the bridge")),
     responses((status = 200, body = Bridge, description = "The bridge is enabled, also after a restart"))
 )]
-pub(crate) async fn start_bridge(State(app): Shared, path: Name, Query(query): Parameters) -> BridgeAnswer {
-    parameters(&query, &[])?;
-    bridge(&app, NetworkCommand::BridgeEnable { name: name(path)?, enabled: true }).await
+pub(crate) async fn start_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
+    request.query.allow(&[])?;
+    bridge(&app, NetworkCommand::BridgeEnable { name: not_a_url(request.name()?)?, enabled: true }).await
 }
 
 /// Stop a bridge
@@ -220,9 +200,9 @@ pub(crate) async fn start_bridge(State(app): Shared, path: Name, Query(query): P
     params(("bridge" = String, Path, description = "Name of the bridge")),
     responses((status = 200, body = Bridge, description = "The bridge is disabled, also after a restart"))
 )]
-pub(crate) async fn stop_bridge(State(app): Shared, path: Name, Query(query): Parameters) -> BridgeAnswer {
-    parameters(&query, &[])?;
-    bridge(&app, NetworkCommand::BridgeEnable { name: name(path)?, enabled: false }).await
+pub(crate) async fn stop_bridge(State(app): Shared, request: ApiRequest) -> StatusAnswer<Bridge> {
+    request.query.allow(&[])?;
+    bridge(&app, NetworkCommand::BridgeEnable { name: not_a_url(request.name()?)?, enabled: false }).await
 }
 
 /// List lanes in id order
@@ -236,11 +216,12 @@ pub(crate) async fn stop_bridge(State(app): Shared, path: Name, Query(query): Pa
     ),
     responses((status = 200, body = LanePage, description = "One page of incoming and outgoing lanes"))
 )]
-pub(crate) async fn list_lanes(State(app): Shared, Query(mut query): Parameters) -> Answer<LanePage> {
-    parameters(&query, &["queue", "bridge", "limit", "after"])?;
+pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answer<LanePage> {
+    request.query.allow(&["queue", "bridge", "limit", "after"])?;
     let mut filter = LaneFilter::default();
-    (filter.limit, filter.after, filter.bridge) = (Some(limit(&query)?), query.remove("after"), query.remove("bridge"));
-    if let Some(address) = query.get("queue") {
+    filter.limit = Some(request.query.limit()?);
+    [filter.after, filter.bridge] = ["after", "bridge"].map(|key| request.query.get(key).cloned());
+    if let Some(address) = request.query.get("queue") {
         ready(&app)?;
         filter.queue = Some(queues::resolve(&app, address).await?);
     }
@@ -253,23 +234,23 @@ pub(crate) async fn list_lanes(State(app): Shared, Query(mut query): Parameters)
     params(("id" = String, Path, description = "Id of the lane, or the name of a queue that has exactly one")),
     responses((status = 200, body = Lane, description = "State and statistics"))
 )]
-pub(crate) async fn get_lane(State(app): Shared, path: Name, Query(query): Parameters) -> Answer<Lane> {
-    parameters(&query, &[])?;
-    let id = queues::name(path)?;
+pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<Lane> {
+    request.query.allow(&[])?;
+    let id = request.name()?;
     let (mut by_id, mut by_queue) = (LaneFilter::default(), LaneFilter::default());
     (by_id.id, by_queue.queue) = (Some(id.clone()), Some(id.clone()));
     for filter in [by_id, by_queue] {
         let mut found = lanes(&app, filter).await?.lanes;
         if found.len() > 1 {
             let detail = format!("queue {id:?} has {} lanes; give the id from `packhorse lane list`", found.len());
-            return Err(Problem::new(StatusCode::CONFLICT, "lane-ambiguous", detail));
+            return Err(Problem::conflict("lane-ambiguous", detail));
         }
         if let Some(lane) = found.pop() {
             return Ok(Json(lane));
         }
     }
     let detail = format!("there is no lane {id:?}; `packhorse lane list` shows the ids");
-    Err(Problem::new(StatusCode::NOT_FOUND, "lane-not-found", detail))
+    Err(Problem::not_found("lane-not-found", detail))
 }
 
 /// Get the status of the cluster
@@ -277,8 +258,8 @@ pub(crate) async fn get_lane(State(app): Shared, path: Name, Query(query): Param
     get, path = "/api/v1/cluster",
     responses((status = 200, body = Cluster, description = "This node and its peers"))
 )]
-pub(crate) async fn get_cluster(State(app): Shared, Query(query): Parameters) -> Answer<Cluster> {
-    parameters(&query, &[])?;
+pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
+    request.query.allow(&[])?;
     Ok(Json(shapes::cluster(cluster(&app, NetworkCommand::ClusterStatus).await?)))
 }
 
@@ -287,8 +268,8 @@ pub(crate) async fn get_cluster(State(app): Shared, Query(query): Parameters) ->
     post, path = "/api/v1/cluster/drain",
     responses((status = 200, body = Cluster, description = "Draining has begun; poll the status for `drained`"))
 )]
-pub(crate) async fn drain(State(app): Shared, Query(query): Parameters) -> Answer<Cluster> {
-    parameters(&query, &[])?;
+pub(crate) async fn drain(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
+    request.query.allow(&[])?;
     set_draining(&app, true).await
 }
 
@@ -297,8 +278,8 @@ pub(crate) async fn drain(State(app): Shared, Query(query): Parameters) -> Answe
     delete, path = "/api/v1/cluster/drain",
     responses((status = 200, body = Cluster, description = "The node keeps and accepts messages again"))
 )]
-pub(crate) async fn cancel_drain(State(app): Shared, Query(query): Parameters) -> Answer<Cluster> {
-    parameters(&query, &[])?;
+pub(crate) async fn cancel_drain(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
+    request.query.allow(&[])?;
     set_draining(&app, false).await
 }
 
@@ -320,16 +301,11 @@ impl Arguments for AbandonArguments {
     request_body = AbandonArguments,
     responses((status = 200, body = Abandoned, description = "The decision is durable"))
 )]
-pub(crate) async fn abandon_peer(
-    State(app): Shared,
-    caller: Caller,
-    Query(query): Parameters,
-    body: Body,
-) -> Answer<Abandoned> {
-    parameters(&query, &[])?;
+pub(crate) async fn abandon_peer(State(app): Shared, request: ApiRequest, body: Body) -> Answer<Abandoned> {
+    request.query.allow(&[])?;
     let missing = || Problem::bad("invalid-argument", "peer is required: a node name, bridge name or broker id");
     let peer = AbandonArguments::parse(body)?.peer.ok_or_else(missing).and_then(not_a_url)?;
-    caller.record_change(format!("abandon {peer:.255}"));
+    request.caller.record_change(format!("abandon {peer:.255}"));
     match ask(&app, NetworkCommand::AbandonPeer(peer.clone())).await? {
         NetworkReply::Abandoned { lanes, messages } => Ok(Json(Abandoned { peer, lanes, messages })),
         _ => Err(Problem::unexpected_reply()),
@@ -343,11 +319,7 @@ pub(crate) async fn abandon_peer(
     post, path = "/api/v1/cluster/discard-stranded",
     responses((status = 200, body = Discarded, description = "The removal is durable"))
 )]
-pub(crate) async fn discard_stranded(
-    State(app): Shared,
-    caller: Caller,
-    Query(query): Parameters,
-) -> Answer<Discarded> {
-    parameters(&query, &[])?;
-    Ok(Json(Discarded { discarded: discarded(&caller, &ask(&app, NetworkCommand::DiscardStranded).await?) }))
+pub(crate) async fn discard_stranded(State(app): Shared, request: ApiRequest) -> Answer<Discarded> {
+    request.query.allow(&[])?;
+    Ok(Json(Discarded { discarded: discarded(&request.caller, &ask(&app, NetworkCommand::DiscardStranded).await?) }))
 }

@@ -4,12 +4,12 @@
 //! process.
 
 use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, parameters};
+use crate::api::{Answer, App, Shared, StatusAnswer};
 use crate::erased::erase;
-use crate::messages::{QueueHandle, whole_number};
+use crate::messages::QueueHandle;
 use crate::problem::Problem;
-use crate::queues::{Name, name};
-use axum::extract::{Query, State};
+use crate::request::{ApiRequest, Parameters};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -169,14 +169,14 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    pub(crate) fn parse(query: &BTreeMap<String, String>) -> Result<Wait, Problem> {
-        parameters(query, &["wait"])?;
-        Ok(Wait { wait: whole_number(query, "wait")? })
+    pub(crate) fn parse(query: &Parameters) -> Result<Wait, Problem> {
+        query.allow(&["wait"])?;
+        Ok(Wait { wait: query.whole_number("wait")? })
     }
 
     /// Removes the parameter from a query that has others too.
-    pub(crate) fn take(query: &mut BTreeMap<String, String>) -> Result<Wait, Problem> {
-        Wait::parse(&query.remove_entry("wait").into_iter().collect())
+    pub(crate) fn take(query: &mut Parameters) -> Result<Wait, Problem> {
+        Wait::parse(&query.split_off("wait"))
     }
 
     fn or(&self, default_ms: u64) -> Duration {
@@ -187,7 +187,7 @@ impl Wait {
 /// The task of an operation.
 type Work = BoxFuture<'static, Result<(), Problem>>;
 
-pub(crate) type Started = Result<(StatusCode, Json<Operation>), Problem>;
+pub(crate) type Started = StatusAnswer<Operation>;
 
 /// Runs `work` in the background. If it fails within the wait and has changed nothing, the request fails.
 pub(crate) async fn run(progress: Progress, wait: Wait, work: Work) -> Started {
@@ -203,11 +203,9 @@ pub(crate) async fn complete(progress: Progress, wait: Wait, work: Work) -> Star
     let limit = wait.wait.map_or(Duration::MAX, |_| wait.or(0));
     match (tokio::time::timeout(limit, spawn(progress.clone(), work)).await, progress.report()) {
         (Ok(Ok(Err(problem))), _) => Err(problem),
-        (Ok(_), Operation { state: OperationState::Canceled, id, messages, .. }) => Err(Problem::new(
-            StatusCode::CONFLICT,
-            "canceled",
-            format!("operation {id} was canceled after {messages} changes"),
-        )),
+        (Ok(_), Operation { state: OperationState::Canceled, id, messages, .. }) => {
+            Err(Problem::conflict("canceled", format!("operation {id} was canceled after {messages} changes")))
+        }
         (Ok(_), operation) => Ok((StatusCode::OK, Json(operation))),
         (Err(_), operation) => Ok((StatusCode::ACCEPTED, Json(operation))),
     }
@@ -228,9 +226,9 @@ fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
     get, path = "/api/v1/operations",
     responses((status = 200, body = OperationList, description = "The last 256 operations since the broker started"))
 )]
-async fn list_operations(State(app): Shared, caller: Caller) -> Json<OperationList> {
+async fn list_operations(State(app): Shared, request: ApiRequest) -> Json<OperationList> {
     let all = app.node.operations.lock();
-    let visible = all.values().rev().filter(|progress| progress.is_visible(&app, &caller));
+    let visible = all.values().rev().filter(|progress| progress.is_visible(&app, &request.caller));
     Json(OperationList { operations: visible.map(Progress::report).collect() })
 }
 
@@ -240,13 +238,8 @@ async fn list_operations(State(app): Shared, caller: Caller) -> Json<OperationLi
     params(("id" = String, Path, description = "ID of the operation"), Wait),
     responses((status = 200, body = Operation, description = "The operation"))
 )]
-async fn get_operation(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Result<Json<Operation>, Problem> {
-    Ok(Json(find(&app, &caller, path)?.report_at_end(Wait::parse(&query)?.or(0)).await))
+async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
+    Ok(Json(find(&app, &request)?.report_at_end(Wait::parse(&request.query)?.or(0)).await))
 }
 
 /// Cancel an operation
@@ -257,22 +250,17 @@ async fn get_operation(
     params(("id" = String, Path, description = "ID of the operation"), Wait),
     responses((status = 200, body = Operation, description = "The operation"))
 )]
-async fn cancel_operation(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Result<Json<Operation>, Problem> {
-    let (progress, wait) = (find(&app, &caller, path)?, Wait::parse(&query)?);
+async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
+    let (progress, wait) = (find(&app, &request)?, Wait::parse(&request.query)?);
     progress.0.send_modify(|record| record.cancel_requested = true);
     Ok(Json(progress.report_at_end(wait.or(MAX_WAIT_MS)).await))
 }
 
-fn find(app: &App, caller: &Caller, path: Name) -> Result<Progress, Problem> {
-    let id = name(path)?;
+fn find(app: &App, request: &ApiRequest) -> Result<Progress, Problem> {
+    let id = request.name()?;
     let progress = id.parse().ok().and_then(|id| app.node.operations.lock().get(&id).cloned());
-    progress.filter(|progress| progress.is_visible(app, caller)).ok_or_else(|| {
+    progress.filter(|progress| progress.is_visible(app, &request.caller)).ok_or_else(|| {
         let detail = format!("there is no operation {id}; a restart of the broker ends and forgets all operations");
-        Problem::new(StatusCode::NOT_FOUND, "operation-not-found", detail)
+        Problem::not_found("operation-not-found", detail)
     })
 }

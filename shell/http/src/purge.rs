@@ -1,14 +1,14 @@
 //! Purging a queue. The shard works in slices, and a purge that takes a while becomes an operation.
 
-use crate::access::Caller;
-use crate::api::{Parameters, Shared, ready, refusal};
+use crate::api::{Shared, ready, refusal};
 use crate::gateway::Waiting;
 use crate::messages::QueueHandle;
 use crate::operations::{self, Progress, Wait};
 use crate::problem::Problem;
-use crate::queues::{Name, forced, name, resolve};
+use crate::queues::{forced, resolve};
+use crate::request::ApiRequest;
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use packhorse_api::operations::{Operation, OperationKind};
@@ -36,19 +36,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
         (status = 202, body = Operation, description = "The purge continues"),
     )
 )]
-pub(crate) async fn purge_queue(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(mut query): Parameters,
-) -> Result<Response, Problem> {
-    let (name, wait) = (name(path)?, Wait::take(&mut query)?);
-    let (force, by) = forced(&query, &caller)?;
+pub(crate) async fn purge_queue(State(app): Shared, mut request: ApiRequest) -> Result<Response, Problem> {
+    let (name, wait) = (request.name()?, Wait::take(&mut request.query)?);
+    let (force, by) = forced(&request)?;
     ready(&app)?;
-    let queue = QueueHandle::new(app.clone(), &caller, resolve(&app, &name).await?);
+    let queue = QueueHandle::new(app.clone(), &request.caller, resolve(&app, &name).await?);
     let removed = |messages| Json(Removed { name: queue.name.clone(), messages }).into_response();
     let mut purge =
-        app.gateway.begin(ShardId(0), caller.command(Command::QueuePurge { name, by: by.filter(|_| force) }));
+        app.gateway.begin(ShardId(0), request.caller.command(Command::QueuePurge { name, by: by.filter(|_| force) }));
     let progress = loop {
         if let Some(messages) = poll(&mut purge).await? {
             return Ok(removed(messages));

@@ -1,16 +1,13 @@
 //! `/api/v1/queues`. Names and addresses go to the broker unchanged, because only the broker can resolve them.
 
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
+use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Body, audit_record};
 use crate::erased::erase;
 use crate::problem::Problem;
 use crate::render;
+use crate::request::ApiRequest;
 use crate::settings::{add_configured, declaration};
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::extract::State;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
 use packhorse_api::queues::{Queue, QueuePage, Removed};
@@ -18,7 +15,6 @@ use packhorse_api::settings::Settings;
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{By, Command, QueueReport, Reply};
 use packhorse_model::{Address, ShardId};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
@@ -47,25 +43,16 @@ pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem>
     ),
     responses((status = 200, body = QueuePage, description = "One page of queues"))
 )]
-pub(crate) async fn list_queues(
-    State(app): Shared,
-    caller: Caller,
-    Query(query): Parameters,
-) -> Result<Json<QueuePage>, Problem> {
-    parameters(&query, &["limit", "after"])?;
-    let limit = limit(&query)?;
-    ready(&app)?;
-    let after = query.get("after").filter(|a| !a.is_empty()).cloned();
+pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<QueuePage> {
+    request.query.allow(&["limit", "after"])?;
+    let limit = request.query.limit()?;
+    let after = request.query.given("after").cloned();
     // The page is the first `limit` names among the pages of all shards.
     let (mut reports, mut more) = (Vec::new(), false);
-    for reply in app.gateway.ask_each(caller.command(Command::QueueList { after, limit })).await? {
-        match reply {
-            Reply::Queues(page) => {
-                more |= page.more;
-                reports.extend(page.queues);
-            }
-            other => return Err(refusal(other)),
-        }
+    for reply in app.ask_each(request.caller.command(Command::QueueList { after, limit })).await? {
+        let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
+        more |= page.more;
+        reports.extend(page.queues);
     }
     reports.sort_by(|a, b| a.name.cmp(&b.name));
     more |= reports.len() > limit;
@@ -86,13 +73,6 @@ pub(crate) async fn describe(app: &App, report: QueueReport) -> Result<Queue, Pr
     Ok(queue)
 }
 
-pub(crate) type Name = Result<Path<String>, PathRejection>;
-
-pub(crate) fn name(path: Name) -> Result<String, Problem> {
-    path.map(|Path(name)| name)
-        .map_err(|e| Problem::bad("invalid-name", format!("the name in the path: {}", e.body_text())))
-}
-
 /// Get a queue
 #[utoipa::path(
     get, path = "/api/v1/queues/{name}",
@@ -101,16 +81,10 @@ pub(crate) fn name(path: Name) -> Result<String, Problem> {
     ),
     responses((status = 200, body = Queue, description = "Statistics and settings of the queue"))
 )]
-pub(crate) async fn get_queue(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Result<Json<Queue>, Problem> {
-    let name = name(path)?;
-    parameters(&query, &[])?;
-    ready(&app)?;
-    match app.gateway.ask(ShardId(0), caller.command(Command::QueueGet { name })).await? {
+pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer<Queue> {
+    let name = request.name()?;
+    request.query.allow(&[])?;
+    match app.ask(request.caller.command(Command::QueueGet { name })).await? {
         Reply::Queue(report) => Ok(Json(describe(&app, *report).await?)),
         other => Err(refusal(other)),
     }
@@ -130,22 +104,12 @@ pub(crate) async fn get_queue(
         (status = 201, body = Queue, description = "The queue was created and is durable"),
     )
 )]
-pub(crate) async fn put_queue(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-    content: Body,
-) -> Result<Response, Problem> {
-    let name = name(path)?;
-    parameters(&query, &[])?;
+pub(crate) async fn put_queue(State(app): Shared, request: ApiRequest, content: Body) -> StatusAnswer<Queue> {
+    let name = request.name()?;
+    request.query.allow(&[])?;
     let command = declaration(name, content)?;
-    ready(&app)?;
-    match app.gateway.ask(ShardId(0), caller.command(command)).await? {
-        Reply::Created { queue, new } => {
-            let status = if new { StatusCode::CREATED } else { StatusCode::OK };
-            Ok((status, Json(describe(&app, *queue).await?)).into_response())
-        }
+    match app.ask(request.caller.command(command)).await? {
+        Reply::Created { queue, new } => created_if(new, describe(&app, *queue).await?),
         other => Err(refusal(other)),
     }
 }
@@ -161,32 +125,21 @@ pub(crate) async fn put_queue(
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 )]
-pub(crate) async fn delete_queue(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Result<Json<Removed>, Problem> {
-    let name = name(path)?;
-    let (force, by) = forced(&query, &caller)?;
+pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
+    let name = request.name()?;
+    let (force, by) = forced(&request)?;
     ready(&app)?;
     let resolved = resolve(&app, &name).await?;
-    match app.gateway.ask(ShardId(0), caller.command(Command::QueueDelete { name, force, by })).await? {
+    match app.ask(request.caller.command(Command::QueueDelete { name, force, by })).await? {
         Reply::Deleted { messages } => Ok(Json(Removed { name: resolved, messages })),
         other => Err(refusal(other)),
     }
 }
 
 /// Reads `force` and the audit record, which the broker requires if in-doubt branches have work in the queue.
-pub(crate) fn forced(query: &BTreeMap<String, String>, caller: &Caller) -> Result<(bool, Option<By>), Problem> {
-    parameters(query, &["force", "reason", "who"])?;
-    let audit =
-        audit_record(DecisionArguments { reason: query.get("reason").cloned(), who: query.get("who").cloned() })?;
-    let force = match query.get("force").map(String::as_str) {
-        None | Some("false") => false,
-        Some("" | "true") => true,
-        Some(other) => return Err(Problem::bad("invalid-parameter", format!("force={other}: must be true or false"))),
-    };
-    let who = caller.who(audit.who);
-    Ok((force, audit.reason.map(|reason| By { who, reason })))
+pub(crate) fn forced(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<(bool, Option<By>), Problem> {
+    query.allow(&["force", "reason", "who"])?;
+    let [reason, who] = ["reason", "who"].map(|key| query.get(key).cloned());
+    let DecisionArguments { reason, who } = audit_record(DecisionArguments { reason, who })?;
+    Ok((query.flag("force")?, reason.map(|reason| By { who: caller.who(who), reason })))
 }

@@ -1,7 +1,7 @@
 //! `POST /api/v1/config/reload`. The runtime does the work.
 
 use crate::Phase;
-use crate::api::{Shared, ready};
+use crate::api::{Answer, Shared, ready};
 use crate::problem::Problem;
 use axum::Json;
 use axum::extract::State;
@@ -25,7 +25,7 @@ impl ReloadRequest {
     post, path = "/api/v1/config/reload",
     responses((status = 200, body = Reloaded, description = "Everything was reloaded. After an error, nothing was"))
 )]
-pub(crate) async fn reload(State(app): Shared) -> Result<Json<Reloaded>, Problem> {
+pub(crate) async fn reload(State(app): Shared) -> Answer<Reloaded> {
     if app.node.phase() != Phase::Standby {
         ready(&app)?;
     }

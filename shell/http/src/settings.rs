@@ -1,13 +1,12 @@
 //! Address rules and the settings of queues.
 
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, parameters, ready, refusal};
+use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::{Arguments, Body, QueueArguments};
 use crate::erased::erase;
 use crate::problem::Problem;
-use crate::queues::{Name, name};
+use crate::request::ApiRequest;
 use crate::values::{find_address_setting, parse_setting_value, text_of};
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::routing::{get, patch};
 use axum::{Json, Router};
 use packhorse_api::queues::Queue;
@@ -104,10 +103,9 @@ fn address_pattern(rule: &AddressRule) -> AddressPattern {
     get, path = "/api/v1/addresses",
     responses((status = 200, body = AddressPatterns, description = "The patterns in the order of the file"))
 )]
-pub(crate) async fn list_rules(State(app): Shared, Query(query): Parameters) -> Result<Json<AddressPatterns>, Problem> {
-    parameters(&query, &[])?;
-    ready(&app)?;
-    match app.gateway.ask(ShardId(0), Command::Settings(SettingsCommand::Rules)).await? {
+pub(crate) async fn list_rules(State(app): Shared, request: ApiRequest) -> Answer<AddressPatterns> {
+    request.query.allow(&[])?;
+    match app.ask(Command::Settings(SettingsCommand::Rules)).await? {
         Reply::Rules(rules) => Ok(Json(AddressPatterns { addresses: rules.iter().map(address_pattern).collect() })),
         other => Err(refusal(other)),
     }
@@ -119,19 +117,11 @@ pub(crate) async fn list_rules(State(app): Shared, Query(query): Parameters) -> 
     params(("name" = String, Path, description = "The address, percent-encoded; it need not exist")),
     responses((status = 200, body = AddressSettings, description = "The settings and their origins"))
 )]
-pub(crate) async fn get_address(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Result<Json<AddressSettings>, Problem> {
-    let command = Command::Settings(SettingsCommand::Show { name: name(path)? });
-    parameters(&query, &[])?;
-    ready(&app)?;
-    let report = match app.gateway.ask(ShardId(0), caller.command(command)).await? {
-        Reply::Settings(report) => report,
-        other => return Err(refusal(other)),
-    };
+pub(crate) async fn get_address(State(app): Shared, request: ApiRequest) -> Answer<AddressSettings> {
+    let command = Command::Settings(SettingsCommand::Show { name: request.name()? });
+    request.query.allow(&[])?;
+    let reply = app.ask(request.caller.command(command)).await?;
+    let Reply::Settings(report) = reply else { return Err(refusal(reply)) };
     Ok(Json(AddressSettings {
         settings: of_policy(&report.policy, |_| true),
         matches: report.rules.iter().map(address_pattern).collect(),
@@ -149,20 +139,13 @@ pub(crate) async fn get_address(
     request_body = Settings,
     responses((status = 200, body = Queue, description = "The change is durable"))
 )]
-pub(crate) async fn update_queue(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-    content: Body,
-) -> Result<Json<Queue>, Problem> {
-    let name = name(path)?;
-    parameters(&query, &[])?;
+pub(crate) async fn update_queue(State(app): Shared, request: ApiRequest, content: Body) -> Answer<Queue> {
+    let name = request.name()?;
+    request.query.allow(&[])?;
     let fields = parse_body(content)?;
     let unset = fields.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()).collect();
     let command = Command::Settings(SettingsCommand::Update { name, set: to_patch(&fields)?, unset });
-    ready(&app)?;
-    match app.gateway.ask(ShardId(0), caller.command(command)).await? {
+    match app.ask(request.caller.command(command)).await? {
         Reply::Changed { queue } => Ok(Json(crate::queues::describe(&app, *queue).await?)),
         other => Err(refusal(other)),
     }

@@ -5,22 +5,19 @@ mod shapes;
 pub(crate) use shapes::subscription_definition;
 
 use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit, parameters, ready, refusal};
+use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
 use crate::erased::erase;
 use crate::problem::Problem;
-use crate::queues::{Name, forced, name};
-use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use crate::queues::forced;
+use crate::request::ApiRequest;
+use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use packhorse_api::queues::Removed;
 use packhorse_api::topics::{Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
-use packhorse_model::ShardId;
 use std::sync::Arc;
-
-type Answer<T> = Result<(StatusCode, Json<T>), Problem>;
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
@@ -31,30 +28,25 @@ pub(crate) fn routes() -> Router<Arc<App>> {
 }
 
 async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicReply, Problem> {
-    ready(app)?;
-    match app.gateway.ask(ShardId(0), caller.command(Command::Topics(command))).await? {
+    match app.ask(caller.command(Command::Topics(command))).await? {
         Reply::Topics(reply) => Ok(reply),
         other => Err(refusal(other)),
     }
 }
 
-fn answer<T>(body: T, new: bool) -> Answer<T> {
-    Ok((if new { StatusCode::CREATED } else { StatusCode::OK }, Json(body)))
-}
-
-fn topic(reply: TopicReply) -> Answer<Topic> {
+fn topic(reply: TopicReply) -> StatusAnswer<Topic> {
     let TopicReply::Topic(report, new) = reply else { return Err(Problem::unexpected_reply()) };
-    answer(shapes::topic(report), new)
+    created_if(new, shapes::topic(report))
 }
 
-fn subscription(reply: TopicReply) -> Answer<Subscription> {
+fn subscription(reply: TopicReply) -> StatusAnswer<Subscription> {
     let TopicReply::Subscription(report, new) = reply else { return Err(Problem::unexpected_reply()) };
-    answer(shapes::subscription(*report), new)
+    created_if(new, shapes::subscription(*report))
 }
 
 fn removed(reply: TopicReply) -> Answer<Removed> {
     let TopicReply::Deleted(name, messages) = reply else { return Err(Problem::unexpected_reply()) };
-    answer(Removed { name, messages }, false)
+    Ok(Json(Removed { name, messages }))
 }
 
 /// List topics in name order
@@ -66,14 +58,14 @@ fn removed(reply: TopicReply) -> Answer<Removed> {
     ),
     responses((status = 200, body = TopicPage, description = "One page of topics"))
 )]
-pub(crate) async fn list_topics(State(app): Shared, caller: Caller, Query(query): Parameters) -> Answer<TopicPage> {
-    parameters(&query, &["limit", "after"])?;
-    let command = TopicCommand::List { after: query.get("after").cloned(), limit: limit(&query)? };
-    let TopicReply::Topics(reports, more) = ask(&app, &caller, command).await? else {
+pub(crate) async fn list_topics(State(app): Shared, request: ApiRequest) -> Answer<TopicPage> {
+    request.query.allow(&["limit", "after"])?;
+    let command = TopicCommand::List { after: request.query.get("after").cloned(), limit: request.query.limit()? };
+    let TopicReply::Topics(reports, more) = ask(&app, &request.caller, command).await? else {
         return Err(Problem::unexpected_reply());
     };
     let next = reports.last().filter(|_| more).map(|last| last.name.clone());
-    answer(TopicPage { topics: reports.into_iter().map(shapes::topic).collect(), next }, false)
+    Ok(Json(TopicPage { topics: reports.into_iter().map(shapes::topic).collect(), next }))
 }
 
 /// Get a topic
@@ -82,14 +74,9 @@ pub(crate) async fn list_topics(State(app): Shared, caller: Caller, Query(query)
     params(("name" = String, Path, description = "Name or address of the topic, percent-encoded")),
     responses((status = 200, body = Topic, description = "Statistics of the topic"))
 )]
-pub(crate) async fn get_topic(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Answer<Topic> {
-    parameters(&query, &[])?;
-    topic(ask(&app, &caller, TopicCommand::Get(name(path)?)).await?)
+pub(crate) async fn get_topic(State(app): Shared, request: ApiRequest) -> StatusAnswer<Topic> {
+    request.query.allow(&[])?;
+    topic(ask(&app, &request.caller, TopicCommand::Get(request.name()?)).await?)
 }
 
 /// Create a topic
@@ -101,14 +88,9 @@ pub(crate) async fn get_topic(
         (status = 201, body = Topic, description = "The topic was created and is durable"),
     )
 )]
-pub(crate) async fn put_topic(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Answer<Topic> {
-    parameters(&query, &[])?;
-    topic(ask(&app, &caller, TopicCommand::Put(name(path)?)).await?)
+pub(crate) async fn put_topic(State(app): Shared, request: ApiRequest) -> StatusAnswer<Topic> {
+    request.query.allow(&[])?;
+    topic(ask(&app, &request.caller, TopicCommand::Put(request.name()?)).await?)
 }
 
 /// Delete a topic
@@ -122,14 +104,9 @@ pub(crate) async fn put_topic(
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 )]
-pub(crate) async fn delete_topic(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Answer<Removed> {
-    let (force, _) = forced(&query, &caller)?;
-    removed(ask(&app, &caller, TopicCommand::Delete { name: name(path)?, force }).await?)
+pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
+    let (force, _) = forced(&request)?;
+    removed(ask(&app, &request.caller, TopicCommand::Delete { name: request.name()?, force }).await?)
 }
 
 /// List subscriptions in the order of their queues' names
@@ -142,19 +119,15 @@ pub(crate) async fn delete_topic(
     ),
     responses((status = 200, body = SubscriptionPage, description = "One page of subscriptions"))
 )]
-pub(crate) async fn list_subscriptions(
-    State(app): Shared,
-    caller: Caller,
-    Query(query): Parameters,
-) -> Answer<SubscriptionPage> {
-    parameters(&query, &["topic", "limit", "after"])?;
-    let [topic, after] = ["topic", "after"].map(|key| query.get(key).filter(|value| !value.is_empty()).cloned());
-    let command = TopicCommand::SubscriptionList { topic, after, limit: limit(&query)? };
-    let TopicReply::Subscriptions(reports, more) = ask(&app, &caller, command).await? else {
+pub(crate) async fn list_subscriptions(State(app): Shared, request: ApiRequest) -> Answer<SubscriptionPage> {
+    request.query.allow(&["topic", "limit", "after"])?;
+    let [topic, after] = ["topic", "after"].map(|key| request.query.given(key).cloned());
+    let command = TopicCommand::SubscriptionList { topic, after, limit: request.query.limit()? };
+    let TopicReply::Subscriptions(reports, more) = ask(&app, &request.caller, command).await? else {
         return Err(Problem::unexpected_reply());
     };
     let next = reports.last().filter(|_| more).map(|last| last.queue.clone());
-    answer(SubscriptionPage { subscriptions: reports.into_iter().map(shapes::subscription).collect(), next }, false)
+    Ok(Json(SubscriptionPage { subscriptions: reports.into_iter().map(shapes::subscription).collect(), next }))
 }
 
 /// Create a durable subscription
@@ -170,13 +143,12 @@ pub(crate) async fn list_subscriptions(
 )]
 pub(crate) async fn create_subscription(
     State(app): Shared,
-    caller: Caller,
-    Query(query): Parameters,
+    request: ApiRequest,
     content: Body,
-) -> Answer<Subscription> {
-    parameters(&query, &[])?;
+) -> StatusAnswer<Subscription> {
+    request.query.allow(&[])?;
     let definition = subscription_definition(SubscriptionArguments::parse(content)?)?;
-    subscription(ask(&app, &caller, TopicCommand::SubscriptionPut(definition)).await?)
+    subscription(ask(&app, &request.caller, TopicCommand::SubscriptionPut(definition)).await?)
 }
 
 /// Get a subscription
@@ -185,14 +157,9 @@ pub(crate) async fn create_subscription(
     params(("name" = String, Path, description = "Queue, `CLIENT/NAME` or unique name, percent-encoded")),
     responses((status = 200, body = Subscription, description = "Definition and backlog of the subscription"))
 )]
-pub(crate) async fn get_subscription(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Answer<Subscription> {
-    parameters(&query, &[])?;
-    subscription(ask(&app, &caller, TopicCommand::SubscriptionGet(name(path)?)).await?)
+pub(crate) async fn get_subscription(State(app): Shared, request: ApiRequest) -> StatusAnswer<Subscription> {
+    request.query.allow(&[])?;
+    subscription(ask(&app, &request.caller, TopicCommand::SubscriptionGet(request.name()?)).await?)
 }
 
 /// Delete a subscription
@@ -204,12 +171,7 @@ pub(crate) async fn get_subscription(
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 )]
-pub(crate) async fn delete_subscription(
-    State(app): Shared,
-    caller: Caller,
-    path: Name,
-    Query(query): Parameters,
-) -> Answer<Removed> {
-    let (force, _) = forced(&query, &caller)?;
-    removed(ask(&app, &caller, TopicCommand::SubscriptionDelete { name: name(path)?, force }).await?)
+pub(crate) async fn delete_subscription(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
+    let (force, _) = forced(&request)?;
+    removed(ask(&app, &request.caller, TopicCommand::SubscriptionDelete { name: request.name()?, force }).await?)
 }

@@ -4,13 +4,12 @@
 pub(crate) mod forward;
 mod shapes;
 
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit, ready, refusal};
+use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::{Arguments, Body, audit_record};
 use crate::erased::erase;
 use crate::problem::Problem;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Query, State};
+use crate::request::{ApiRequest, invalid_parameter};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -18,26 +17,21 @@ use packhorse_api::transactions::{
     Contents, Decided, DecisionArguments, ForgetArguments, Shown, TransactionKind, TransactionPage,
 };
 use packhorse_broker::{By, Command, Reply, TxAct, TxPage, TxReport, TxState};
-use packhorse_model::{QueueId, ShardId, Xid};
-use serde::Deserialize;
+use packhorse_model::{QueueId, Xid};
 pub(crate) use shapes::figures;
 use std::sync::Arc;
 use utoipa::IntoParams;
 
-/// Where branches are at home.
-const HOME: ShardId = ShardId(0);
-
-#[derive(Deserialize, IntoParams)]
+#[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
+#[expect(dead_code, reason = "describes the path that `xid` reads")]
 pub(crate) struct XidPath {
     /// XID of the branch, percent-encoded: `format:hex:hex`, `format_base64_base64` or `X'hex',X'hex',format`.
     xid: String,
 }
 
-type PathXid = Result<Path<XidPath>, PathRejection>;
-
 /// The parts of a request that commit, rollback and forget all read.
-type DecisionRequest = (Shared, Caller, PathXid, Parameters, HeaderMap);
+type DecisionRequest = (Shared, ApiRequest, HeaderMap);
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
@@ -61,39 +55,25 @@ pub(crate) fn routes() -> Router<Arc<App>> {
     ),
     responses((status = 200, body = TransactionPage, description = "One page of transactions"))
 )]
-pub(crate) async fn list_transactions(
-    State(app): Shared,
-    Query(query): Parameters,
-) -> Result<Json<TransactionPage>, Problem> {
-    crate::api::parameters(&query, &["limit", "after", "state", "kind"])?;
-    let limit = limit(&query)?;
-    let local = match query.get("kind").map(String::as_str) {
+pub(crate) async fn list_transactions(State(app): Shared, request: ApiRequest) -> Answer<TransactionPage> {
+    request.query.allow(&["limit", "after", "state", "kind"])?;
+    let limit = request.query.limit()?;
+    let local = match request.query.get("kind").map(String::as_str) {
         None | Some("branch") => false,
         Some("local") => true,
-        Some(other) => {
-            return Err(Problem::bad("invalid-parameter", format!("kind={other}: must be branch or local")));
-        }
+        Some(other) => return Err(invalid_parameter("kind", other, "branch or local")),
     };
-    let after = query.get("after").filter(|text| !text.is_empty());
     if local {
-        if let Some(name) = ["after", "state"].into_iter().find(|name| query.contains_key(*name)) {
+        if let Some(name) = ["after", "state"].into_iter().find(|name| request.query.get(name).is_some()) {
             let detail = format!("{name} applies only to branches; local transactions are listed on a single page");
             return Err(Problem::bad("invalid-parameter", detail));
         }
-        ready(&app)?;
         return locals(&app, limit).await.map(Json);
     }
-    let after = after.map(|text| parse(text)).transpose()?;
-    let states = query.get("state").map_or(Ok(Vec::new()), |text| states(text))?;
-    ready(&app)?;
-    match app.gateway.ask(HOME, Command::TxList { after, states, limit }).await? {
-        Reply::Transactions(TxPage { transactions, next }) => Ok(Json(TransactionPage {
-            transactions: transactions.into_iter().map(shapes::transaction).collect(),
-            more: next.is_some(),
-            unavailable_nodes: None,
-            other_nodes_error: None,
-            next: next.map(|xid| xid.to_string()),
-        })),
+    let after = request.query.given("after").map(|text| parse(text)).transpose()?;
+    let states = request.query.get("state").map_or(Ok(Vec::new()), |text| states(text))?;
+    match app.ask(Command::TxList { after, states, limit }).await? {
+        Reply::Transactions(TxPage { transactions, next }) => Ok(Json(shapes::page(transactions, next))),
         other => Err(refusal(other)),
     }
 }
@@ -101,22 +81,14 @@ pub(crate) async fn list_transactions(
 /// The first of all shards'.
 async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
     let mut all: Vec<TxReport> = Vec::new();
-    for reply in app.gateway.ask_each(Command::TxLocals { limit: limit + 1 }).await? {
-        match reply {
-            Reply::Transactions(page) => all.extend(page.transactions),
-            other => return Err(refusal(other)),
-        }
+    for reply in app.ask_each(Command::TxLocals { limit: limit + 1 }).await? {
+        let Reply::Transactions(page) = reply else { return Err(refusal(reply)) };
+        all.extend(page.transactions);
     }
     all.sort_by_key(|report| report.view.txn);
     let more = all.len() > limit;
     all.truncate(limit);
-    Ok(TransactionPage {
-        transactions: all.into_iter().map(shapes::transaction).collect(),
-        next: None,
-        more,
-        unavailable_nodes: None,
-        other_nodes_error: None,
-    })
+    Ok(TransactionPage { more, ..shapes::page(all, None) })
 }
 
 /// Get an XA branch and the messages that it adds and removes
@@ -130,22 +102,14 @@ async fn locals(app: &App, limit: usize) -> Result<TransactionPage, Problem> {
     ),
     responses((status = 200, body = Shown, description = "The branch and one page of its messages"))
 )]
-pub(crate) async fn get_transaction(
-    State(app): Shared,
-    path: PathXid,
-    Query(query): Parameters,
-) -> Result<Json<Shown>, Problem> {
-    let xid = xid(path)?;
-    crate::api::parameters(&query, &["limit", "after", "queue"])?;
-    let limit = limit(&query)?;
-    let after = query.get("after").filter(|text| !text.is_empty());
-    let (first, mut from) = after.map_or(Ok((QueueId(0), 0)), |text| place(text))?;
-    ready(&app)?;
-    let report = match app.gateway.ask(HOME, Command::TxShow { xid }).await? {
-        Reply::Transaction(report) => *report,
-        other => return Err(refusal(other)),
-    };
-    let only = match query.get("queue") {
+pub(crate) async fn get_transaction(State(app): Shared, request: ApiRequest) -> Answer<Shown> {
+    let xid = xid(&request)?;
+    request.query.allow(&["limit", "after", "queue"])?;
+    let limit = request.query.limit()?;
+    let (first, mut from) = request.query.given("after").map_or(Ok((QueueId(0), 0)), |text| place(text))?;
+    let reply = app.ask(Command::TxShow { xid }).await?;
+    let Reply::Transaction(report) = reply else { return Err(refusal(reply)) };
+    let only = match request.query.get("queue") {
         Some(address) => Some(crate::queues::resolve(&app, address).await?),
         None => None,
     };
@@ -164,7 +128,7 @@ pub(crate) async fn get_transaction(
             break;
         }
         let command = Command::TxPart { txn: report.view.txn, queue: part.queue, from, limit: left };
-        let page = match app.gateway.ask(HOME, command).await? {
+        let page = match app.ask(command).await? {
             Reply::TxContents(page) => page,
             // It was decided in this moment, or its queue went.
             Reply::Refused(_) => continue,
@@ -182,7 +146,7 @@ pub(crate) async fn get_transaction(
             break;
         }
     }
-    Ok(Json(Shown { transaction: shapes::transaction(report), contents, next }))
+    Ok(Json(Shown { transaction: shapes::transaction(*report), contents, next }))
 }
 
 /// Heuristically commit an in-doubt branch
@@ -194,7 +158,7 @@ pub(crate) async fn get_transaction(
     request_body = DecisionArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
 )]
-pub(crate) async fn commit(request: DecisionRequest, body: Body) -> Result<Json<Decided>, Problem> {
+pub(crate) async fn commit(request: DecisionRequest, body: Body) -> Answer<Decided> {
     decide(TxAct::Commit, request, body).await
 }
 
@@ -207,7 +171,7 @@ pub(crate) async fn commit(request: DecisionRequest, body: Body) -> Result<Json<
     request_body = DecisionArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
 )]
-pub(crate) async fn rollback(request: DecisionRequest, body: Body) -> Result<Json<Decided>, Problem> {
+pub(crate) async fn rollback(request: DecisionRequest, body: Body) -> Answer<Decided> {
     decide(TxAct::Rollback, request, body).await
 }
 
@@ -220,23 +184,21 @@ pub(crate) async fn rollback(request: DecisionRequest, body: Body) -> Result<Jso
     request_body = ForgetArguments,
     responses((status = 200, body = Decided, description = "The decision is durable"))
 )]
-pub(crate) async fn forget(request: DecisionRequest, body: Body) -> Result<Json<Decided>, Problem> {
+pub(crate) async fn forget(request: DecisionRequest, body: Body) -> Answer<Decided> {
     decide(TxAct::Forget, request, body).await
 }
 
-async fn decide(act: TxAct, request: DecisionRequest, body: Body) -> Result<Json<Decided>, Problem> {
-    let (State(app), caller, path, Query(query), headers) = request;
-    let xid = xid(path)?;
-    crate::api::parameters(&query, &[])?;
+async fn decide(act: TxAct, (State(app), request, headers): DecisionRequest, body: Body) -> Answer<Decided> {
+    let xid = xid(&request)?;
+    request.query.allow(&[])?;
     json_only(&headers)?;
     let DecisionArguments { who, reason } = audit_record(DecisionArguments::parse(body)?)?;
     if reason.is_none() && act != TxAct::Forget {
         let detail = "a decision needs a reason: send {\"reason\": \"…\"}; it is kept with the branch, and in the log";
         return Err(Problem::bad("reason-missing", detail));
     }
-    let by = By { who: caller.who(who), reason: reason.unwrap_or_default() };
-    ready(&app)?;
-    match app.gateway.ask(HOME, Command::TxDecide { xid: xid.clone(), act, by }).await? {
+    let by = By { who: request.caller.who(who), reason: reason.unwrap_or_default() };
+    match app.ask(Command::TxDecide { xid: xid.clone(), act, by }).await? {
         Reply::Decided { branch } => {
             Ok(Json(Decided { xid: xid.to_string(), transaction: branch.map(|branch| shapes::transaction(*branch)) }))
         }
@@ -254,13 +216,10 @@ fn json_only(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "not-json", detail))
 }
 
-fn xid(path: PathXid) -> Result<Xid, Problem> {
-    let Path(XidPath { xid }) = path.map_err(|e| invalid_path(&e))?;
+fn xid(request: &ApiRequest) -> Result<Xid, Problem> {
+    let invalid = |problem: Problem| Problem::bad("invalid-xid", format!("the xid in the path: {}", problem.detail));
+    let [xid] = request.names().map_err(invalid)?;
     parse(&xid)
-}
-
-fn invalid_path(error: &PathRejection) -> Problem {
-    Problem::bad("invalid-xid", format!("the xid in the path: {}", error.body_text()))
 }
 
 fn parse(text: &str) -> Result<Xid, Problem> {
@@ -270,9 +229,7 @@ fn parse(text: &str) -> Result<Xid, Problem> {
 /// A place in the contents of a branch, as [`get_transaction`] gives it.
 fn place(text: &str) -> Result<(QueueId, u64), Problem> {
     let parts = text.split_once(':').and_then(|(queue, from)| Some((QueueId(queue.parse().ok()?), from.parse().ok()?)));
-    parts.ok_or_else(|| {
-        Problem::bad("invalid-parameter", format!("after={text}: must be the `next` value of the previous page"))
-    })
+    parts.ok_or_else(|| invalid_parameter("after", text, "the `next` value of the previous page"))
 }
 
 /// States in one word each, or two words for several: `in-doubt` and `heuristic`.
@@ -286,8 +243,7 @@ fn states(text: &str) -> Result<Vec<TxState>, Problem> {
                 Some(state) => states.push(state),
                 None => {
                     let known = TxState::ALL.map(TxState::word)[1..].join(", ");
-                    let detail = format!("state={word}: must be one of in-doubt, heuristic, {known}");
-                    return Err(Problem::bad("invalid-parameter", detail));
+                    return Err(invalid_parameter("state", word, &format!("one of in-doubt, heuristic, {known}")));
                 }
             },
         }

@@ -24,11 +24,15 @@ pub(crate) const ROUTES: [&str; 4] = [
 /// Returns the body, and a permit to keep while its content is in memory.
 pub(crate) async fn read(app: &App, body: Body, limit: usize) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
     let permit = app.node.uploads.clone().acquire_owned().await.expect("the semaphore is never closed");
-    let bytes = axum::body::to_bytes(body, limit).await.map_err(|error| {
+    Ok((read_limited(body, limit).await?, permit))
+}
+
+/// Reads a body that has at most `limit` bytes.
+pub(crate) async fn read_limited(body: Body, limit: usize) -> Result<Bytes, Problem> {
+    axum::body::to_bytes(body, limit).await.map_err(|error| {
         let detail = format!("cannot read the body: {error}; the limit is {limit} bytes");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
-    })?;
-    Ok((bytes, permit))
+    })
 }
 
 /// Reads a JSON object. An empty body is an empty object.

@@ -5,12 +5,12 @@ mod shapes;
 pub(crate) mod tokens;
 
 use crate::access::Caller;
-use crate::api::{Parameters, limit, no_method, no_route, parameters};
+use crate::api::{Answer, StatusAnswer, no_method, no_route};
 use crate::arguments::{Arguments, Body};
 use crate::erased::{blocking, erase};
 use crate::problem::Problem;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Query, Request};
+use crate::request::ApiRequest;
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, put};
 use axum::{Json, Router};
@@ -19,12 +19,8 @@ use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Channel, Error, ErrorKind, Principal, Role, Token, Users};
 use packhorse_api::users::{PasswordArguments, User, UserArguments, UserPage};
 use packhorse_auth::{Accounts, hash_password, new_user_id};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-
-type Names<T> = Result<Path<T>, PathRejection>;
-type Answer<T> = Result<Json<T>, Problem>;
 
 pub(crate) fn routes() -> Router {
     Router::new()
@@ -54,20 +50,22 @@ pub fn offline_request(accounts: Accounts, method: &str, path: &str, body: &str)
 }
 
 /// Returns the names in the path, and refuses query parameters that are not `known`.
-fn names<T>(path: Names<T>, query: &BTreeMap<String, String>, known: &[&str]) -> Result<T, Problem> {
-    parameters(query, known)?;
-    path.map(|Path(names)| names).map_err(|error| Problem::bad("invalid-name", error.body_text()))
+fn names<const N: usize>(request: &ApiRequest, known: &[&str]) -> Result<[String; N], Problem> {
+    request.query.allow(known)?;
+    request.names()
 }
 
-fn find(caller: &Caller, name: &str) -> Result<User, Problem> {
-    Ok(shapes::report(name, caller.accounts()?.access().user(name).ok_or_else(|| Users::not_found(name))?))
+/// Returns the user whom a request names.
+fn find(request: &ApiRequest) -> Result<User, Problem> {
+    let [name] = &names(request, &[])?;
+    Ok(shapes::report(name, request.caller.accounts()?.access().user(name).ok_or_else(|| Users::not_found(name))?))
 }
 
-fn page(caller: &Caller, query: &BTreeMap<String, String>) -> Result<UserPage, Problem> {
-    parameters(query, &["limit", "after"])?;
+fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Problem> {
+    query.allow(&["limit", "after"])?;
     let (access, after) = (caller.accounts()?.access(), query.get("after").map_or("", String::as_str));
     let mut rest = access.users().into_iter().flat_map(Users::iter).skip_while(|(name, _)| *name <= after);
-    let users: Vec<_> = rest.by_ref().take(limit(query)?).map(|(name, user)| shapes::report(name, user)).collect();
+    let users: Vec<_> = rest.by_ref().take(query.limit()?).map(|(name, user)| shapes::report(name, user)).collect();
     Ok(UserPage { next: rest.next().and(users.last()).map(|last| last.name.clone()), users })
 }
 
@@ -127,8 +125,8 @@ async fn edit_user(
     ),
     responses((status = 200, body = UserPage, description = "One page of users"))
 )]
-pub(crate) async fn list_users(caller: Caller, Query(query): Parameters) -> Answer<UserPage> {
-    page(&caller, &query).map(Json)
+pub(crate) async fn list_users(request: ApiRequest) -> Answer<UserPage> {
+    page(&request).map(Json)
 }
 
 /// Get a user
@@ -137,8 +135,8 @@ pub(crate) async fn list_users(caller: Caller, Query(query): Parameters) -> Answ
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = User, description = "The user, without secrets"))
 )]
-pub(crate) async fn get_user(caller: Caller, path: Names<String>, Query(query): Parameters) -> Answer<User> {
-    find(&caller, &names(path, &query, &[])?).map(Json)
+pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
+    find(&request).map(Json)
 }
 
 /// Add or change a user
@@ -156,18 +154,13 @@ pub(crate) async fn get_user(caller: Caller, path: Names<String>, Query(query): 
         (status = 201, body = User, description = "The user was added and is durable"),
     )
 )]
-pub(crate) async fn put_user(
-    caller: Caller,
-    path: Names<String>,
-    Query(query): Parameters,
-    body: Body,
-) -> Result<(StatusCode, Json<User>), Problem> {
-    let name = names(path, &query, &["exists"])?;
-    let exists = query.get("exists").map(|text| text.parse::<bool>()).transpose();
+pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<User> {
+    let [name] = names(&request, &["exists"])?;
+    let exists = request.query.get("exists").map(|text| text.parse::<bool>()).transpose();
     let exists = exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
     let arguments = UserArguments::parse(body)?;
-    caller.record_change(shapes::describe(&arguments));
-    edit(caller, move |users| {
+    request.caller.record_change(shapes::describe(&arguments));
+    edit(request.caller, move |users| {
         let (status, user) = match exists.unwrap_or(users.get(&name).is_some()) {
             true => (StatusCode::OK, users.get_mut(&name)?),
             false => (StatusCode::CREATED, users.add(&name, new_user_id())?),
@@ -186,9 +179,9 @@ pub(crate) async fn put_user(
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = User, description = "The removed user"))
 )]
-pub(crate) async fn delete_user(caller: Caller, path: Names<String>, Query(query): Parameters) -> Answer<User> {
-    let name = names(path, &query, &[])?;
-    edit(caller, move |users| Ok(Json(shapes::report(&name, &users.remove(&name)?)))).await
+pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
+    let [name] = names(&request, &[])?;
+    edit(request.caller, move |users| Ok(Json(shapes::report(&name, &users.remove(&name)?)))).await
 }
 
 /// Change a password
@@ -200,12 +193,7 @@ pub(crate) async fn delete_user(caller: Caller, path: Names<String>, Query(query
     request_body = PasswordArguments,
     responses((status = 200, body = User, description = "The change is durable"))
 )]
-pub(crate) async fn set_password(
-    caller: Caller,
-    path: Names<String>,
-    Query(query): Parameters,
-    body: Body,
-) -> Answer<User> {
-    let (name, PasswordArguments { password }) = (names(path, &query, &[])?, PasswordArguments::parse(body)?);
-    edit_user(caller, name, move |user| hash_password(&password).map(|hash| user.password = Some(hash))).await
+pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<User> {
+    let ([name], PasswordArguments { password }) = (names(&request, &[])?, PasswordArguments::parse(body)?);
+    edit_user(request.caller, name, move |user| hash_password(&password).map(|hash| user.password = Some(hash))).await
 }

@@ -1,7 +1,6 @@
 //! The authenticated caller of one request, and the request's audit line.
 
 use crate::problem::Problem;
-use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Uri};
 use packhorse_access::{Access, Channel, Error, ErrorKind, Principal, Role};
@@ -113,13 +112,5 @@ impl Caller {
 
     pub(super) fn record_status(&self, status: StatusCode) {
         self.0.status.get_or_init(|| status.as_u16());
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for Caller {
-    type Rejection = StatusCode;
-
-    async fn from_request_parts(head: &mut Parts, _: &S) -> Result<Caller, StatusCode> {
-        head.extensions.get().cloned().ok_or(StatusCode::UNAUTHORIZED)
     }
 }

@@ -87,7 +87,7 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "add-user" => users::add(visit, form),
         "edit-user" => users::edit(visit).await?,
         "remove-user" => users::remove(query),
-        _ => return Err(Problem::new(StatusCode::NOT_FOUND, "unknown-path", format!("there is no action {name:?}"))),
+        _ => return Err(Problem::not_found("unknown-path", format!("there is no action {name:?}"))),
     })
 }
 

@@ -5,7 +5,6 @@ use super::{CONCURRENT, Definition, QueueState, ask};
 use crate::api::App;
 use crate::operations::Progress;
 use crate::problem::Problem;
-use axum::http::StatusCode;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use packhorse_api::definitions::{Difference, Imported};
 use packhorse_broker::{Command, MessageCommand, NetworkCommand, Reply, SettingsCommand, TopicCommand, TopicReply};
@@ -57,7 +56,7 @@ pub(super) fn plan(
         }
         if let Some(problem) = existing.and_then(|existing| conflict(existing, &definition)) {
             let detail = format!("line {line}: {identity} {problem}; nothing was imported");
-            return Err(Problem::new(StatusCode::CONFLICT, "definition-conflict", detail));
+            return Err(Problem::conflict("definition-conflict", detail));
         }
         summary.changes.extend(existing.into_iter().flat_map(|existing| differences(existing, &definition)));
         changes.push(Change { line, definition, is_new: existing.is_none() });

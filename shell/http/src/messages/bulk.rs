@@ -2,12 +2,12 @@
 
 use super::filter::{Conditions, Filter};
 use super::handle::Changed;
-use super::{QueueHandle, QueuePath, QueueRequest, open};
-use crate::api::Parameters;
+use super::{QueueHandle, QueuePath, open};
+use crate::api::Shared;
 use crate::arguments::{Arguments, Body};
 use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
-use axum::extract::Query;
+use crate::request::ApiRequest;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
@@ -59,8 +59,8 @@ fn invalid(detail: impl Into<String>) -> Problem {
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn move_messages(request: QueueRequest, query: Parameters, body: Body) -> Started {
-    start(OperationKind::Move, request, query, body).await
+pub(super) async fn move_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
+    start(OperationKind::Move, app, request, body).await
 }
 
 /// Return dead letters to the queues that they came from
@@ -73,8 +73,8 @@ pub(super) async fn move_messages(request: QueueRequest, query: Parameters, body
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn retry_messages(request: QueueRequest, query: Parameters, body: Body) -> Started {
-    start(OperationKind::Retry, request, query, body).await
+pub(super) async fn retry_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
+    start(OperationKind::Retry, app, request, body).await
 }
 
 /// Delete selected messages
@@ -87,15 +87,15 @@ pub(super) async fn retry_messages(request: QueueRequest, query: Parameters, bod
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn delete_messages(request: QueueRequest, query: Parameters, body: Body) -> Started {
-    start(OperationKind::Delete, request, query, body).await
+pub(super) async fn delete_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
+    start(OperationKind::Delete, app, request, body).await
 }
 
-async fn start(kind: OperationKind, request: QueueRequest, Query(query): Parameters, body: Body) -> Started {
-    let (caller, wait, queue) = (request.1.clone(), Wait::parse(&query)?, open(request)?);
+async fn start(kind: OperationKind, app: Shared, request: ApiRequest, body: Body) -> Started {
+    let (wait, queue) = (Wait::parse(&request.query)?, open(app, &request)?);
     let text = body.as_ref().map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes))).unwrap_or_default();
     let arguments = BulkArguments::parse(body)?;
-    caller.record_change(text);
+    request.caller.record_change(text);
     let (target, mut job) = (arguments.to.clone(), Job::new(&kind, arguments)?);
 
     // Empty commands check the queues and the rights before anything is changed.

@@ -1,11 +1,11 @@
 //! Dead letters by queue, reason and origin.
 
-use super::{Answer, PAGE_TIME, QueuePath, QueueRequest, open, page_start};
-use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, parameters, ready, refusal};
+use super::{PAGE_TIME, QueuePath, open, page_start};
+use crate::api::{Answer, App, Shared, refusal};
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use packhorse_access::Principal;
 use packhorse_api::messages::{DeadLetterGroup, DeadLetterGroups, DeadLetterQueues};
 use packhorse_broker::{Command, Reply, Scan};
@@ -21,17 +21,14 @@ const PAGE_GROUPS: usize = 10_000;
     get, path = "/api/v1/dead-letters",
     responses((status = 200, body = DeadLetterQueues, description = "Their names, in order"))
 )]
-pub(super) async fn list_queues(State(app): Shared, caller: Caller) -> Answer<DeadLetterQueues> {
-    Ok(Json(DeadLetterQueues { queues: queues(&app, caller.principal()).await? }))
+pub(super) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<DeadLetterQueues> {
+    Ok(Json(DeadLetterQueues { queues: queues(&app, request.caller.principal()).await? }))
 }
 
 /// Returns those that the user may browse.
 pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, Problem> {
-    ready(app)?;
     let mut names = Vec::new();
-    for reply in
-        app.gateway.ask_each(Command::As { user: user.clone(), command: Box::new(Command::DeadLetterQueues) }).await?
-    {
+    for reply in app.ask_each(Command::As { user: user.clone(), command: Box::new(Command::DeadLetterQueues) }).await? {
         let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
         names.extend(page.queues.into_iter().map(|queue| queue.name));
     }
@@ -45,10 +42,11 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
     params(QueuePath, ("after" = Option<String>, Query, description = "The `next` value of the previous page")),
     responses((status = 200, body = DeadLetterGroups, description = "The groups"))
 )]
-pub(super) async fn count(request: QueueRequest, Query(query): Parameters) -> Answer<DeadLetterGroups> {
-    parameters(&query, &["after"])?;
-    let (queue, started, mut scan, mut groups) = (open(request)?, Instant::now(), Scan::default(), BTreeMap::new());
-    scan.from = page_start(&query)?;
+pub(super) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
+    request.query.allow(&["after"])?;
+    let (queue, started, mut scan, mut groups) =
+        (open(app, &request)?, Instant::now(), Scan::default(), BTreeMap::new());
+    scan.from = page_start(&request.query)?;
     let next = loop {
         let slice = queue.advance(&mut scan).await?;
         for message in slice.messages {

@@ -1,12 +1,13 @@
 //! Why a queue or a message does not move. The queue's shard finds the cause; other shards know who is behind it.
 
 use super::sentences::{Circumstances, dead_lettered};
-use super::single::{MessagePath, MessageRequest, Subject};
-use super::{Answer, QueueHandle, QueuePath, QueueRequest, dead_letters, open, pause};
-use crate::api::App;
+use super::single::{MessagePath, Subject};
+use super::{QueueHandle, QueuePath, dead_letters, open, pause};
+use crate::api::{Answer, App, Shared};
 use crate::clients::Links;
 use crate::network;
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use axum::Json;
 use packhorse_api::messages::Explanation;
 use packhorse_broker::{
@@ -21,8 +22,8 @@ use packhorse_model::{Pattern, Sequence, ShardId};
     params(QueuePath),
     responses((status = 200, body = Explanation, description = "The cause, and what would move the queue"))
 )]
-pub(super) async fn explain_queue(request: QueueRequest) -> Answer<Explanation> {
-    explain(&open(request)?, None).await.map(Json)
+pub(super) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Explanation> {
+    explain(&open(app, &request)?, None).await.map(Json)
 }
 
 /// Explain why a message does not move
@@ -33,8 +34,8 @@ pub(super) async fn explain_queue(request: QueueRequest) -> Answer<Explanation> 
     params(MessagePath),
     responses((status = 200, body = Explanation, description = "Where the message is, and what would move it"))
 )]
-pub(super) async fn explain_message(request: MessageRequest) -> Answer<Explanation> {
-    let mut subject = Subject::new(request)?;
+pub(super) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<Explanation> {
+    let mut subject = Subject::new(app, &request)?;
     loop {
         if let Some((_, message)) = subject.find(0).await? {
             return explain(&subject.queue, Some(message.sequence)).await.map(Json);

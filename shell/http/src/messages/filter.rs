@@ -2,9 +2,10 @@
 
 use super::{MAX_MESSAGE_BYTES, PREFIX_BYTES, json};
 use crate::problem::Problem;
+use crate::request::Parameters;
 use packhorse_broker::{MessageReport, MessageState, Scan, Selector};
 use packhorse_model::{Reason, Sequence};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use utoipa::IntoParams;
 
 /// The first name of each state is the one that responses use.
@@ -45,8 +46,8 @@ impl Conditions {
     const NAMES: [&str; 5] = ["state", "selector", "search", "reason", "origin"];
 
     /// Reads the conditions of a query that may also have the parameters `others`. Forms send unused fields empty.
-    pub(super) fn from_query(query: &BTreeMap<String, String>, others: &[&str]) -> Result<Conditions, Problem> {
-        crate::api::parameters(query, &[&Conditions::NAMES, others].concat())?;
+    pub(super) fn from_query(query: &Parameters, others: &[&str]) -> Result<Conditions, Problem> {
+        query.allow(&[&Conditions::NAMES, others].concat())?;
         let [state, selector, search, reason, origin] =
             Conditions::NAMES.map(|name| query.get(name).filter(|text| !text.trim().is_empty()).cloned());
         Ok(Conditions { state, selector, search, reason, origin })

@@ -1,11 +1,11 @@
 //! Message commands for one queue and one user, and scans that span many of them.
 
 use crate::access::Caller;
-use crate::api::{App, ready, refusal};
+use crate::api::{App, refusal};
 use crate::problem::Problem;
 use packhorse_access::{Error, Principal, Role};
 use packhorse_broker::{Command, MessageCommand, MessageReply, MessageReport, NewMessage, Removal, Reply, Scan, Slice};
-use packhorse_model::{QueueId, Sequence, ShardId};
+use packhorse_model::{QueueId, Sequence};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -39,9 +39,8 @@ impl QueueHandle {
     }
 
     pub(super) async fn ask(&self, command: MessageCommand) -> Result<MessageReply, Problem> {
-        ready(&self.app)?;
         let command = Box::new(Command::Messages { queue: self.name.clone(), command });
-        match self.app.gateway.ask(ShardId(0), Command::As { user: self.user.clone(), command }).await? {
+        match self.app.ask(Command::As { user: self.user.clone(), command }).await? {
             Reply::Messages(reply) => Ok(reply),
             other => Err(refusal(other)),
         }

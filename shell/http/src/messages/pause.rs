@@ -1,9 +1,10 @@
 //! Pausing and resuming a queue.
 
-use super::{Answer, QueuePath, QueueRequest, open};
-use crate::api::{App, refusal};
+use super::{QueuePath, open};
+use crate::api::{Answer, App, Shared, refusal};
 use crate::problem::Problem;
 use crate::queues::resolve;
+use crate::request::ApiRequest;
 use axum::Json;
 use packhorse_api::queues::Paused;
 use packhorse_broker::{Command, MessageCommand, Reply};
@@ -18,8 +19,8 @@ use std::collections::BTreeSet;
     params(QueuePath),
     responses((status = 200, body = Paused, description = "The change is durable"))
 )]
-pub(super) async fn pause(request: QueueRequest) -> Answer<Paused> {
-    set(request, true).await
+pub(super) async fn pause(app: Shared, request: ApiRequest) -> Answer<Paused> {
+    set(app, request, true).await
 }
 
 /// Resume a paused queue
@@ -28,12 +29,12 @@ pub(super) async fn pause(request: QueueRequest) -> Answer<Paused> {
     params(QueuePath),
     responses((status = 200, body = Paused, description = "The change is durable"))
 )]
-pub(super) async fn resume(request: QueueRequest) -> Answer<Paused> {
-    set(request, false).await
+pub(super) async fn resume(app: Shared, request: ApiRequest) -> Answer<Paused> {
+    set(app, request, false).await
 }
 
-async fn set(request: QueueRequest, paused: bool) -> Answer<Paused> {
-    let queue = open(request)?;
+async fn set(app: Shared, request: ApiRequest, paused: bool) -> Answer<Paused> {
+    let queue = open(app, &request)?;
     queue.change(MessageCommand::Pause(paused)).await?;
     Ok(Json(Paused { name: resolve(&queue.app, &queue.name).await?, paused }))
 }

@@ -2,34 +2,30 @@
 
 use super::bulk::advise_on_missing_origin;
 use super::filter::state_name;
-use super::{Answer, PREFIX_BYTES, QueueHandle, invalid_message, json};
-use crate::access::Caller;
-use crate::api::{Parameters, Shared, parameters};
+use super::{PREFIX_BYTES, QueueHandle, invalid_message, json};
+use crate::api::{Answer, Shared};
 use crate::clients::Links;
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use crate::upload;
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::extract::State;
 use packhorse_api::messages::{Enqueued, Message, MessageFields};
 use packhorse_api::queues::Removed;
 use packhorse_broker::{MessageReport, MessageState, Removal, Scan};
 use packhorse_model::{QueueId, Sequence};
-use serde::Deserialize;
 use utoipa::IntoParams;
 
-#[derive(Deserialize, IntoParams)]
+#[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
+#[expect(dead_code, reason = "describes the path that `Subject::new` reads")]
 pub(super) struct MessagePath {
     /// Name or address of the queue, percent-encoded.
     name: String,
     /// The sequence number, or a message id. Write `id=42` for a message id that is a number.
     sequence: String,
 }
-
-pub(super) type MessageRequest = (Shared, Caller, Result<Path<MessagePath>, PathRejection>, Parameters);
 
 /// The message that a path names.
 pub(super) struct Subject {
@@ -41,12 +37,11 @@ pub(super) struct Subject {
 type Found = (QueueId, MessageReport);
 
 impl Subject {
-    pub(super) fn new((State(app), caller, path, Query(query)): MessageRequest) -> Result<Subject, Problem> {
-        parameters(&query, &[])?;
-        let Path(MessagePath { name, sequence }) =
-            path.map_err(|error| Problem::bad("invalid-name", error.body_text()))?;
+    pub(super) fn new(State(app): Shared, request: &ApiRequest) -> Result<Subject, Problem> {
+        request.query.allow(&[])?;
+        let [name, sequence] = request.names()?;
         let id = sequence.strip_prefix("id=").unwrap_or(&sequence).into();
-        Ok(Subject { queue: QueueHandle::new(app, &caller, name), sequence: sequence.parse().ok(), id })
+        Ok(Subject { queue: QueueHandle::new(app, &request.caller, name), sequence: sequence.parse().ok(), id })
     }
 
     pub(super) async fn find(&self, content_bytes: u64) -> Result<Option<Found>, Problem> {
@@ -71,7 +66,7 @@ impl Subject {
             "queue \"{}\" has no message {}: it was consumed, moved or deleted, is in an undecided transaction, or never arrived",
             self.queue.name, self.id
         );
-        Problem::new(StatusCode::NOT_FOUND, "message-not-found", detail)
+        Problem::not_found("message-not-found", detail)
     }
 
     async fn remove(&self, (queue, message): &Found, removal: Removal) -> Result<u64, Problem> {
@@ -83,7 +78,7 @@ impl Subject {
                     "message {} is {state} and cannot be taken now; `packhorse message explain` says why",
                     self.id
                 );
-                Err(Problem::new(StatusCode::CONFLICT, "message-in-use", detail))
+                Err(Problem::conflict("message-in-use", detail))
             }
             (messages, None) => Ok(messages),
         }
@@ -96,8 +91,8 @@ impl Subject {
     params(MessagePath),
     responses((status = 200, body = Message, description = "The message, which stays as it is"))
 )]
-pub(super) async fn get_message(request: MessageRequest) -> Answer<Message> {
-    let subject = Subject::new(request)?;
+pub(super) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Message> {
+    let subject = Subject::new(app, &request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
     Ok(Json(super::shapes::whole(&message, &Links::fetch(&subject.queue.app, &subject.queue.user, holder).await?)))
@@ -111,8 +106,8 @@ pub(super) async fn get_message(request: MessageRequest) -> Answer<Message> {
     params(MessagePath),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 )]
-pub(super) async fn delete_message(request: MessageRequest) -> Answer<Removed> {
-    let subject = Subject::new(request)?;
+pub(super) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<Removed> {
+    let subject = Subject::new(app, &request)?;
     let messages = subject.remove(&subject.require(0).await?, Removal::Delete).await?;
     Ok(Json(Removed { name: subject.queue.name, messages }))
 }
@@ -127,15 +122,15 @@ pub(super) async fn delete_message(request: MessageRequest) -> Answer<Removed> {
     request_body = MessageFields,
     responses((status = 200, body = Enqueued, description = "The message is back in the queue that it came from"))
 )]
-pub(super) async fn retry_message(caller: Caller, request: MessageRequest, body: Body) -> Answer<Enqueued> {
-    let subject = Subject::new(request)?;
+pub(super) async fn retry_message(app: Shared, request: ApiRequest, body: Body) -> Answer<Enqueued> {
+    let subject = Subject::new(app, &request)?;
     let changes = upload::object(&subject.queue.app, body).await?;
     let found = subject.require(if changes.is_empty() { 0 } else { PREFIX_BYTES }).await?;
     let message = &found.1;
     let Some(to) = message.overlay.dead_letter.as_ref().map(|letter| letter.address.to_string()) else {
         let detail =
             format!("message {} is not a dead letter, so it has no queue to return to; move it instead", subject.id);
-        return Err(Problem::new(StatusCode::CONFLICT, "not-a-dead-letter", detail));
+        return Err(Problem::conflict("not-a-dead-letter", detail));
     };
     if !changes.is_empty() && message.bytes > PREFIX_BYTES {
         let detail = format!("the message has {} bytes; the limit for editing is {PREFIX_BYTES}", message.bytes);
@@ -152,7 +147,7 @@ pub(super) async fn retry_message(caller: Caller, request: MessageRequest, body:
         };
         subject.queue.check_kept_user_id(edited, advice)?;
     }
-    caller.record_change(audit);
+    request.caller.record_change(audit);
     let retried = subject.remove(&found, Removal::Retry { to: to.clone(), edited }).await;
     let messages = retried.map_err(|problem| advise_on_missing_origin(problem, &to))?;
     Ok(Json(Enqueued { name: to, messages }))

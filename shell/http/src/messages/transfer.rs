@@ -1,16 +1,14 @@
 //! Export and import of messages as JSON Lines (`docs/formats/messages.md`).
 
 use super::filter::{Conditions, Filter};
-use super::{
-    MAX_MESSAGE_BYTES, QueueHandle, QueuePath, QueueRequest, invalid_message, json, open, page_start, whole_number,
-};
-use crate::api::Parameters;
+use super::{MAX_MESSAGE_BYTES, QueueHandle, QueuePath, invalid_message, json, open, page_start};
+use crate::api::Shared;
 use crate::erased::blocking;
 use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use crate::upload::{self, BOM};
 use axum::body::Body;
-use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{self, StreamExt};
@@ -62,11 +60,11 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
     ),
     responses((status = 200, body = String, content_type = "application/x-ndjson", description = "One message per line"))
 )]
-pub(super) async fn export(request: QueueRequest, Query(query): Parameters) -> Result<Response, Problem> {
-    let (mut scan, filter) = Conditions::from_query(&query, &["limit", "after"])?.parse()?;
-    (scan.from, scan.content_bytes) = (page_start(&query)?, MAX_MESSAGE_BYTES);
-    let remaining = whole_number(&query, "limit")?.unwrap_or(u64::MAX);
-    let queue = open(request)?;
+pub(super) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
+    let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
+    (scan.from, scan.content_bytes) = (page_start(&request.query)?, MAX_MESSAGE_BYTES);
+    let remaining = request.query.whole_number("limit")?.unwrap_or(u64::MAX);
+    let queue = open(app, &request)?;
     let mut export = Export { _permit: queue.admit(&scan).await, queue, scan, filter, remaining, omitted: None };
     let first = export.next_lines().await?;
     let rest = stream::unfold(export, |mut export| async move {
@@ -137,8 +135,8 @@ fn error_line(detail: &str) -> String {
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn import(request: QueueRequest, Query(query): Parameters, body: Body) -> Started {
-    let (mut queue, wait) = (open(request)?, Wait::parse(&query)?);
+pub(super) async fn import(app: Shared, request: ApiRequest, body: Body) -> Started {
+    let (mut queue, wait) = (open(app, &request)?, Wait::parse(&request.query)?);
     // The broker checks this too, but only after the body has been read and parsed.
     crate::api::ready(&queue.app)?;
     queue.name = crate::queues::resolve(&queue.app, &queue.name).await?;

@@ -1,15 +1,16 @@
 //! Extends the transaction routes to the other nodes of a database, so that a branch can be decided at any of them.
 
-use super::{PathXid, routes, xid};
+use super::{routes, shapes, xid};
 use crate::access::Caller;
-use crate::api::{App, Parameters, Shared, limit};
+use crate::api::{App, Shared};
 use crate::arguments::BODY_BYTES;
 use crate::database::unless_unavailable;
 use crate::problem::Problem;
+use crate::request::ApiRequest;
 use crate::{Gateway, Node};
 use axum::Json;
 use axum::body::{Body, to_bytes};
-use axum::extract::{Query, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -61,11 +62,12 @@ impl IntoResponse for Answer {
 
 /// Forwards a request for a branch that is not here, and adds the other nodes' branches to a list.
 pub(crate) async fn include_other_nodes(
-    (State(app), caller, path, Query(query)): (Shared, Caller, PathXid, Parameters),
+    State(app): Shared,
+    asked: ApiRequest,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let Some(holder) = app.node.holder().filter(|_| query.get("kind").is_none_or(|kind| kind != "local")) else {
+    let Some(holder) = app.node.holder().filter(|_| asked.query.get("kind").is_none_or(|kind| kind != "local")) else {
         return Ok(next.run(request).await);
     };
     let (head, body) = request.into_parts();
@@ -76,13 +78,13 @@ pub(crate) async fn include_other_nodes(
         method: head.method.to_string(),
         uri: head.uri.to_string(),
         body: String::from_utf8_lossy(&body).into(),
-        user: caller.principal().user().map(|name| name.to_string()),
+        user: asked.caller.principal().user().map(|name| name.to_string()),
         node: app.node.name.clone(),
     });
     let local = next.run(Request::from_parts(head, body.into())).await;
-    let unavailable = |detail| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "node-unavailable", detail);
+    let unavailable = |detail| Problem::unavailable("node-unavailable", detail);
     let ask = async |xid| holder.forward(xid, forwarded.to_string()).await.map_err(unavailable);
-    match (xid(path).ok(), local.status()) {
+    match (xid(&asked).ok(), local.status()) {
         (Some(xid), StatusCode::NOT_FOUND) => match ask(Some(xid)).await?.pop() {
             Some((node, answer)) => Answer::parse(answer).map(Answer::into_response).ok_or_else(|| {
                 unavailable(format!(
@@ -94,7 +96,7 @@ pub(crate) async fn include_other_nodes(
         (None, StatusCode::OK) => {
             let mut page = Answer::read(local).await.body;
             match unless_unavailable(&app.node, ask(None)).await {
-                Ok(others) => page = merge(page, others, limit(&query)?),
+                Ok(others) => page = merge(page, others, asked.query.limit()?),
                 Err(problem) => page[field!(TransactionPage.other_nodes_error)] = json!(problem.detail),
             }
             Ok(Json(page).into_response())
@@ -129,13 +131,8 @@ fn merge(local: Value, others: Vec<(String, Option<String>)>, limit: usize) -> V
         branches.truncate(limit);
         next = branches.last().and_then(|last| parse(&last[field!(Transaction.xid)]));
     }
-    let mut page = packhorse_api::to_json(&TransactionPage {
-        transactions: Vec::new(),
-        more: next.is_some(),
-        next: next.map(|xid| xid.to_string()),
-        unavailable_nodes: Some(unavailable).filter(|nodes| !nodes.is_empty()),
-        other_nodes_error: None,
-    });
+    let unavailable_nodes = Some(unavailable).filter(|nodes| !nodes.is_empty());
+    let mut page = packhorse_api::to_json(&TransactionPage { unavailable_nodes, ..shapes::page(Vec::new(), next) });
     // The branches stay JSON, because a newer node may report fields that this one does not know.
     page[field!(TransactionPage.transactions)] = branches.into_iter().cloned().collect();
     page

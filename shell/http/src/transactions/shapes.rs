@@ -4,8 +4,10 @@ use super::IN_DOUBT;
 use packhorse_access::split_client;
 use packhorse_api::transactions::{
     Decision, Figures, Lost, Message, MessageAction, OperatorAction, Part, Transaction, TransactionKind,
+    TransactionPage,
 };
 use packhorse_broker::{Act, Audit, TxFigures, TxMessage, TxReport};
+use packhorse_model::Xid;
 
 fn decision(audit: &Audit) -> Decision {
     Decision {
@@ -68,6 +70,12 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
             .collect(),
         decision: report.decided().map(decision),
     }
+}
+
+pub(super) fn page(reports: Vec<TxReport>, next: Option<Xid>) -> TransactionPage {
+    let transactions = reports.into_iter().map(transaction).collect();
+    let (more, next) = (next.is_some(), next.map(|xid| xid.to_string()));
+    TransactionPage { transactions, next, more, unavailable_nodes: None, other_nodes_error: None }
 }
 
 pub(super) fn message(message: TxMessage) -> Message {

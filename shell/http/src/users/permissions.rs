@@ -1,12 +1,10 @@
 //! `/api/v1/permissions`.
 
-use super::shapes;
-use super::{Answer, Names, edit_user, find, names, page};
-use crate::access::Caller;
-use crate::api::Parameters;
+use super::{edit_user, find, names, page, shapes};
+use crate::api::Answer;
 use crate::arguments::{Arguments, Body};
+use crate::request::ApiRequest;
 use axum::Json;
-use axum::extract::Query;
 use packhorse_access::Rights;
 use packhorse_api::users::{GrantArguments, Permission, PermissionPage, User, UserPage, UserPermission};
 
@@ -34,8 +32,8 @@ impl Arguments for GrantArguments {
     ),
     responses((status = 200, body = PermissionPage, description = "One page of permissions"))
 )]
-pub(crate) async fn list_permissions(caller: Caller, Query(query): Parameters) -> Answer<PermissionPage> {
-    Ok(Json(by_user(page(&caller, &query)?)))
+pub(crate) async fn list_permissions(request: ApiRequest) -> Answer<PermissionPage> {
+    Ok(Json(by_user(page(&request)?)))
 }
 
 /// List the permissions of a user
@@ -44,12 +42,8 @@ pub(crate) async fn list_permissions(caller: Caller, Query(query): Parameters) -
     params(("user" = String, Path, description = "User name")),
     responses((status = 200, body = PermissionPage, description = "All permissions of the user"))
 )]
-pub(crate) async fn get_permissions(
-    caller: Caller,
-    path: Names<String>,
-    Query(query): Parameters,
-) -> Answer<PermissionPage> {
-    Ok(Json(by_user(UserPage { users: vec![find(&caller, &names(path, &query, &[])?)?], next: None })))
+pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPage> {
+    Ok(Json(by_user(UserPage { users: vec![find(&request)?], next: None })))
 }
 
 /// Grant rights
@@ -64,16 +58,11 @@ pub(crate) async fn get_permissions(
     request_body = GrantArguments,
     responses((status = 200, body = User, description = "The change is durable"))
 )]
-pub(crate) async fn grant(
-    caller: Caller,
-    path: Names<(String, String)>,
-    Query(query): Parameters,
-    body: Body,
-) -> Answer<User> {
-    let (name, pattern) = names(path, &query, &[])?;
+pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
+    let [name, pattern] = names(&request, &[])?;
     let rights: Rights = GrantArguments::parse(body)?.rights.join(",").parse()?;
-    caller.record_change(format!("grant {rights}"));
-    edit_user(caller, name, move |user| {
+    request.caller.record_change(format!("grant {rights}"));
+    edit_user(request.caller, name, move |user| {
         shapes::patterns(&pattern)?.into_iter().try_for_each(|pattern| user.grant(pattern, rights))
     })
     .await
@@ -91,11 +80,11 @@ pub(crate) async fn grant(
     ),
     responses((status = 200, body = User, description = "The change is durable"))
 )]
-pub(crate) async fn revoke(caller: Caller, path: Names<(String, String)>, Query(query): Parameters) -> Answer<User> {
-    let (name, pattern) = names(path, &query, &["rights"])?;
-    let rights: Rights = query.get("rights").map_or("all", String::as_str).parse()?;
-    caller.record_change(format!("revoke {rights}"));
-    edit_user(caller, name, move |user| {
+pub(crate) async fn revoke(request: ApiRequest) -> Answer<User> {
+    let [name, pattern] = names(&request, &["rights"])?;
+    let rights: Rights = request.query.get("rights").map_or("all", String::as_str).parse()?;
+    request.caller.record_change(format!("revoke {rights}"));
+    edit_user(request.caller, name, move |user| {
         shapes::patterns(&pattern)?.iter().try_for_each(|pattern| user.revoke(pattern, rights))
     })
     .await

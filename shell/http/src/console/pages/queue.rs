@@ -10,7 +10,6 @@ use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
 use askama::Template;
-use axum::http::StatusCode;
 use packhorse_api::clients::{Link, LinkPage};
 use packhorse_api::messages::{Explanation, Finding, Message, MessagePage};
 use packhorse_api::queues;
@@ -68,7 +67,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let path = format!("/queues/{}", encode(query.get("name")));
     let queues::Queue { name, settings, .. } = visit.get(&path).await?;
     let survey = console.survey(SurveyQuery::new(QueueFilter::Named(name.clone()), QueueOrder::Name, 1), 0).await?;
-    let deleted = || Problem::new(StatusCode::NOT_FOUND, "queue-not-found", format!("there is no queue {name:?}"));
+    let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
     let queue = survey.queues.first().ok_or_else(deleted)?;
     let browse = query.forward(&format!("{path}/messages?limit={MESSAGES}"), &[FILTERS, &["after"]].concat());
     let (node, explain) = (&console.app.node, format!("{path}/explain"));
