@@ -17,15 +17,14 @@ mod erased;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod gateway;
-mod greeted;
 mod messages;
 mod metrics;
+mod monitored;
 mod monitoring;
 mod network;
 mod node;
 mod openapi;
 mod operations;
-mod patient;
 mod problem;
 mod purge;
 mod queues;

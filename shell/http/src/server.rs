@@ -2,8 +2,7 @@
 
 use crate::accept::{Accepted, Acceptor};
 use crate::api::{self, App};
-use crate::greeted::{Greeted, Layer};
-use crate::patient::Patient;
+use crate::monitored::{Layer, Monitored};
 use crate::slots::{Slot, Slots};
 use crate::{Gateway, Node, console, traces};
 use hyper::Request;
@@ -19,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -133,7 +132,7 @@ async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopp
             tokio::select! {
                 biased;
                 () = slot.evicted() => {}
-                () = connection.run(Patient::new(stream, limits.stall), tls) => {}
+                () = connection.run(stream, tls) => {}
             }
         });
     }
@@ -155,18 +154,21 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(self, stream: Patient, tls: Option<TlsAcceptor>) {
+    async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
+        let (peer, layer) = (self.peer, if tls.is_some() { Layer::Tls } else { Layer::Http });
+        let stream = Monitored::new(stream, layer, peer, Some(self.limits.stall));
         let Some(tls) = tls else { return self.serve(Box::new(stream), None).await };
-        match tokio::time::timeout(self.limits.head, tls.accept(Greeted::new(stream, Layer::Tls, self.peer))).await {
-            Ok(Ok(stream)) => self.serve(Box::new(stream), Some(Encrypted)).await,
-            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => report_handshake(self.peer, &error),
+        match tokio::time::timeout(self.limits.head, tls.accept(stream)).await {
+            Ok(Ok(stream)) => {
+                self.serve(Box::new(Monitored::new(stream, Layer::HttpInTls, peer, None)), Some(Encrypted)).await
+            }
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => report_handshake(peer, &error),
             _ => {}
         }
     }
 
     async fn serve(self, stream: Box<dyn Stream>, encrypted: Option<Encrypted>) {
         let Connection { peer, slot, router, limits, mut stopped } = self;
-        let stream = Greeted::new(stream, if encrypted.is_some() { Layer::HttpInTls } else { Layer::Http }, peer);
         let service = TowerToHyperService::new(router);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(Peer(peer));
