@@ -76,12 +76,11 @@ fn encode(registry: &Registry) -> String {
 pub fn describe_metrics() -> String {
     let about = About {
         version: env!("CARGO_PKG_VERSION"),
-        uptime_ms: 0,
-        shards: 0,
         certificate_expiry: Some(0),
         disk: Some(DiskStatus::default()),
         compaction: Some(CompactionStatus::default()),
         scrub: Some(ScrubStatus::default()),
+        ..About::default()
     };
     render(about, ShardReport::default(), Some(Network::default()), Some(Topics::default()), Some(Survey::default()))
 }
@@ -98,20 +97,18 @@ impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Snapshot { about, report, alarms } = self;
         let out = &mut encoder;
-        flags(out, "info", "Broker version as a label; the value is always 1", "version", [about.version])?;
+        let help = "Broker version as a label; the value is always 1";
+        labeled(out, "info", help, "version", &mut [(about.version, 1)].into_iter())?;
         metric(out, "uptime_seconds", "Time since the broker started, in seconds", about.uptime_ms as f64 / 1e3)?;
-        metric(
-            out,
-            "standby",
-            "1 while this process is a standby, which has no broker metrics",
-            u64::from(report.is_none()),
-        )?;
+        let help = "1 while this process is a standby, which has no broker metrics";
+        metric(out, "standby", help, u64::from(report.is_none()))?;
         if let Some(expiry) = about.certificate_expiry {
             let help = "When the TLS certificate expires, in seconds since the Unix epoch";
             metric(out, "tls_certificate_expiry_timestamp_seconds", help, expiry)?;
         }
         let alarm_help = "1 for each active alarm code; absent when the alarm is inactive";
-        let Some(report) = report else { return flags(out, "alarm", alarm_help, "code", alarms.iter().copied()) };
+        let alarms = &mut alarms.iter().map(|code| (*code, 1));
+        let Some(report) = report else { return labeled(out, "alarm", alarm_help, "code", alarms) };
         metric(out, "shards", "Number of shard threads", u64::from(about.shards))?;
         metric(out, "connections", "Number of open AMQP connections", report.connections)?;
         metric(out, "sessions", "Number of open AMQP sessions", report.sessions)?;
@@ -123,7 +120,7 @@ impl Collector for Snapshot {
         transactions(out, report)?;
         store(out, report)?;
         directory(out, about)?;
-        flags(out, "alarm", alarm_help, "code", alarms.iter().copied())
+        labeled(out, "alarm", alarm_help, "code", alarms)
     }
 }
 
@@ -142,16 +139,26 @@ fn metric(
     }
 }
 
-/// Encodes a gauge that is 1 for each value of a label.
-fn flags(
+/// Like [`metric`], with one series for each value of a label.
+fn labeled(
     out: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
     label: &str,
-    values: impl IntoIterator<Item = &'static str>,
+    values: &mut dyn Iterator<Item = (&str, u64)>,
 ) -> fmt::Result {
-    let mut gauge = out.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    values.into_iter().try_for_each(|value| gauge.encode_family(&[(label, value)])?.encode_gauge(&1u64))
+    let counter = name.strip_suffix("_total");
+    let kind = counter.map_or(MetricType::Gauge, |_| MetricType::Counter);
+    let mut family = out.encode_descriptor(counter.unwrap_or(name), help, None, kind)?;
+    for (text, value) in values {
+        let labels = [(label, text)];
+        let mut series = family.encode_family(&labels)?;
+        match counter {
+            Some(_) => series.encode_counter::<NoLabelSet, _, f64>(&value, None)?,
+            None => series.encode_gauge(&value)?,
+        }
+    }
+    Ok(())
 }
 
 fn queues(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
@@ -195,11 +202,8 @@ fn queues(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result 
 
 fn discards(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let help = "Messages removed without an acknowledgement or a move to another queue, by reason";
-    let mut counter = out.encode_descriptor("messages_discarded", help, None, MetricType::Counter)?;
-    DiscardReason::ALL.into_iter().try_for_each(|reason| {
-        let count = report.discards.get(reason);
-        counter.encode_family(&[("reason", reason.as_str())])?.encode_counter::<NoLabelSet, _, f64>(&count, None)
-    })
+    let counts = DiscardReason::ALL.map(|reason| (reason.as_str(), report.discards.get(reason)));
+    labeled(out, "messages_discarded_total", help, "reason", &mut counts.into_iter())
 }
 
 fn transactions(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {

@@ -1,10 +1,9 @@
 //! Metrics of lanes, bridges and the cluster. Only bridge names become labels, because only operators choose those.
 
-use super::metric;
+use super::{labeled, metric};
 use packhorse_broker::{BridgeReport, ClusterReport, LinkState, Traffic};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 
 /// Maximum number of bridges that get series of their own.
@@ -40,40 +39,20 @@ impl Collector for Network {
         metric(out, "cluster_draining", "1 while this node is draining", u64::from(cluster.draining))?;
         metric(out, "lanes", "Number of incoming and outgoing lanes", cluster.traffic.lanes)?;
         metric(out, "bridges", "Number of bridges that this broker defines", self.bridges.len() as u64)?;
+        let by_bridge =
+            |out: &mut DescriptorEncoder<'_>, name, help: &str, value: &dyn Fn(&BridgeReport) -> Option<u64>| {
+                let bridges = self.bridges.iter().take(MAX_LABELED);
+                let values = &mut bridges.filter_map(|bridge| Some((&*bridge.definition.name, value(bridge)?)));
+                labeled(out, &format!("bridge_{name}"), help, "bridge", values)
+            };
         for (name, help, value) in TRAFFIC {
             metric(out, &format!("lane_{name}"), help, value(&cluster.traffic))?;
-            self.by_bridge(out, name, &format!("{help}, by bridge"), |bridge| Some(value(&bridge.traffic)))?;
+            by_bridge(out, name, &format!("{help}, by bridge"), &|bridge| Some(value(&bridge.traffic)))?;
         }
-        self.by_bridge(out, "up", "1 while the bridge is up", |bridge| Some((bridge.state == LinkState::Up).into()))?;
-        self.by_bridge(out, "connects_total", "Times that the bridge came up", |bridge| Some(bridge.connects_total))?;
-        self.by_bridge(out, "idle_seconds", "Time since the bridge last moved a message, in seconds", |bridge| {
+        by_bridge(out, "up", "1 while the bridge is up", &|bridge| Some((bridge.state == LinkState::Up).into()))?;
+        by_bridge(out, "connects_total", "Times that the bridge came up", &|bridge| Some(bridge.connects_total))?;
+        by_bridge(out, "idle_seconds", "Time since the bridge last moved a message, in seconds", &|bridge| {
             Some(bridge.traffic.last_progress_ms? / 1000)
         })
-    }
-}
-
-impl Network {
-    /// Encodes a counter if the name ends in `_total`, otherwise a gauge.
-    fn by_bridge(
-        &self,
-        out: &mut DescriptorEncoder<'_>,
-        name: &str,
-        help: &str,
-        value: impl Fn(&BridgeReport) -> Option<u64>,
-    ) -> fmt::Result {
-        let counter = name.strip_suffix("_total");
-        let name = format!("bridge_{}", counter.unwrap_or(name));
-        let mut family =
-            out.encode_descriptor(&name, help, None, counter.map_or(MetricType::Gauge, |_| MetricType::Counter))?;
-        for bridge in self.bridges.iter().take(MAX_LABELED) {
-            let Some(value) = value(bridge) else { continue };
-            let label = [("bridge", &bridge.definition.name)];
-            let mut series = family.encode_family(&label)?;
-            match counter {
-                Some(_) => series.encode_counter::<NoLabelSet, _, f64>(&value, None)?,
-                None => series.encode_gauge(&value)?,
-            }
-        }
-        Ok(())
     }
 }

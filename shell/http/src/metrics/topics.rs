@@ -1,12 +1,11 @@
 //! Metrics of topics. The queue metrics cover each subscription.
 
-use super::metric;
+use super::{labeled, metric};
 use crate::api::App;
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply, TopicReport, TopicTotals};
 use packhorse_model::ShardId;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 
 /// Maximum number of topics that get series of their own, in name order.
@@ -47,17 +46,7 @@ impl Collector for Topics {
         metric(out, "subscriptions_durable", "Number of durable subscriptions", totals.durable_subscriptions)?;
         metric(out, "subscription_messages", "Unacknowledged messages in subscriptions", totals.subscription_messages)?;
         for (name, help, value) in BY_TOPIC {
-            let counter = name.strip_suffix("_total");
-            let kind = counter.map_or(MetricType::Gauge, |_| MetricType::Counter);
-            let mut family = out.encode_descriptor(counter.unwrap_or(name), help, None, kind)?;
-            for topic in &totals.first {
-                let label = [("topic", &topic.name)];
-                let mut series = family.encode_family(&label)?;
-                match counter {
-                    Some(_) => series.encode_counter::<NoLabelSet, _, f64>(&value(topic), None)?,
-                    None => series.encode_gauge(&value(topic))?,
-                }
-            }
+            labeled(out, name, help, "topic", &mut totals.first.iter().map(|topic| (&*topic.name, value(topic))))?;
         }
         Ok(())
     }
