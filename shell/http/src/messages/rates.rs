@@ -1,6 +1,6 @@
 //! Describes a backlog that consumers are working on: the two rates, and where they lead.
 
-use super::sentences::{duration, finding, quoted};
+use super::sentences::{NO_ACTION, duration, finding, quoted};
 use packhorse_api::messages::Finding;
 use packhorse_broker::{QueueReport, Rates};
 
@@ -18,7 +18,7 @@ pub(super) fn describe(queue: &QueueReport, Rates { enqueued, acknowledged }: Ra
     let slow = |outlook: &str| {
         finding("slow-consumer", true, format!("{rates}, {outlook}"), "add consumers or make them faster")
     };
-    let fine = |outlook: &str| finding("delivering", false, format!("{rates}, {outlook}"), "no action is needed");
+    let fine = |outlook: &str| finding("delivering", false, format!("{rates}, {outlook}"), NO_ACTION);
     if queue.full.is_some() || queue.counters.blocked_producers > 0 {
         slow("and it is full now")
     } else if enqueued > acknowledged * TOLERANCE {

@@ -9,6 +9,7 @@ use packhorse_model::{DeadLetter, Sequence, TxnId};
 /// A delivery or a transaction that has been open for this long counts as stuck.
 const STUCK_MS: u64 = 30_000;
 
+pub(super) const NO_ACTION: &str = "no action is needed";
 const PROGRESSING: &str = "the consumers are working steadily, so no action is needed";
 
 pub(super) fn finding(cause: &'static str, stuck: bool, why: String, remedy: &str) -> Finding {
@@ -84,7 +85,7 @@ impl Circumstances<'_> {
         let why = format!("{} waiting at peer {}", self.subject(lane.traffic.backlog), quoted(&lane.peer));
         let counters = &self.diagnosis.queue.counters;
         Some(match &lane.stall {
-            None => finding("moving", false, format!("{why} to move here"), "no action is needed"),
+            None => finding("moving", false, format!("{why} to move here"), NO_ACTION),
             Some(stall) if stall.code != "no-demand" => {
                 let cause =
                     if matches!(stall.code, "target-full" | "disk-full") { "target-full" } else { "bridge-down" };
@@ -95,12 +96,11 @@ impl Circumstances<'_> {
                 let why = format!("{why}, and queue {} has no consumer here", quoted(&self.diagnosis.queue.name));
                 finding("no-consumer", false, why, "start a consumer here or there")
             }
-            Some(_) => finding(
-                "no-credit",
-                !self.is_busy(),
-                format!("{why}, because no consumer here has credit for more"),
-                "the consumers must acknowledge messages and grant credit, or add a consumer",
-            ),
+            Some(_) => {
+                let why = format!("{why}, because no consumer here has credit for more");
+                let remedy = "the consumers must acknowledge messages and grant credit, or add a consumer";
+                finding("no-credit", !self.is_busy(), why, remedy)
+            }
         })
     }
 
@@ -112,66 +112,42 @@ impl Circumstances<'_> {
 
     fn describe(&self, cause: &Cause) -> Finding {
         let (name, counters) = (&self.diagnosis.queue.name, &self.diagnosis.queue.counters);
+        let (queue, next) = (quoted(name), self.next_message());
         match cause {
-            Cause::Empty if self.has_other_nodes => finding(
-                "empty",
-                false,
-                format!("Queue {name} is empty on this node", name = quoted(name)),
-                "any messages on other nodes move here only while a consumer here has credit",
-            ),
-            Cause::Empty => {
-                finding("empty", false, format!("Queue {name} is empty", name = quoted(name)), "nothing is waiting")
+            Cause::Empty if self.has_other_nodes => {
+                let remedy = "any messages on other nodes move here only while a consumer here has credit";
+                finding("empty", false, format!("Queue {queue} is empty on this node"), remedy)
             }
-            Cause::Delivering => finding(
-                "delivering",
-                false,
-                format!("{} being delivered in order", self.subject(counters.depth + counters.staged)),
-                "no action is needed",
-            ),
+            Cause::Empty => finding("empty", false, format!("Queue {queue} is empty"), "nothing is waiting"),
+            Cause::Delivering => {
+                let why = format!("{} being delivered in order", self.subject(counters.depth + counters.staged));
+                finding("delivering", false, why, NO_ACTION)
+            }
             Cause::Paused => {
                 let why = if counters.ready == 0 && self.diagnosis.message.is_none() {
-                    format!("Queue {name} is paused and has no ready messages", name = quoted(name))
+                    format!("Queue {queue} is paused and has no ready messages")
                 } else {
-                    format!(
-                        "{} waiting because queue {name} is paused",
-                        self.subject(counters.ready),
-                        name = quoted(name)
-                    )
+                    format!("{} waiting because queue {queue} is paused", self.subject(counters.ready))
                 };
                 finding("paused", true, why, &format!("resume it with `packhorse queue resume {}`", quote(name)))
             }
             Cause::NoConsumer => self.no_consumer(),
             Cause::NoCredit { link, oldest } => self.no_credit(*link, *oldest),
             Cause::NoMatchingSelector(selectors) => {
-                let why = format!(
-                    "{} matches no consumer's selector ({})",
-                    self.next_message(),
-                    quoted(&selectors.join(" | "))
-                );
-                finding(
-                    "no-matching-selector",
-                    true,
-                    why,
-                    "attach a consumer with a matching selector, or move or delete the message",
-                )
+                let why = format!("{next} matches no consumer's selector ({})", quoted(&selectors.join(" | ")));
+                let remedy = "attach a consumer with a matching selector, or move or delete the message";
+                finding("no-matching-selector", true, why, remedy)
             }
             Cause::Refused(link) => {
-                let why = format!(
-                    "{} was refused as undeliverable by every consumer, such as {}",
-                    self.next_message(),
-                    self.consumer(*link)
-                );
+                let consumer = self.consumer(*link);
+                let why = format!("{next} was refused as undeliverable by every consumer, such as {consumer}");
                 finding("refused", true, why, "attach another consumer, or move or delete the message")
             }
             Cause::GroupOwner { group, owner } => {
-                self.reserved("group-owner", &format!("the owner of group {group}", group = quoted(group)), *owner)
+                self.reserved("group-owner", &format!("the owner of group {}", quoted(group)), *owner)
             }
             Cause::GroupAtPeer(group) => {
-                let why = format!(
-                    "{} is reserved for the owner of group {group} on another broker",
-                    self.next_message(),
-                    group = quoted(group)
-                );
+                let why = format!("{next} is reserved for the owner of group {} on another broker", quoted(group));
                 finding("group-owner", true, why, "it moves when the consumer there has credit or leaves")
             }
             Cause::ExclusiveConsumer(link) => self.reserved("exclusive-consumer", "the exclusive consumer", *link),
@@ -199,11 +175,8 @@ impl Circumstances<'_> {
             Cause::InDoubt(txn) => self.in_doubt(*txn),
             Cause::Moving(lane) => self.moving(lane),
             Cause::TargetFull { target, waiting } => {
-                let why = format!(
-                    "{} waiting to be dead-lettered, but the target queue {target} is full",
-                    self.subject(*waiting),
-                    target = quoted(target)
-                );
+                let (subject, target) = (self.subject(*waiting), quoted(target));
+                let why = format!("{subject} waiting to be dead-lettered, but the target queue {target} is full");
                 finding("target-full", true, why, "retry or delete messages there, or raise its limit")
             }
             Cause::Full => self.full(),
@@ -253,21 +226,13 @@ impl Circumstances<'_> {
                 definition.peer
             );
             let start = format!("start it with `packhorse bridge start {}`", quote(&definition.name));
-            return finding(
-                "bridge-down",
-                true,
-                why,
-                if *state == LinkState::Disabled { &start } else { "forwarding resumes when it connects" },
-            );
+            let remedy = if *state == LinkState::Disabled { &start } else { "forwarding resumes when it connects" };
+            return finding("bridge-down", true, why, remedy);
         }
         let mut lanes = self.lanes.iter().filter(|lane| lane.traffic.backlog > 0);
         if let Some(lane) = lanes.clone().find(|lane| lane.stall.is_none()) {
-            return finding(
-                "moving",
-                false,
-                format!("{subject} in line for moving to peer {}", quoted(&lane.peer)),
-                "no action is needed",
-            );
+            let why = format!("{subject} in line for moving to peer {}", quoted(&lane.peer));
+            return finding("moving", false, why, NO_ACTION);
         }
         if let Some(LaneReport { peer, id, stall: Some(stall), .. }) = lanes.find(|lane| lane.traffic.stalled > 0) {
             let why =
@@ -287,7 +252,7 @@ impl Circumstances<'_> {
         let retry =
             format!("inspect these dead letters and send them back with `packhorse queue retry {}`", quote(name));
         let remedy = if self.diagnosis.is_dead_letter { &retry } else { "start a consumer on this queue" };
-        let why = format!("{subject} ready, but queue {name} has no consumer", name = quoted(name));
+        let why = format!("{subject} ready, but queue {} has no consumer", quoted(name));
         // A peer reports only its demand, so a consumer without credit looks like no consumer at all.
         let lacks_demand = |lane: &&LaneReport| lane.stall.as_ref().is_some_and(|stall| stall.code == "no-demand");
         let remedy_there = format!("start a consumer, or run `packhorse queue explain {}` there", quote(name));
@@ -315,27 +280,18 @@ impl Circumstances<'_> {
             return finding("no-credit", true, why, &remedy);
         };
         let why = format!("{why}, and {} has held message {sequence} for {}", self.consumer(link), duration(held_ms));
-        finding(
-            "no-credit",
-            held_ms >= STUCK_MS,
-            why,
-            "they must acknowledge messages and grant credit, or add a consumer",
-        )
+        let remedy = "they must acknowledge messages and grant credit, or add a consumer";
+        finding("no-credit", held_ms >= STUCK_MS, why, remedy)
     }
 
     fn reserved(&self, cause: &'static str, role: &str, link: ClientId) -> Finding {
+        let why = format!("{} is reserved for {role}, {}", self.next_message(), self.consumer(link));
         if self.diagnosis.rates.is_some() && self.is_busy() {
-            let why = format!("{} is reserved for {role}, {}", self.next_message(), self.consumer(link));
             return finding(cause, false, why, PROGRESSING);
         }
-        let why =
-            format!("{} is reserved for {role}, {}, which is not taking it", self.next_message(), self.consumer(link));
-        finding(
-            cause,
-            !self.is_busy(),
-            why,
-            &format!("that consumer must grant credit, or `packhorse link close {link}` lets another take over"),
-        )
+        let remedy =
+            format!("that consumer must grant credit, or `packhorse link close {link}` lets another take over");
+        finding(cause, !self.is_busy(), format!("{why}, which is not taking it"), &remedy)
     }
 
     fn transaction(&self, txn: TxnId) -> Option<&View> {
@@ -355,12 +311,8 @@ impl Circumstances<'_> {
         let whose = view.map(|view| format!(" that {} began {} ago", quoted(&view.client), duration(view.age_ms)));
         let why = format!("{} an open transaction{}", self.part_of(), whose.unwrap_or_default());
         let stuck = view.is_some_and(|view| view.age_ms >= STUCK_MS);
-        finding(
-            "in-transaction",
-            stuck,
-            why,
-            "the client must commit or roll back, or close its connection to roll back",
-        )
+        let remedy = "the client must commit or roll back, or close its connection to roll back";
+        finding("in-transaction", stuck, why, remedy)
     }
 
     fn in_doubt(&self, txn: TxnId) -> Finding {
@@ -375,10 +327,7 @@ impl Circumstances<'_> {
 
     fn moving(&self, id: &str) -> Finding {
         let Some(lane) = self.lanes.iter().find(|lane| lane.id == id) else { return self.describe(&Cause::Delivering) };
-        let over = lane
-            .bridge
-            .as_ref()
-            .map_or(String::new(), |bridge| format!(" over bridge {bridge}", bridge = quoted(bridge)));
+        let over = lane.bridge.as_ref().map_or(String::new(), |bridge| format!(" over bridge {}", quoted(bridge)));
         let why = format!("{} moving to peer {}{over}", self.subject(lane.traffic.moving), quoted(&lane.peer));
         match lane.stall.as_ref().filter(|stall| lane.state != LinkState::Up || stall.code == "no-progress") {
             None => finding("moving", false, why, "the move ends when the peer confirms"),
@@ -413,12 +362,8 @@ pub(super) fn dead_lettered(queue: &str, sequence: Sequence, letter: &DeadLetter
         letter.reason.as_str(),
         queue = quoted(queue)
     );
-    finding(
-        "dead-lettered",
-        true,
-        why,
-        &format!("send it back with `packhorse message retry {} {sequence}`", quote(queue)),
-    )
+    let remedy = format!("send it back with `packhorse message retry {} {sequence}`", quote(queue));
+    finding("dead-lettered", true, why, &remedy)
 }
 
 /// Marks text that a user or client chose. It cannot end its own quotes, so it never reads as the broker's words.
