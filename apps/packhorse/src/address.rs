@@ -1,11 +1,11 @@
 //! `packhorse address`, and the flags and commands that set a queue's own settings.
 
-use crate::End;
 use crate::cli::Online;
 use crate::http::{Answer, Method, body, encode, get, request, text};
 use crate::online::queue_path;
 use crate::output::escape;
 use crate::table::Table;
+use crate::{CommandResult, End};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use packhorse_api::queues::Queue;
@@ -91,7 +91,7 @@ pub(crate) struct Update {
     online: Online,
 }
 
-pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> End {
+pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> CommandResult {
     let body = body(&Settings(settings_json(&settings.0)));
     request(online, Method::PUT, &queue_path(name), &body, |queue: Answer<Queue>| {
         let name = escape(&queue.name);
@@ -99,18 +99,18 @@ pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online
     })
 }
 
-pub(crate) fn queue_update(Update { name, settings, unset, online }: &Update) -> End {
+pub(crate) fn queue_update(Update { name, settings, unset, online }: &Update) -> CommandResult {
     let mut changes: Map<_, _> = unset.iter().map(|setting| (setting.name.to_string(), Value::Null)).collect();
     changes.extend(settings_json(&settings.0));
     if changes.is_empty() {
-        return End::Usage("give a setting to change; see `packhorse queue update --help`".into());
+        return Err(End::Usage("give a setting to change; see `packhorse queue update --help`".into()));
     }
     request(online, Method::PATCH, &queue_path(name), &body(&Settings(changes)), |queue: Answer<Queue>| {
         outln!("queue {} updated", escape(&queue.name));
     })
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::List(online) => get(online, "/api/v1/addresses", list),
         Verb::Show { name, online } => get(online, &format!("/api/v1/addresses/{}", encode(name)), show),

@@ -1,10 +1,10 @@
 //! `packhorse backup`: stores a consistent copy of a running broker's data directory, and verifies it.
 
-use crate::End;
 use crate::cli::Online;
-use crate::http::{Method, stream};
+use crate::http::{Method, download};
 use crate::journal::{DAMAGED, expand, fail, progress, report};
 use crate::operation::Meter;
+use crate::{CommandResult, End};
 use clap::Args;
 use packhorse_disk::{CopyError, Destination, StoppedStore};
 use std::path::PathBuf;
@@ -17,22 +17,22 @@ pub(crate) struct Backup {
     online: Online,
 }
 
-pub(crate) fn run(Backup { dir, online }: &Backup) -> Result<End, End> {
+pub(crate) fn run(Backup { dir, online }: &Backup) -> CommandResult {
     let dir = expand(dir);
     let failed = |error: CopyError| End::Refused(format!("no backup was made: {error}"));
     let target = Destination::create(&dir, None).map_err(failed)?;
     let mut meter = Meter::new();
     let show = &mut |done: u64, total: u64| meter.show(|| format!("copying: {} of {} MiB", done >> 20, total >> 20));
-    target.receive(stream(online, &Method::POST, "/api/v1/backup")?, show).map_err(failed)?;
+    target.receive(download(online, &Method::POST, "/api/v1/backup")?, show).map_err(failed)?;
     let findings = StoppedStore::open(&dir)
         .and_then(|mut store| store.verify(&mut progress()))
         .map_err(|error| End::Refused(format!("the backup in {} cannot be verified: {error}", dir.display())))?;
     report::print(&findings, "backed up", online.json);
     if findings.is_damaged() {
-        return Ok(fail(
+        return fail(
             DAMAGED,
             "the backup is complete but damaged, and the data directory probably is too; check both disks",
-        ));
+        );
     }
-    Ok(End::Done)
+    Ok(())
 }

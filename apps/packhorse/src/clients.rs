@@ -1,6 +1,6 @@
 //! The commands `connection`, `session` and `link`.
 
-use crate::End;
+use crate::CommandResult;
 use crate::cli::Online;
 use crate::http::{Answer, Method, encode, get, get_pages, query, request};
 use crate::output::escape;
@@ -138,7 +138,7 @@ fn cause(BlockedState { blocked, blocked_by }: &BlockedState) -> Option<String> 
     blocked.then(|| format!("blocked by {cause}"))
 }
 
-pub(crate) fn run<P: Page<Item: Resource>>(verb: &Verb<impl Filters>) -> End {
+pub(crate) fn run<P: Page<Item: Resource>>(verb: &Verb<impl Filters>) -> CommandResult {
     let noun = P::Item::NOUN;
     let path = format!("/api/v1/{noun}s");
     match verb {
@@ -146,13 +146,10 @@ pub(crate) fn run<P: Page<Item: Resource>>(verb: &Verb<impl Filters>) -> End {
             let filters =
                 [("connection", connection.as_deref()), ("user", of_user.as_deref()), ("queue", filters.queue())];
             let mut rows = Vec::new();
-            let end = get_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
+            get_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
                 rows.extend(page.into_items().iter().map(Resource::row));
-            });
-            if matches!(end, End::Done) && !online.json {
-                Table::blocked_first(P::Item::HEADINGS, rows).print();
-            }
-            end
+            })?;
+            Table::blocked_first(P::Item::HEADINGS, rows).print_unless_json(online)
         }
         Verb::Show { id, online } => get(online, &format!("{path}/{}", encode(id)), |item: Answer<P::Item>| {
             print_fields("ID", P::Item::ID_FIELD, &item.json);

@@ -3,7 +3,7 @@
 use crate::cli::Online;
 use crate::http::{Answer, Method, download, text};
 use crate::output::{Destination, escape};
-use crate::{End, input, operation};
+use crate::{CommandResult, End, input, operation};
 use clap::Subcommand;
 use packhorse_api::definitions::Imported;
 use packhorse_api::field;
@@ -35,14 +35,14 @@ pub(crate) enum Verb {
     },
 }
 
-pub(crate) fn run(verb: &Verb) -> Result<End, End> {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::Export { destination, online } => {
-            let document = read_to_string(download(online, PATH)?)
+            let document = read_to_string(download(online, &Method::GET, PATH)?)
                 .map_err(|error| End::Unreachable(format!("the export was interrupted: {error}")))?;
             let mut sink = destination.open()?;
             sink.write(&document)?;
-            sink.finish().map(|()| End::Done)
+            sink.finish()
         }
         Verb::Import { file, dry_run, online } => {
             let document = input::read_text(file)?;
@@ -57,7 +57,7 @@ pub(crate) fn run(verb: &Verb) -> Result<End, End> {
             }
             if online.json {
                 outln!("{json}");
-                return Ok(End::Done);
+                return Ok(());
             }
             let mut changes = summary.changes.iter().peekable();
             for (action, names) in [("created", &summary.created), ("updated", &summary.updated)] {
@@ -69,7 +69,7 @@ pub(crate) fn run(verb: &Verb) -> Result<End, End> {
                 }
             }
             outln!("{} unchanged", summary.unchanged);
-            Ok(End::Done)
+            Ok(())
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Files that are derived from the commands and settings: completions, man pages and the configuration template.
 
 use crate::cli::Cli;
-use crate::{End, output};
+use crate::{CommandResult, End, output};
 use clap::CommandFactory;
 use packhorse_runtime::{Kind, SETTINGS, Setting, Value};
 use std::path::Path;
@@ -11,27 +11,25 @@ const TEMPLATE_HEADER: &str = "\
 # The defaults for shards and memory depend on the machine: `packhorse config show` prints the values in effect.
 # Check this file with `packhorse config check FILE`.";
 
-pub(crate) fn completions(shell: clap_complete::Shell) -> End {
+pub(crate) fn completions(shell: clap_complete::Shell) -> CommandResult {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "packhorse", &mut script);
     output::write(&script);
-    End::Done
+    Ok(())
 }
 
-pub(crate) fn man_pages(dir: &Path) -> End {
-    match std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir)) {
-        Ok(()) => End::Done,
-        Err(error) => End::Refused(format!("cannot write man pages to {}: {error}", dir.display())),
-    }
+pub(crate) fn man_pages(dir: &Path) -> CommandResult {
+    let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
+    written.map_err(|error| End::Refused(format!("cannot write man pages to {}: {error}", dir.display())))
 }
 
 /// Uses dotted keys, so that `[section]` tables can be appended to the file.
-pub(crate) fn config_template() -> End {
+pub(crate) fn config_template() -> CommandResult {
     outln!("{TEMPLATE_HEADER}");
     for setting in SETTINGS {
         outln!("\n# {}.\n#{} = {}", setting.help, setting.name, default_with_unit(setting));
     }
-    End::Done
+    Ok(())
 }
 
 fn default_with_unit(setting: &Setting) -> String {

@@ -3,8 +3,7 @@
 use crate::cli::Online;
 use crate::credentials::ADVICE;
 use crate::endpoint::Endpoint;
-use crate::tls;
-use crate::{End, output};
+use crate::{CommandResult, End, output, tls};
 use packhorse_access::Policy;
 use packhorse_api::problem::Problem;
 use packhorse_api::{Page, Response, to_json};
@@ -84,7 +83,7 @@ pub(crate) fn body(arguments: &impl Serialize) -> String {
     to_json(arguments).to_string()
 }
 
-pub(crate) fn get<T: Response>(online: &Online, path: &str, show: impl FnOnce(Answer<T>)) -> End {
+pub(crate) fn get<T: Response>(online: &Online, path: &str, show: impl FnOnce(Answer<T>)) -> CommandResult {
     request(online, Method::GET, path, "", show)
 }
 
@@ -96,14 +95,14 @@ pub(crate) fn get_pages<P: Page>(
     limit: Option<u32>,
     after: Option<&str>,
     mut show: impl FnMut(P),
-) -> End {
+) -> CommandResult {
     let mut visit = |reply: Reply| {
         let page = reply.decode::<P>()?.body;
         let next = page.next().map(Into::into);
         show(page);
         Ok(next)
     };
-    visit_pages(online, path, filters, limit, after, &mut visit).err().unwrap_or(End::Done)
+    visit_pages(online, path, filters, limit, after, &mut visit)
 }
 
 /// `visit` returns the `after` value of the next page.
@@ -114,7 +113,7 @@ fn visit_pages(
     limit: Option<u32>,
     after: Option<&str>,
     visit: &mut dyn FnMut(Reply) -> Result<Option<String>, End>,
-) -> Result<(), End> {
+) -> CommandResult {
     let size = limit.or((!online.json).then_some(MAX_PAGE)).map(|size| size.to_string());
     let mut after = after.map(str::to_string);
     loop {
@@ -134,12 +133,8 @@ pub(crate) fn request<T: Response>(
     path: &str,
     body: &str,
     show: impl FnOnce(Answer<T>),
-) -> End {
-    let shown = match fetch(online, &method, path, body) {
-        Ok(Some(reply)) => reply.decode().map(show),
-        printed => printed.map(drop),
-    };
-    shown.err().unwrap_or(End::Done)
+) -> CommandResult {
+    fetch(online, &method, path, body)?.map_or(Ok(()), |reply| reply.decode().map(show))
 }
 
 /// Sends a request. With `--json` it prints the response body and returns none.
@@ -169,12 +164,7 @@ pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> R
 }
 
 /// Returns the body of a response that may have any size and take any time.
-pub(crate) fn download(online: &Online, path: &str) -> Result<impl Read + use<>, End> {
-    stream(online, &Method::GET, path)
-}
-
-/// Like [`download`], with any method.
-pub(crate) fn stream(online: &Online, method: &Method, path: &str) -> Result<impl Read + use<>, End> {
+pub(crate) fn download(online: &Online, method: &Method, path: &str) -> Result<impl Read + use<>, End> {
     let (head, mut body) = send(online, method, path, "", None, Ok)?.into_parts();
     if !head.status.is_success() {
         parse(head.status.as_u16(), &body.read_to_vec().unwrap_or_default())?;

@@ -4,7 +4,7 @@ mod dump;
 pub(crate) mod report;
 
 use crate::operation::Meter;
-use crate::{End, output};
+use crate::{CommandResult, End, output};
 use clap::{Args, Subcommand};
 use packhorse_disk::{CopyError, OpenError, Progress, StoppedStore};
 use packhorse_runtime::UsersFile;
@@ -62,11 +62,11 @@ pub(crate) fn progress() -> impl FnMut(Progress) {
     }
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     let (Verb::Verify(source) | Verb::Dump { source, .. } | Verb::Salvage { source, .. }) = verb;
     let (dir, json) = (expand(&source.dir), source.json);
     if !dir.is_dir() {
-        return End::Usage(format!("{} is not a directory; name the data directory of a broker", dir.display()));
+        return Err(End::Usage(format!("{} is not a directory; name the data directory of a broker", dir.display())));
     }
     let result = StoppedStore::open(&dir).map_err(CopyError::from).and_then(|mut store| match verb {
         Verb::Verify(_) => verify(&mut store, &dir, json),
@@ -91,32 +91,22 @@ pub(crate) fn run(verb: &Verb) -> End {
     fail(code, &text)
 }
 
-pub(crate) fn fail(code: u8, text: &str) -> End {
+pub(crate) fn fail(code: u8, text: &str) -> CommandResult {
     errln!("packhorse: {}", output::escape(text));
-    End::Code(code)
+    Err(End::Code(code))
 }
 
-fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<End, CopyError> {
+fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.verify(&mut progress())?;
     report::print(&findings, if findings.is_damaged() { "still intact" } else { "no damage" }, json);
-    if !findings.is_damaged() {
-        return Ok(End::Done);
-    }
     let dir = dir.display();
-    Ok(fail(
-        DAMAGED,
-        &format!("{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`"),
-    ))
+    let advice = format!("{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`");
+    Ok(if findings.is_damaged() { fail(DAMAGED, &advice) } else { Ok(()) })
 }
 
-fn salvage(store: &mut StoppedStore, to: &Path, json: bool) -> Result<End, CopyError> {
+fn salvage(store: &mut StoppedStore, to: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.salvage(to, uuid::Uuid::new_v4().as_u64_pair().0, &mut progress())?;
     report::print(&findings, "salvaged", json);
-    if !findings.has_losses() {
-        return Ok(End::Done);
-    }
-    Ok(fail(
-        DAMAGED,
-        &format!("not everything was saved; to accept that, run `packhorse serve --data {}`", to.display()),
-    ))
+    let advice = format!("not everything was saved; to accept that, run `packhorse serve --data {}`", to.display());
+    Ok(if findings.has_losses() { fail(DAMAGED, &advice) } else { Ok(()) })
 }

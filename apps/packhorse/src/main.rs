@@ -51,17 +51,22 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[cfg(feature = "planted")]
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " WITH PLANTED FAULTS, FOR TESTS ONLY");
 
-/// How a verb ended; the exit codes are listed in `docs/configuration.md`.
+/// The result of a command.
+type CommandResult = Result<(), End>;
+
+/// Why a command ended early; the exit codes are listed in `docs/configuration.md`.
 #[derive(Debug)]
 enum End {
-    /// 0: done.
-    Done,
+    /// 0: the reader of the output has closed its pipe.
+    PipeClosed,
     /// 1: the broker, or a check, said no.
     Refused(String),
     /// 2: the command line makes no sense.
     Usage(String),
     /// 3: no broker there.
     Unreachable(String),
+    /// 64: a setting is wrong.
+    Misconfigured(packhorse_runtime::Mistake),
     /// As `serve` ends.
     Code(u8),
 }
@@ -72,12 +77,16 @@ fn main() -> ExitCode {
         errln!("packhorse: cannot write to standard output: {error}");
     }
     match end {
-        End::Done if output::failure().is_some() => ExitCode::FAILURE,
-        End::Done => ExitCode::SUCCESS,
-        End::Refused(why) => told(1, &why),
-        End::Usage(why) => told(2, &why),
-        End::Unreachable(why) => told(3, &why),
-        End::Code(code) => ExitCode::from(code),
+        Ok(()) | Err(End::PipeClosed) if output::failure().is_some() => ExitCode::FAILURE,
+        Ok(()) | Err(End::PipeClosed) => ExitCode::SUCCESS,
+        Err(End::Refused(why)) => told(1, &why),
+        Err(End::Usage(why)) => told(2, &why),
+        Err(End::Unreachable(why)) => told(3, &why),
+        Err(End::Misconfigured(mistake)) => {
+            errln!("packhorse: {mistake}");
+            ExitCode::from(server::CONFIGURATION)
+        }
+        Err(End::Code(code)) => ExitCode::from(code),
     }
 }
 
@@ -90,17 +99,17 @@ fn parse() -> Result<Cli, clap::Error> {
 }
 
 /// Prints the help, the version or an error in the arguments.
-fn print_usage(error: &clap::Error) -> End {
+fn print_usage(error: &clap::Error) -> CommandResult {
     // A key that is given in place of its file looks like an unknown flag, which the error would quote.
     if error.to_string().contains("-----BEGIN") {
-        return End::Usage("an argument contains PEM data; give the path of a file".into());
+        return Err(End::Usage("an argument contains PEM data; give the path of a file".into()));
     }
     if error.use_stderr() {
         errln!("{}", output::escape_lines(&endpoint::redact(error.to_string().trim_end())));
-        return End::Code(2);
+        return Err(End::Code(2));
     }
     output::record(error.print());
-    End::Done
+    Ok(())
 }
 
 fn told(code: u8, why: &str) -> ExitCode {
@@ -108,7 +117,7 @@ fn told(code: u8, why: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn run(verb: Verb) -> End {
+fn run(verb: Verb) -> CommandResult {
     match verb {
         Verb::Serve(args) => server::serve(&args),
         Verb::Config(server::Config::Show { serve, json }) => server::config_show(&serve, json),
@@ -124,11 +133,11 @@ fn run(verb: Verb) -> End {
             online::queue_delete(&name, force, reason.as_deref(), who, &online)
         }
         Verb::Queue(Queue::Purge { name, force, reason, who, online }) => {
-            online::queue_purge(&name, force, reason.as_deref(), who, &online).unwrap_or_else(|end| end)
+            online::queue_purge(&name, force, reason.as_deref(), who, &online)
         }
-        Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb).unwrap_or_else(|end| end),
-        Verb::Message(verb) => messages::run(verb).unwrap_or_else(|end| end),
-        Verb::Definitions(verb) => definitions::run(&verb).unwrap_or_else(|end| end),
+        Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb),
+        Verb::Message(verb) => messages::run(verb),
+        Verb::Definitions(verb) => definitions::run(&verb),
         Verb::Operation(verb) => operation::run(&verb),
         Verb::Connection(verb) => clients::run::<ConnectionPage>(&verb),
         Verb::Session(verb) => clients::run::<SessionPage>(&verb),
@@ -140,44 +149,42 @@ fn run(verb: Verb) -> End {
         Verb::Bridge(verb) => network::bridge::run(&verb),
         Verb::Store(verb) => store::run(&verb),
         Verb::Journal(verb) => journal::run(&verb),
-        Verb::Backup(args) => backup::run(&args).unwrap_or_else(|end| end),
+        Verb::Backup(args) => backup::run(&args),
         Verb::Lane(verb) => network::lane::run(&verb),
         Verb::Cluster(verb) => network::cluster::run(&verb),
-        Verb::User(verb) => users::run(&verb).unwrap_or_else(|end| end),
+        Verb::User(verb) => users::run(&verb),
         Verb::Permission(verb) => users::permission::run(&verb),
         Verb::Token(verb) => users::token::run(&verb),
-        Verb::Send(args) => send::run(&args).err().unwrap_or(End::Done),
-        Verb::Receive(args) => receive::run(&args).err().unwrap_or(End::Done),
+        Verb::Send(args) => send::run(&args),
+        Verb::Receive(args) => receive::run(&args),
         Verb::Bench(args) => bench::run(&args),
         Verb::Checker { files, json } => checker::run(&files, json),
         Verb::Completions { shell } => generate::completions(shell),
         Verb::Reference { page } => reference::print(page),
         Verb::Manpages { dir } => generate::man_pages(&dir),
         Verb::Config(server::Config::Template) => generate::config_template(),
-        Verb::Version { json } => {
-            if json {
-                outln!("{}", version_document());
-            } else {
-                outln!("packhorse {VERSION}");
-            }
-            End::Done
-        }
+        Verb::Version { json } => version(json),
         Verb::Queue(Queue::Unknown(words)) => unknown("queue", &words),
         Verb::Unknown(words) => unknown("", &words),
     }
 }
 
-fn version_document() -> serde_json::Value {
+fn version(json: bool) -> CommandResult {
     #[cfg(not(feature = "planted"))]
     let document = serde_json::json!({ "version": VERSION });
     #[cfg(feature = "planted")]
     let document = serde_json::json!({ "version": VERSION, "planted": planted::names() });
-    document
+    if json {
+        outln!("{document}")
+    } else {
+        outln!("packhorse {VERSION}")
+    }
+    Ok(())
 }
 
-fn unknown(group: &str, words: &[String]) -> End {
+fn unknown(group: &str, words: &[String]) -> CommandResult {
     let verb = words.first().map_or("", String::as_str);
     let full = format!("{group} {verb}").trim().to_string();
     let help = format!("packhorse {group} --help").replace("  ", " ");
-    End::Usage(format!("there is no verb `{full}`; see `{help}`"))
+    Err(End::Usage(format!("there is no verb `{full}`; see `{help}`")))
 }

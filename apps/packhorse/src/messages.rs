@@ -8,7 +8,7 @@ use crate::cli::Online;
 use crate::http::{Answer, Method, body, encode, get, request};
 use crate::online::queue_path;
 use crate::output::escape;
-use crate::{End, operation};
+use crate::{CommandResult, operation};
 use clap::{Args, Subcommand};
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
 use packhorse_api::queues::{Paused, Removed};
@@ -144,9 +144,9 @@ fn not_empty(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err("must not be empty") } else { Ok(text.into()) }
 }
 
-pub(crate) fn run_queue(verb: QueueVerb) -> Result<End, End> {
+pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
     match verb {
-        QueueVerb::Explain(queue) => Ok(get(&queue.online, &queue.path("explain"), browse::print_explanation)),
+        QueueVerb::Explain(queue) => get(&queue.online, &queue.path("explain"), browse::print_explanation),
         QueueVerb::Browse(browse) => browse.run(),
         QueueVerb::Search { mut browse, text } => {
             browse.filter.search = Some(text);
@@ -159,23 +159,21 @@ pub(crate) fn run_queue(verb: QueueVerb) -> Result<End, End> {
         QueueVerb::DeadLetters(queue) => browse::dead_letters(&queue),
         QueueVerb::Move { bulk, to } => bulk.run("move", Some(to), None),
         QueueVerb::Retry { bulk, to } => bulk.run("retry", to, None),
-        QueueVerb::Pause(queue) => Ok(queue.change("pause", "paused")),
-        QueueVerb::Resume(queue) => Ok(queue.change("resume", "resumed")),
+        QueueVerb::Pause(queue) => queue.change("pause", "paused"),
+        QueueVerb::Resume(queue) => queue.change("resume", "resumed"),
         QueueVerb::Transfer(verb) => transfer::run(&verb),
     }
 }
 
-pub(crate) fn run(verb: Verb) -> Result<End, End> {
+pub(crate) fn run(verb: Verb) -> CommandResult {
     match verb {
-        Verb::Explain(message) => {
-            Ok(get(&message.queue.online, &(message.path() + "/explain"), browse::print_explanation))
-        }
-        Verb::Show(message) => Ok(get(&message.queue.online, &message.path(), browse::print_message)),
+        Verb::Explain(message) => get(&message.queue.online, &(message.path() + "/explain"), browse::print_explanation),
+        Verb::Show(message) => get(&message.queue.online, &message.path(), browse::print_message),
         Verb::Delete { bulk, mut messages, .. } if messages.len() == 1 => {
             let message = Message { queue: bulk.queue, message: messages.remove(0) };
-            Ok(request(&message.queue.online, Method::DELETE, &message.path(), "", |removed: Answer<Removed>| {
+            request(&message.queue.online, Method::DELETE, &message.path(), "", |removed: Answer<Removed>| {
                 outln!("1 message deleted from {}", escape(&removed.name));
-            }))
+            })
         }
         Verb::Delete { mut bulk, messages, all } => {
             bulk.sequence.extend(messages);
@@ -191,7 +189,7 @@ impl Queue {
         format!("{}/{resource}", queue_path(&self.name))
     }
 
-    fn change(&self, action: &str, done: &str) -> End {
+    fn change(&self, action: &str, done: &str) -> CommandResult {
         request(&self.online, Method::POST, &self.path(action), "{}", |queue: Answer<Paused>| {
             outln!("queue {} {done}", escape(&queue.name))
         })
@@ -215,7 +213,7 @@ impl Filter {
 }
 
 impl Bulk {
-    fn run(self, action: &str, to: Option<String>, all: Option<bool>) -> Result<End, End> {
+    fn run(self, action: &str, to: Option<String>, all: Option<bool>) -> CommandResult {
         let Filter { state, selector, search, reason, origin } = self.filter;
         let sequences =
             (!self.sequence.is_empty()).then(|| self.sequence.into_iter().map(SequenceNumber::Text).collect());
@@ -226,6 +224,6 @@ impl Bulk {
         if !self.no_wait {
             operation = operation::follow(online, operation, &mut operation::Meter::new())?;
         }
-        Ok(operation::conclude(online, &operation))
+        operation::conclude(online, &operation)
     }
 }

@@ -4,7 +4,7 @@ pub(crate) mod bridge;
 pub(crate) mod cluster;
 pub(crate) mod lane;
 
-use crate::End;
+use crate::CommandResult;
 use crate::cli::Online;
 use crate::http::get_pages;
 use crate::table::Table;
@@ -36,15 +36,12 @@ impl Paging {
         filters: &[(&str, Option<&str>)],
         headings: &[&str],
         row: fn(&P::Item) -> Vec<String>,
-    ) -> End {
+    ) -> CommandResult {
         let mut table = Table::new(headings);
-        let end = get_pages(&self.online, path, filters, self.limit, self.after.as_deref(), |page: P| {
+        get_pages(&self.online, path, filters, self.limit, self.after.as_deref(), |page: P| {
             page.into_items().iter().for_each(|item| table.row(row(item)));
-        });
-        if matches!(end, End::Done) && !self.online.json {
-            table.print();
-        }
-        end
+        })?;
+        table.print_unless_json(&self.online)
     }
 }
 

@@ -5,14 +5,14 @@ use crate::http::{Answer, Method, encode, get, get_pages, query, request, text};
 use crate::operation::count;
 use crate::output::escape;
 use crate::table::{Table, entries};
-use crate::{End, operation};
+use crate::{CommandResult, operation};
 use packhorse_api::operations::Operation;
 use packhorse_api::queues::{Counts, Queue, QueuePage, Removed};
 use packhorse_api::status::Status;
 use packhorse_api::{field, to_json};
 use serde_json::Value;
 
-pub(crate) fn status(online: &Online) -> End {
+pub(crate) fn status(online: &Online) -> CommandResult {
     get(online, "/api/v1/status", |status: Answer<Status>| {
         let mut table = Table::new(&["STATUS", ""]);
         for cause in &status.blocked {
@@ -55,10 +55,10 @@ pub(crate) fn status(online: &Online) -> End {
     })
 }
 
-pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Online) -> End {
+pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
     let header = ["QUEUE", "READY", "ACQUIRED", "DEPTH", "BYTES", "CONSUMERS", "ENQUEUED", "ACKNOWLEDGED"];
     let mut rows = Vec::new();
-    let end = get_pages(online, "/api/v1/queues", &[], limit, after, |page: QueuePage| {
+    get_pages(online, "/api/v1/queues", &[], limit, after, |page: QueuePage| {
         for Queue { name, counts, .. } in page.queues {
             let Counts { ready, acquired, depth, bytes, consumers, enqueued_total, acknowledged_total, .. } = counts;
             let blocked = (counts.blocked_producers > 0).then(|| blocked_producers(counts.blocked_producers));
@@ -67,18 +67,15 @@ pub(crate) fn queue_list(limit: Option<u32>, after: Option<&str>, online: &Onlin
                 blocked,
             ));
         }
-    });
-    if matches!(end, End::Done) && !online.json {
-        Table::blocked_first(&header, rows).print();
-    }
-    end
+    })?;
+    Table::blocked_first(&header, rows).print_unless_json(online)
 }
 
 fn blocked_producers(count: u64) -> String {
     format!("{count} {} blocked", if count == 1 { "producer" } else { "producers" })
 }
 
-pub(crate) fn queue_show(name: &str, online: &Online) -> End {
+pub(crate) fn queue_show(name: &str, online: &Online) -> CommandResult {
     get(online, &queue_path(name), show)
 }
 
@@ -98,7 +95,13 @@ fn show(queue: Answer<Queue>) {
     table.print();
 }
 
-pub(crate) fn queue_delete(name: &str, force: bool, reason: Option<&str>, who: Option<String>, online: &Online) -> End {
+pub(crate) fn queue_delete(
+    name: &str,
+    force: bool,
+    reason: Option<&str>,
+    who: Option<String>,
+    online: &Online,
+) -> CommandResult {
     let path = queue_path(name) + &forced(force, reason, who);
     request(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
         let name = escape(&answer.name);
@@ -112,7 +115,7 @@ pub(crate) fn queue_purge(
     reason: Option<&str>,
     who: Option<String>,
     online: &Online,
-) -> Result<End, End> {
+) -> CommandResult {
     let path = queue_path(name) + "/messages" + &forced(force, reason, who);
     let reply = operation::begin(online, Method::DELETE, &path, "")?;
     let answer: Answer<Removed> = if reply.status == 202 {
@@ -127,7 +130,7 @@ pub(crate) fn queue_purge(
     } else {
         outln!("{} of queue {} removed", count(answer.messages), escape(&answer.name));
     }
-    Ok(End::Done)
+    Ok(())
 }
 
 /// A query: whether it is forced, why, and by whom.

@@ -1,10 +1,10 @@
 //! `packhorse operation`, and how other commands start, follow and cancel a long operation.
 
-use crate::End;
 use crate::cli::Online;
 use crate::http::{Answer, Method, Reply, call, get, request};
 use crate::output::escape;
 use crate::table::Table;
+use crate::{CommandResult, End};
 use clap::{Args, Subcommand};
 use packhorse_api::operations::{Operation, OperationKind, OperationList, OperationState};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -41,7 +41,7 @@ pub(crate) struct Target {
     online: Online,
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     let (method, Target { id, online }) = match verb {
         Verb::List(online) => {
             return get(online, "/api/v1/operations", |list: Answer<OperationList>| print(&list.operations));
@@ -118,7 +118,7 @@ pub(crate) fn follow(
 }
 
 /// Prints the result of an operation. One that has failed or was canceled fails the command.
-pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> End {
+pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> CommandResult {
     let (id, detail) = (escape(&operation.id), escape(operation.detail.as_deref().unwrap_or_default()));
     match operation.state {
         _ if online.json => outln!("{}", operation.json),
@@ -126,14 +126,16 @@ pub(crate) fn conclude(online: &Online, operation: &Answer<Operation>) -> End {
         _ => outln!("{}", summary(operation)),
     }
     match operation.state {
-        OperationState::Failed => return End::Refused(format!("the other messages stay where they are: {detail}")),
+        OperationState::Failed => {
+            return Err(End::Refused(format!("the other messages stay where they are: {detail}")));
+        }
         OperationState::Canceled => {
-            return End::Refused(format!("operation {id} was canceled; the other messages stay where they are"));
+            return Err(End::Refused(format!("operation {id} was canceled; the other messages stay where they are")));
         }
         _ if operation.skipped > 0 => errln!("packhorse: warning: {} skipped: {detail}", operation.skipped),
         _ => {}
     }
-    End::Done
+    Ok(())
 }
 
 fn summary(Operation { kind, state, queue, target, messages, .. }: &Operation) -> String {

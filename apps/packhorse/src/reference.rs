@@ -1,6 +1,6 @@
 //! The generated parts of the manual, as Markdown. `cargo xtask codegen` puts them into their pages.
 
-use crate::End;
+use crate::CommandResult;
 use crate::cli::Cli;
 use crate::generate::with_unit;
 use clap::{Arg, Command, CommandFactory, ValueEnum};
@@ -17,13 +17,13 @@ pub(crate) enum Page {
     Metrics,
 }
 
-pub(crate) fn print(page: Page) -> End {
+pub(crate) fn print(page: Page) -> CommandResult {
     match page {
         Page::Cli => commands(),
         Page::Settings => settings(),
         Page::Metrics => metrics(),
     }
-    End::Done
+    Ok(())
 }
 
 /// Makes help text safe for a table cell. Code spans stay as they are.

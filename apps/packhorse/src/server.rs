@@ -1,10 +1,10 @@
 //! `serve` and `config`: the command line's flags become settings.
 
-use crate::End;
 use crate::cli::Online;
 use crate::http::{self, Answer, Method};
 use crate::output::escape;
 use crate::table::Table;
+use crate::{CommandResult, End};
 use clap::{Args, Subcommand};
 use packhorse_api::config::Reloaded;
 use packhorse_runtime::{Effective, Flags, Mistake, ServeConfig, Value};
@@ -115,23 +115,15 @@ pub(crate) enum Config {
     },
 }
 
-pub(crate) fn serve(args: &Serve) -> End {
+pub(crate) fn serve(args: &Serve) -> CommandResult {
     #[cfg(feature = "planted")]
-    if let Err(why) = crate::planted::choose() {
-        return wrong(&Mistake(why));
-    }
+    crate::planted::choose().map_err(Mistake)?;
     packhorse_os::disable_huge_pages();
-    match effective(args).and_then(ServeConfig::new) {
-        Ok(config) => End::Code(packhorse_runtime::serve(config).code()),
-        Err(mistake) => wrong(&mistake),
-    }
+    Err(End::Code(packhorse_runtime::serve(ServeConfig::new(effective(args)?)?).code()))
 }
 
-pub(crate) fn config_show(args: &Serve, json: bool) -> End {
-    let effective = match effective(args) {
-        Ok(effective) => effective,
-        Err(mistake) => return wrong(&mistake),
-    };
+pub(crate) fn config_show(args: &Serve, json: bool) -> CommandResult {
+    let effective = effective(args)?;
     print_warnings(&effective);
     if json {
         outln!("{}", effective.to_json());
@@ -151,35 +143,21 @@ pub(crate) fn config_show(args: &Serve, json: bool) -> End {
         table.print();
     }
     // Shown first, so that a person sees what is wrong in its place.
-    match ServeConfig::new(effective) {
-        Ok(_) => End::Done,
-        Err(mistake) => wrong(&mistake),
-    }
+    ServeConfig::new(effective)?;
+    Ok(())
 }
 
-pub(crate) fn config_check(file: &Path) -> End {
+pub(crate) fn config_check(file: &Path) -> CommandResult {
     let flags = Flags { config: Some(file.into()), values: Vec::new() };
     // The file must be valid by itself, apart from secrets, and also under the environment that `serve` would apply.
-    let checked = Effective::gather(
-        &flags,
-        environment()
-            .filter(|(name, _)| name.contains("__SECRET") || name.contains("STORE__URL") || name.contains("__ADMIN_")),
-    )
-    .and_then(ServeConfig::new)
-    .and_then(|_| Effective::gather(&flags, environment()))
-    .inspect(print_warnings)
-    .and_then(ServeConfig::new)
-    .and_then(|config| config.check_paths());
-    match checked {
-        Ok(()) => {
-            outln!("{}: ok", file.display());
-            End::Done
-        }
-        Err(mistake) => wrong(&mistake),
-    }
+    let is_secret = |name: &str| ["__SECRET", "STORE__URL", "__ADMIN_"].iter().any(|part| name.contains(part));
+    ServeConfig::new(Effective::gather(&flags, environment().filter(|(name, _)| is_secret(name)))?)?;
+    ServeConfig::new(Effective::gather(&flags, environment()).inspect(print_warnings)?)?.check_paths()?;
+    outln!("{}: ok", file.display());
+    Ok(())
 }
 
-pub(crate) fn config_reload(online: &Online) -> End {
+pub(crate) fn config_reload(online: &Online) -> CommandResult {
     http::request(online, Method::POST, "/api/v1/config/reload", "", |answer: Answer<Reloaded>| {
         outln!("reloaded");
         for setting in &answer.restart_required {
@@ -204,50 +182,33 @@ fn environment() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-fn wrong(mistake: &Mistake) -> End {
-    errln!("packhorse: {mistake}");
-    End::Code(CONFIGURATION)
+impl From<Mistake> for End {
+    fn from(mistake: Mistake) -> Self {
+        End::Misconfigured(mistake)
+    }
 }
 
 pub(crate) fn effective(args: &Serve) -> Result<Effective, Mistake> {
     let mut flags = Flags { config: args.config.clone(), values: Vec::new() };
-    let mut text = |name, flag: &str, value: &str| {
-        flags.set(name, Value::Text(value.to_string()), &format!("{flag} {value}"));
-    };
-    if let Some(dir) = &args.data {
-        text("data.dir", "--data", &dir.to_string_lossy());
-    }
-    if let Some(http) = &args.http {
-        text("http.listen", "--http", http);
-    }
-    if let Some(file) = &args.ready_file {
-        text("ready.file", "--ready-file", &file.to_string_lossy());
-    }
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
     for (name, flag, value) in [
+        ("data.dir", "--data", &path(&args.data)),
+        ("http.listen", "--http", &args.http),
+        ("ready.file", "--ready-file", &path(&args.ready_file)),
         ("store.url", "--store", &args.store),
         ("broker.name", "--node", &args.node),
         ("cluster.name", "--cluster", &args.cluster),
         ("cluster.join", "--join", &(!args.join.is_empty()).then(|| args.join.join(" "))),
         ("cluster.advertise", "--advertise", &args.advertise),
-    ] {
-        if let Some(value) = value {
-            text(name, flag, value);
-        }
-    }
-    if let Some(format) = &args.log_format {
-        text("log.format", "--log-format", format);
-    }
-    if let Some(level) = &args.log_level {
-        text("log.level", "--log-level", level);
-    }
-    for (name, flag, value) in [
+        ("log.format", "--log-format", &args.log_format),
+        ("log.level", "--log-level", &args.log_level),
         ("http.listen_tls", "--https", &args.https),
         ("tls.cert", "--tls-cert", &args.tls_cert),
         ("tls.key", "--tls-key", &args.tls_key),
         ("tls.client_ca", "--tls-client-ca", &args.tls_client_ca),
     ] {
         if let Some(value) = value {
-            text(name, flag, value);
+            flags.set(name, Value::Text(value.clone()), &format!("{flag} {value}"));
         }
     }
     for (name, flag, addresses) in [

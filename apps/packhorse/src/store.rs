@@ -1,6 +1,6 @@
 //! `store`: offline commands for PostgreSQL as the store.
 
-use crate::End;
+use crate::CommandResult;
 use crate::operation::count;
 use crate::server::{self, Serve};
 use clap::builder::NonEmptyStringValueParser;
@@ -70,19 +70,13 @@ impl Target {
     }
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     let result = match verb {
         Verb::Migrate(args) => migrate(args),
         Verb::Upgrade(target) => upgrade(target),
         Verb::AcceptRewind(target) => accept_rewind(target),
     };
-    result.map_or_else(
-        |error| {
-            errln!("packhorse: {}", crate::output::escape(&error.text));
-            End::Code(error.exit_code())
-        },
-        |()| End::Done,
-    )
+    result.or_else(|error| crate::journal::fail(error.exit_code(), &error.text))
 }
 
 fn upgrade(target: &Target) -> Result<(), Error> {

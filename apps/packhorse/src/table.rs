@@ -1,5 +1,7 @@
 //! Borderless tables. Every cell is escaped, and columns of numbers are right-aligned.
 
+use crate::CommandResult;
+use crate::cli::Online;
 use crate::http::text;
 use crate::output::{self, escape};
 use serde_json::Value;
@@ -92,6 +94,14 @@ impl Table {
 
     pub(crate) fn print(self) {
         output::write(self.render().as_bytes());
+    }
+
+    /// Ends a command whose responses, with `--json`, have been printed instead.
+    pub(crate) fn print_unless_json(self, online: &Online) -> CommandResult {
+        if !online.json {
+            self.print();
+        }
+        Ok(())
     }
 
     fn render(self) -> String {

@@ -1,6 +1,6 @@
 //! `packhorse topic` and `packhorse subscription`.
 
-use crate::End;
+use crate::CommandResult;
 use crate::cli::Online;
 use crate::http::{Answer, Method, body, encode, get, query, request};
 use crate::network::Paging;
@@ -105,7 +105,7 @@ impl Subscription {
     }
 }
 
-pub(crate) fn topic(verb: &TopicVerb) -> End {
+pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
     match verb {
         TopicVerb::List(list) => list.print::<TopicPage>("/api/v1/topics", &[], &TOPIC_HEADINGS, |topic| {
             let api::Topic { name, subscriptions, published_total, unrouted_total, pending, forwarding } = topic;
@@ -123,7 +123,7 @@ pub(crate) fn topic(verb: &TopicVerb) -> End {
     }
 }
 
-pub(crate) fn subscription(verb: &SubscriptionVerb) -> End {
+pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
     match verb {
         SubscriptionVerb::List { topic, list } => {
             let filters = [("topic", topic.as_deref())];
@@ -144,15 +144,10 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> End {
                 shared: Some(*shared),
                 no_local: Some(*no_local),
             });
-            request(
-                &subscription.online,
-                Method::POST,
-                "/api/v1/subscriptions",
-                &body,
-                |answer: Answer<api::Subscription>| {
-                    outln!("subscription {} {}", escape(&answer.queue), creation(answer.status));
-                },
-            )
+            let show = |one: Answer<api::Subscription>| {
+                outln!("subscription {} {}", escape(&one.queue), creation(one.status));
+            };
+            request(&subscription.online, Method::POST, "/api/v1/subscriptions", &body, show)
         }
         SubscriptionVerb::Delete { subscription, force } => {
             delete(&subscription.online, "subscription", subscription.path(), *force)
@@ -164,14 +159,9 @@ fn creation(status: u16) -> &'static str {
     if status == 201 { "created" } else { "already exists" }
 }
 
-fn delete(online: &Online, noun: &str, path: String, force: bool) -> End {
-    request(
-        online,
-        Method::DELETE,
-        &(path + &query(&[("force", force.then_some("true"))])),
-        "",
-        |answer: Answer<Removed>| {
-            outln!("{noun} {} deleted with {}", escape(&answer.name), count(answer.messages));
-        },
-    )
+fn delete(online: &Online, noun: &str, path: String, force: bool) -> CommandResult {
+    let path = path + &query(&[("force", force.then_some("true"))]);
+    request(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
+        outln!("{noun} {} deleted with {}", escape(&answer.name), count(answer.messages));
+    })
 }

@@ -2,17 +2,17 @@
 
 mod prepare;
 
-use crate::End;
 use crate::cli::{Decision, Online, Tx};
 use crate::http::{Answer, Method, body, encode, get, get_pages, query, request};
 use crate::online::operator;
 use crate::output::escape;
 use crate::table::{Cell, Table};
+use crate::{CommandResult, End};
 use chrono::{DateTime, SecondsFormat};
 use packhorse_api::transactions::{Decided, DecisionArguments, ForgetArguments, Shown, Transaction, TransactionPage};
 use serde_json::Value;
 
-pub(crate) fn run(verb: &Tx) -> End {
+pub(crate) fn run(verb: &Tx) -> CommandResult {
     match verb {
         Tx::List { state, local, limit, after, online } => {
             list(state.as_deref(), *local, *limit, after.as_deref(), online)
@@ -27,7 +27,7 @@ pub(crate) fn run(verb: &Tx) -> End {
                 outln!("branch {} forgotten", escape(&answer.xid));
             })
         }
-        Tx::Unknown(_) => End::Usage("unknown subcommand; see `packhorse tx --help`".into()),
+        Tx::Unknown(_) => Err(End::Usage("unknown subcommand; see `packhorse tx --help`".into())),
     }
 }
 
@@ -35,13 +35,13 @@ fn path(xid: &str, rest: &str) -> String {
     format!("/api/v1/transactions/{}{rest}", encode(xid))
 }
 
-fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str>, online: &Online) -> End {
+fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
     let name = if local { "TRANSACTION" } else { "XID" };
     let mut table = Table::new(&[name, "STATE", "AGE", "CLIENT", "ADDS", "REMOVES", "DECIDED BY"]);
     let state = state.map(str::to_ascii_lowercase);
     let filters = [("kind", local.then_some("local")), ("state", state.as_deref())];
     let (mut next, mut more) = (None, false);
-    let end = get_pages(online, "/api/v1/transactions", &filters, limit, after, |page: TransactionPage| {
+    get_pages(online, "/api/v1/transactions", &filters, limit, after, |page: TransactionPage| {
         for tx in page.transactions {
             let (name, who) = (if local { Some(tx.id) } else { tx.xid }, tx.decision.map(|decision| decision.who));
             table.row(cells![name, tx.state, age(tx.age_ms), tx.client, tx.adds, tx.removes, who]);
@@ -53,8 +53,8 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
         if let Some(error) = page.other_nodes_error {
             errln!("packhorse: warning: only this node's branches are listed: {}", escape(&error));
         }
-    });
-    if matches!(end, End::Done) && !online.json {
+    })?;
+    if !online.json {
         table.print();
         match next {
             Some(next) => outln!("next page: packhorse tx list --after {}", quoted(&next)),
@@ -63,10 +63,10 @@ fn list(state: Option<&str>, local: bool, limit: Option<u32>, after: Option<&str
             None => {}
         }
     }
-    end
+    Ok(())
 }
 
-fn show(xid: &str, queue: Option<&str>, limit: Option<u32>, after: Option<&str>, online: &Online) -> End {
+fn show(xid: &str, queue: Option<&str>, limit: Option<u32>, after: Option<&str>, online: &Online) -> CommandResult {
     let given = query(&[("queue", queue), ("limit", limit.map(|n| n.to_string()).as_deref()), ("after", after)]);
     get(online, &path(xid, &given), |shown: Answer<Shown>| {
         facts(&shown.transaction).print();
@@ -124,7 +124,7 @@ fn facts(tx: &Transaction) -> Table {
     table
 }
 
-fn decide(what: &str, decision: &Decision) -> End {
+fn decide(what: &str, decision: &Decision) -> CommandResult {
     let who = decision.who.clone().or_else(operator);
     let body = body(&DecisionArguments { reason: Some(decision.reason.clone()), who });
     let path = path(&decision.xid, &format!("/{what}"));

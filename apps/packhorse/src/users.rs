@@ -4,11 +4,11 @@ mod password;
 pub(crate) mod permission;
 pub(crate) mod token;
 
-use crate::End;
 use crate::cli::Online;
 use crate::http::{Answer, Method, body, encode, get_pages, request};
 use crate::output::escape;
 use crate::table::Table;
+use crate::{CommandResult, End};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use packhorse_access::{Rights, Role, shell_word};
@@ -142,21 +142,20 @@ impl UserSettings {
 }
 
 impl Target {
-    fn run(&self, command: impl FnOnce(&Online) -> End) -> End {
+    fn run(&self, command: impl FnOnce(&Online) -> CommandResult) -> CommandResult {
         match command(&Online { data: self.data.clone(), store: self.store.clone(), ..self.online.clone() }) {
-            End::Unreachable(why) => End::Unreachable(format!("{why}; to work without a broker, add --data DIR")),
+            Err(End::Unreachable(why)) => {
+                Err(End::Unreachable(format!("{why}; to work without a broker, add --data DIR")))
+            }
             end => end,
         }
     }
 
     /// Prints the table that `fill` fills, unless that fails or prints JSON.
-    fn list(&self, header: &[&str], fill: impl FnOnce(&Online, &mut Table) -> End) -> End {
+    fn list(&self, header: &[&str], fill: impl FnOnce(&Online, &mut Table) -> CommandResult) -> CommandResult {
         let mut table = Table::new(header);
-        let end = self.run(|online| fill(online, &mut table));
-        if matches!(end, End::Done) && !self.online.json {
-            table.print();
-        }
-        end
+        self.run(|online| fill(online, &mut table))?;
+        table.print_unless_json(&self.online)
     }
 }
 
@@ -165,17 +164,17 @@ impl Subject {
         format!("/api/v1/{resource}/{}{rest}", encode(&self.name))
     }
 
-    fn request<T: Response>(&self, method: Method, path: &str, body: &str, show: impl FnOnce(&T)) -> End {
+    fn request<T: Response>(&self, method: Method, path: &str, body: &str, show: impl FnOnce(&T)) -> CommandResult {
         self.target.run(|online| request(online, method, path, body, |answer: Answer<T>| show(&answer)))
     }
 
-    fn put(&self, rest: &str, body: &str, show: &dyn Fn(&api::User)) -> End {
+    fn put(&self, rest: &str, body: &str, show: &dyn Fn(&api::User)) -> CommandResult {
         self.request(Method::PUT, &self.path("users", rest), body, show)
     }
 }
 
-pub(crate) fn run(verb: &User) -> Result<End, End> {
-    Ok(match verb {
+pub(crate) fn run(verb: &User) -> CommandResult {
+    match verb {
         User::Add { subject, password, settings } => {
             subject.put("?exists=false", &settings.body(Some(password.read()?)), &|user| describe("added", user))
         }
@@ -195,10 +194,10 @@ pub(crate) fn run(verb: &User) -> Result<End, End> {
             outln!("user {} removed", escape(&user.name));
         }),
         User::List { limit, after, target } => list(*limit, after.as_deref(), target),
-    })
+    }
 }
 
-fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> End {
+fn list(limit: Option<u32>, after: Option<&str>, target: &Target) -> CommandResult {
     target.list(&["USER", "ROLE", "HAS_PASSWORD", "MAX_CONNECTIONS", "MAX_LINKS", "MAX_QUEUES"], |online, table| {
         get_pages(online, "/api/v1/users", &[], limit, after, |page: UserPage| {
             for api::User { name, role, has_password, max_connections, max_links, max_queues, .. } in page.users {

@@ -20,7 +20,7 @@ mod wire;
 
 pub(crate) use options::Bench;
 
-use crate::End;
+use crate::{CommandResult, End};
 use clock::Span;
 use consumer::Consumers;
 use control::Shared;
@@ -41,28 +41,24 @@ const PROGRESS: Duration = Duration::from_secs(1);
 /// How often we look for the driver's order to begin.
 const LOOK: Duration = Duration::from_millis(5);
 
-pub(crate) fn run(args: &Bench) -> End {
-    let report = args.clone().checked().and_then(|bench| {
-        match bench.scenario {
-            Scenario::Pipe => {}
-            Scenario::Recover => return moving::recover(&bench),
-            _ => return move_messages(&bench),
+pub(crate) fn run(args: &Bench) -> CommandResult {
+    let bench = args.clone().checked()?;
+    let report = match bench.scenario {
+        Scenario::Pipe => {
+            let sides = measure(&bench)?;
+            // One role alone has half of the history; who starts both has it judged.
+            let folder = bench.history.as_deref().filter(|_| bench.role == Role::Both);
+            render(&bench, &sides, folder.map(verdict::judge).transpose()?)
         }
-        let sides = measure(&bench)?;
-        // One role alone has half of the history; who starts both has it judged.
-        let folder = bench.history.as_deref().filter(|_| bench.role == Role::Both);
-        Ok(render(&bench, &sides, folder.map(verdict::judge).transpose()?))
-    });
-    let report = match report {
-        Ok(report) => report,
-        Err(end) => return end,
+        Scenario::Recover => moving::recover(&bench)?,
+        _ => move_messages(&bench)?,
     };
     if args.json {
         outln!("{}", packhorse_api::to_json(&report));
     } else {
         report.print();
     }
-    if report.violations == 0 { End::Done } else { End::Refused(format!("{} violations", report.violations)) }
+    if report.violations == 0 { Ok(()) } else { Err(End::Refused(format!("{} violations", report.violations))) }
 }
 
 /// What each side measured, and in which span.

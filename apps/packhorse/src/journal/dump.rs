@@ -1,8 +1,8 @@
 //! `packhorse journal dump`: prints each message as it is read.
 
 use super::{DAMAGED, fail, progress, report};
-use crate::End;
 use crate::output::{self, escape};
+use crate::{CommandResult, End};
 use packhorse_disk::{Message, OpenError, StoppedStore};
 use packhorse_http::print::{dumped_body, dumped_fields};
 use packhorse_model::Content;
@@ -12,7 +12,7 @@ use std::io::{self, BufWriter, Write};
 /// Characters of a body in the table.
 const PREVIEW: usize = 60;
 
-pub(super) fn run(store: &mut StoppedStore, queue: Option<&str>, json: bool) -> Result<End, OpenError> {
+pub(super) fn run(store: &mut StoppedStore, queue: Option<&str>, json: bool) -> Result<CommandResult, OpenError> {
     let mut out = BufWriter::new(io::stdout().lock());
     let mut header = (!json).then(|| row(["QUEUE", "SEQUENCE", "STATE", "DELIVERIES", "BYTES", "BODY"]));
     let mut written = Ok(());
@@ -23,16 +23,14 @@ pub(super) fn run(store: &mut StoppedStore, queue: Option<&str>, json: bool) -> 
     })?;
     output::record(written.and_then(|()| out.flush()));
     let Some(findings) = findings else {
-        return Ok(End::Refused(format!(
-            "there is no queue {:?}; omit --queue to list all",
-            queue.unwrap_or_default()
-        )));
+        let queue = queue.unwrap_or_default();
+        return Ok(Err(End::Refused(format!("there is no queue {queue:?}; omit --queue to list all"))));
     };
     report::lines(&findings).iter().for_each(|line| errln!("packhorse: {}", escape(line)));
     Ok(if findings.is_damaged() {
         fail(DAMAGED, "the directory is damaged; see `packhorse journal salvage --help`")
     } else {
-        End::Done
+        Ok(())
     })
 }
 

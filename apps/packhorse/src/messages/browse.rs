@@ -1,7 +1,7 @@
 //! Prints messages, groups of dead letters and explanations.
 
 use super::{Filter, Queue};
-use crate::End;
+use crate::CommandResult;
 use crate::http::{Answer, Method, call, fetch, query, text};
 use crate::operation::Meter;
 use crate::output::{escape, escape_lines};
@@ -62,9 +62,9 @@ pub(crate) struct Browse {
 }
 
 impl Browse {
-    pub(super) fn run(mut self) -> Result<End, End> {
+    pub(super) fn run(mut self) -> CommandResult {
         if self.queue.online.json {
-            return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(|_| End::Done);
+            return fetch(&self.queue.online, &Method::GET, &self.path(self.limit), "").map(drop);
         }
         let (mut rows, mut meter) = (Vec::new(), Meter::new());
         loop {
@@ -95,7 +95,7 @@ impl Browse {
         if let Some(after) = self.after {
             errln!("packhorse: there may be more; continue with --after {after}");
         }
-        Ok(End::Done)
+        Ok(())
     }
 
     fn path(&self, limit: usize) -> String {
@@ -105,9 +105,9 @@ impl Browse {
     }
 }
 
-pub(super) fn dead_letters(queue: &Queue) -> Result<End, End> {
+pub(super) fn dead_letters(queue: &Queue) -> CommandResult {
     if queue.online.json {
-        return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(|_| End::Done);
+        return fetch(&queue.online, &Method::GET, &queue.path("dead-letters"), "").map(drop);
     }
     let (mut groups, mut next) = (BTreeMap::new(), Some(String::new()));
     while let Some(after) = next {
@@ -127,7 +127,7 @@ pub(super) fn dead_letters(queue: &Queue) -> Result<End, End> {
         table.row([reason, origin, messages.to_string(), age(oldest_ms), shorten(detail)]);
     }
     table.print();
-    Ok(End::Done)
+    Ok(())
 }
 
 pub(super) fn print_explanation(answer: Answer<Explanation>) {

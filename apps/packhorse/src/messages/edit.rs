@@ -3,7 +3,7 @@
 use super::Message;
 use crate::http::{Answer, Method, body, call, request};
 use crate::output::escape;
-use crate::{End, input};
+use crate::{CommandResult, End, input};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use packhorse_api::messages::{self, Binary, Enqueued, MessageFields};
@@ -37,7 +37,7 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl Retry {
-    pub(super) fn run(self) -> Result<End, End> {
+    pub(super) fn run(self) -> CommandResult {
         let (online, path) = (&self.message.queue.online, self.message.path());
         let fields = self.set.iter().map(|(field, value)| {
             (field.replace('-', "_"), Value::from((!value.is_empty()).then_some(value.as_str())))
@@ -59,9 +59,9 @@ impl Retry {
             changes.insert(field!(MessageFields.properties).into(), self.properties(current)?.into());
         }
         let action = if changes.is_empty() { "returned" } else { "edited and returned" };
-        Ok(request(online, Method::POST, &(path + "/retry"), &body(&changes), |target: Answer<Enqueued>| {
+        request(online, Method::POST, &(path + "/retry"), &body(&changes), |target: Answer<Enqueued>| {
             outln!("1 message {action} to {}", escape(&target.name));
-        }))
+        })
     }
 
     fn properties(&self, current: MessageFields) -> Result<Map<String, Value>, End> {

@@ -1,10 +1,10 @@
 //! Export and import of messages as JSON Lines. Neither holds the whole file in memory.
 
 use super::{Filter, Queue};
-use crate::http::{Answer, download, query};
+use crate::http::{Answer, Method, download, query};
 use crate::operation::{self, Meter, count};
 use crate::output::{Destination, escape};
-use crate::{End, input};
+use crate::{CommandResult, End, input};
 use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::messages::ExportError;
@@ -53,7 +53,7 @@ pub(crate) struct Import {
     skip: u64,
 }
 
-pub(super) fn run(verb: &Verb) -> Result<End, End> {
+pub(super) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::Export(export) => export.run(),
         Verb::Import(import) => import.run(),
@@ -61,11 +61,11 @@ pub(super) fn run(verb: &Verb) -> Result<End, End> {
 }
 
 impl Export {
-    fn run(&self) -> Result<End, End> {
+    fn run(&self) -> CommandResult {
         let limit = self.limit.map(|limit| limit.to_string());
         let paging = [("limit", limit.as_deref()), ("after", self.after.as_deref())];
         let path = self.queue.path("messages/export") + &query(&[&self.filter.parameters()[..], &paging].concat());
-        let lines = BufReader::new(download(&self.queue.online, &path)?).lines();
+        let lines = BufReader::new(download(&self.queue.online, &Method::GET, &path)?).lines();
         let (mut sink, mut exported, mut meter) = (self.destination.open()?, 0, Meter::new());
         for line in lines {
             let incomplete = |why| format!("the export is incomplete, with {}: {why}", count(exported));
@@ -79,12 +79,12 @@ impl Export {
         }
         sink.finish()?;
         errln!("packhorse: {} exported", count(exported));
-        Ok(End::Done)
+        Ok(())
     }
 }
 
 impl Import {
-    fn run(&self) -> Result<End, End> {
+    fn run(&self) -> CommandResult {
         let file = input::open_text(&self.file).map_err(|error| input::unreadable(&self.file, &error))?;
         let (mut total, mut meter) = (0_u64, Meter::new());
         self.for_each_line(&file, |number, line| {
@@ -95,14 +95,14 @@ impl Import {
         let total = total.saturating_sub(self.skip);
         let mut upload = Upload { import: self, request: String::new(), seen: 0, imported: 0, total, meter };
         self.for_each_line(&file, |_, line| upload.add(&String::from_utf8_lossy(line)))?;
-        Ok(operation::conclude(&self.queue.online, &upload.send()?))
+        operation::conclude(&self.queue.online, &upload.send()?)
     }
 
     fn invalid(&self, problem: &str) -> End {
         End::Refused(format!("{}: {problem}; nothing was imported", self.file.display()))
     }
 
-    fn for_each_line(&self, file: &File, mut visit: impl FnMut(u64, &[u8]) -> Result<(), End>) -> Result<(), End> {
+    fn for_each_line(&self, file: &File, mut visit: impl FnMut(u64, &[u8]) -> CommandResult) -> CommandResult {
         let (mut reader, mut line) = (BufReader::new(file), Vec::new());
         let unreadable = |error| input::unreadable(&self.file, &error);
         reader.rewind().map_err(unreadable)?;
@@ -131,7 +131,7 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    fn add(&mut self, line: &str) -> Result<(), End> {
+    fn add(&mut self, line: &str) -> CommandResult {
         if !self.request.is_empty() && self.request.len() + line.len() > REQUEST_BYTES {
             self.send()?;
         }

@@ -1,12 +1,12 @@
 //! `packhorse bridge`.
 
 use super::{Paging, pause, progress_headings, with_progress};
-use crate::End;
 use crate::cli::Online;
 use crate::http::{Answer, Method, body, encode, get, request};
 use crate::operation::count_is;
 use crate::output::escape;
 use crate::table::print_fields;
+use crate::{CommandResult, End};
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use packhorse_api::field;
@@ -119,7 +119,7 @@ fn absolute(path: &str) -> std::io::Result<String> {
     Ok(std::path::absolute(path)?.to_string_lossy().into())
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::List(list) => {
             let headings = progress_headings(&["BRIDGE", "PEER", "MODE", "DIRECTION"]);
@@ -130,10 +130,7 @@ pub(crate) fn run(verb: &Verb) -> End {
         Verb::Show(target) => get(&target.online, &target.path(), |bridge: Answer<Bridge>| {
             print_fields("BRIDGE", field!(Bridge.name), &bridge.json);
         }),
-        Verb::Add(add) => match add.arguments() {
-            Ok(arguments) => add.target.change(Method::PUT, "", &body(&arguments), "updated"),
-            Err(why) => End::Usage(format!("--peer-password-file: {why}")),
-        },
+        Verb::Add(add) => add.target.change(Method::PUT, "", &body(&add.arguments()?), "updated"),
         Verb::Remove { force, target } => target.remove(*force),
         Verb::Start(target) => target.change(Method::POST, "/start", "{}", "started"),
         Verb::Stop(target) => target.change(Method::POST, "/stop", "{}", "stopped"),
@@ -145,7 +142,7 @@ impl Target {
         format!("/api/v1/bridges/{}", encode(&self.name))
     }
 
-    fn change(&self, method: Method, action: &str, body: &str, done: &str) -> End {
+    fn change(&self, method: Method, action: &str, body: &str, done: &str) -> CommandResult {
         request(&self.online, method, &(self.path() + action), body, |bridge: Answer<Bridge>| {
             outln!("bridge {} {}", escape(&bridge.name), if bridge.status == 201 { "added" } else { done });
             if bridge.enabled {
@@ -154,7 +151,7 @@ impl Target {
         })
     }
 
-    fn remove(&self, force: bool) -> End {
+    fn remove(&self, force: bool) -> CommandResult {
         let path = self.path() + if force { "?force=true" } else { "" };
         request(&self.online, Method::DELETE, &path, "", |removed: Answer<RemovedBridge>| {
             outln!("bridge {} removed", escape(&removed.name));
@@ -176,7 +173,8 @@ impl Target {
         let started = Instant::now();
         while progress.state != "up" && progress.reason.is_none() && started.elapsed() < FIRST_ATTEMPT {
             pause();
-            get(&self.online, &self.path(), |current: Answer<Bridge>| progress = current.body.progress);
+            // If the request fails, the last known state is reported.
+            let _ = get(&self.online, &self.path(), |current: Answer<Bridge>| progress = current.body.progress);
         }
         if progress.state != "up" {
             let reason = escape(progress.reason.as_deref().unwrap_or("no answer yet"));
@@ -186,10 +184,11 @@ impl Target {
 }
 
 impl Add {
-    fn arguments(&self) -> Result<BridgeArguments, String> {
+    fn arguments(&self) -> Result<BridgeArguments, End> {
         let file = self.peer_password_file.as_deref();
         let file = file.map(|file| if file == Path::new("-") { Path::new("/dev/stdin") } else { file });
-        let password = file.map(packhorse_runtime::read_secret).transpose()?;
+        let password = file.map(packhorse_runtime::read_secret).transpose();
+        let password = password.map_err(|why| End::Usage(format!("--peer-password-file: {why}")))?;
         Ok(BridgeArguments {
             name: None,
             peer: Some(self.peer.clone()),

@@ -1,12 +1,12 @@
 //! `packhorse cluster`.
 
 use super::{pause, progress_headings, with_progress};
-use crate::End;
 use crate::cli::Online;
 use crate::http::{Answer, Method, body, call, get, request};
 use crate::operation::{count, count_is};
 use crate::output::escape;
 use crate::table::{Cell, Table};
+use crate::{CommandResult, End};
 use clap::Subcommand;
 use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, Discarded};
 use packhorse_runtime::parse_duration;
@@ -50,14 +50,12 @@ pub(crate) enum Verb {
     DiscardStranded(Online),
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::Status(online) => get(online, STATUS, print_status),
         Verb::Drain { cancel: true, online, .. } => request(online, Method::DELETE, DRAIN, "", print_node),
         Verb::Drain { no_wait: true, online, .. } => request(online, Method::POST, DRAIN, "{}", print_node),
-        Verb::Drain { timeout, online, .. } => {
-            drain(timeout.unwrap_or(Duration::MAX), online).unwrap_or_else(|end| end)
-        }
+        Verb::Drain { timeout, online, .. } => drain(timeout.unwrap_or(Duration::MAX), online),
         Verb::DiscardStranded(online) => request(online, Method::POST, DISCARD, "{}", |answer: Answer<Discarded>| {
             outln!("{} discarded", count_is(answer.discarded));
         }),
@@ -97,13 +95,13 @@ fn print_status(cluster: Answer<Cluster>) {
     table.print();
 }
 
-fn drain(timeout: Duration, online: &Online) -> Result<End, End> {
+fn drain(timeout: Duration, online: &Online) -> CommandResult {
     // With --json, only the final response is printed.
     let silent = Online { json: false, ..online.clone() };
     let (started, mut next_report) = (Instant::now(), PROGRESS_INTERVAL);
     let mut cluster: Cluster = match call(&silent, Method::POST, DRAIN, "{}") {
         // The request is idempotent, and repeating it prints the problem document.
-        Err(End::Refused(_)) if online.json => return Ok(request(online, Method::POST, DRAIN, "{}", print_node)),
+        Err(End::Refused(_)) if online.json => return request(online, Method::POST, DRAIN, "{}", print_node),
         reply => reply?.decode()?.body,
     };
     while !cluster.drained {
@@ -118,7 +116,7 @@ fn drain(timeout: Duration, online: &Online) -> Result<End, End> {
         pause();
         cluster = call(&silent, Method::GET, STATUS, "")?.decode()?.body;
     }
-    Ok(get(online, STATUS, print_node))
+    get(online, STATUS, print_node)
 }
 
 /// Describes what keeps a node from being drained.

@@ -1,7 +1,7 @@
 //! `packhorse lane`.
 
 use super::{Paging, progress_headings, with_progress};
-use crate::End;
+use crate::CommandResult;
 use crate::cli::Online;
 use crate::http::{Answer, encode, get};
 use crate::table::print_fields;
@@ -31,7 +31,7 @@ pub(crate) enum Verb {
     },
 }
 
-pub(crate) fn run(verb: &Verb) -> End {
+pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::List { queue, bridge, list } => list.print::<LanePage>(
             "/api/v1/lanes",

@@ -49,7 +49,7 @@ impl Sink {
 /// A closed pipe ends the command without an error: its reader has seen enough.
 fn failed(name: &str, error: &io::Error) -> End {
     if error.kind() == io::ErrorKind::BrokenPipe {
-        End::Done
+        End::PipeClosed
     } else {
         End::Refused(format!("cannot write to {name}: {error}"))
     }

@@ -2,7 +2,7 @@
 //! For rehearsals: what an operator does about a branch in doubt is better learned before there is one.
 
 use crate::cli::Prepare;
-use crate::{End, amqp};
+use crate::{CommandResult, End, amqp};
 use packhorse_client::{Address, Error, XaSession};
 use packhorse_client_core::{Body, Draft};
 use packhorse_model::Xid;
@@ -13,11 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const XAER_RMFAIL: i32 = -7;
 const XAER_DUPID: i32 = -8;
 
-pub(super) fn run(args: &Prepare) -> End {
-    prepare(args).err().unwrap_or(End::Done)
-}
-
-fn prepare(args: &Prepare) -> Result<(), End> {
+pub(super) fn run(args: &Prepare) -> CommandResult {
     let xid = Xid::parse(&args.xid).map_err(|e| End::Usage(format!("{}: {e}", args.xid)))?;
     if args.send.is_empty() && args.receive.is_empty() {
         return Err(End::Usage("the branch needs work; use --send ADDRESS=TEXT, --receive ADDRESS, or both".into()));
@@ -48,7 +44,7 @@ fn prepare(args: &Prepare) -> Result<(), End> {
     Ok(())
 }
 
-async fn send(session: &XaSession, address: &str, text: &str) -> Result<(), End> {
+async fn send(session: &XaSession, address: &str, text: &str) -> CommandResult {
     let message = amqp::encode(&Draft { durable: Some(true), ..Draft::new(Body::Text(text)) })?;
     let send = async { session.producer(Address::verbatim(address)).await?.send(message).await };
     step(&format!("credit for {address} (the queue or the data disk may be full)"), send).await

@@ -1,7 +1,7 @@
 //! `packhorse permission`.
 
 use super::{Subject, Target, check_patterns, describe};
-use crate::End;
+use crate::CommandResult;
 use crate::http::{Answer, Method, body, encode, get, get_pages, query};
 use clap::Subcommand;
 use packhorse_access::Rights;
@@ -44,7 +44,7 @@ pub(crate) enum Permission {
     },
 }
 
-pub(crate) fn run(verb: &Permission) -> End {
+pub(crate) fn run(verb: &Permission) -> CommandResult {
     let names = |rights: &[Rights]| rights.iter().copied().flat_map(Rights::names).collect::<Vec<_>>();
     let path = |subject: &Subject, pattern: &str| subject.path("permissions", &format!("/{}", encode(pattern)));
     let show = |user: &User| describe("updated", user);

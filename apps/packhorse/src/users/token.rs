@@ -1,13 +1,12 @@
 //! `packhorse token`.
 
 use super::Subject;
-use crate::End;
+use crate::CommandResult;
 use crate::http::{Answer, Method, body, encode, get};
 use crate::output::escape;
 use chrono::{DateTime, SecondsFormat};
-use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
-
 use clap::Subcommand;
+use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
 use packhorse_runtime::parse_millis;
 
 /// The token commands.
@@ -43,7 +42,7 @@ fn expiry(expires_ms: Option<i64>) -> Option<String> {
     Some(at.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
-pub(crate) fn run(verb: &Token) -> End {
+pub(crate) fn run(verb: &Token) -> CommandResult {
     match verb {
         Token::Create { subject, label, ttl } => {
             let body = body(&TokenArguments { name: label.clone(), ttl_ms: *ttl });
