@@ -155,8 +155,7 @@ impl Consumers {
             }
         }
         diary.end()?;
-        side.violations = seen.violations;
-        side.told = seen.told;
+        side.findings = seen.findings;
         Ok(side)
     }
 }
@@ -219,14 +218,15 @@ impl Link {
             let message = match plan.intact.check(bytes) {
                 Checked::Intact(message) => message,
                 Checked::Corrupt(message) => {
-                    seen.corrupt(message);
+                    seen.findings.record_corrupt(message);
                     message
                 }
                 // Somebody else's: not acknowledged, so it goes back.
                 Checked::Unreadable | Checked::OtherRun(_) => return Err(not_empty(name)),
             };
             if plan.bench.queue_of(message.producer) != *queue {
-                seen.misrouted(message, name);
+                let what = format_args!("message {message} was received from {name}, but was sent to another queue");
+                seen.findings.record(what).misrouted += 1;
             }
             diary.received(now, message, *number, *queue, bytes)?;
             side.begun(now);

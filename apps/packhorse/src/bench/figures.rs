@@ -1,7 +1,7 @@
 //! What one side measured.
 
+use super::findings::Findings;
 use super::report::{Figures, Latencies};
-use super::seen::Violations;
 use hdrhistogram::Histogram;
 
 /// Longest latency that is told apart, ns.
@@ -20,8 +20,7 @@ pub(super) struct Side {
     /// How late the generator itself was at most, behind a schedule.
     late_ns: u64,
     message_bytes: usize,
-    pub(super) violations: Violations,
-    pub(super) told: Vec<String>,
+    pub(super) findings: Findings,
 }
 
 impl Side {
@@ -36,8 +35,7 @@ impl Side {
             latency,
             late_ns: 0,
             message_bytes,
-            violations: Violations::default(),
-            told: Vec::new(),
+            findings: Findings::default(),
         }
     }
 
@@ -63,13 +61,6 @@ impl Side {
         self.late_ns = self.late_ns.max(by_ns);
     }
 
-    /// The first violations in words.
-    pub(super) fn tell(&mut self, what: String) {
-        if self.told.len() < 10 {
-            self.told.push(what);
-        }
-    }
-
     /// Returns the figures without latencies. `seconds` is the length of the measured span, if the run had one.
     pub(super) fn figures(&self, seconds: Option<f64>) -> Figures {
         let total_seconds = self.last_ns.saturating_sub(self.first_ns) as f64 / 1e9;
@@ -80,8 +71,7 @@ impl Side {
             counted: self.counted,
             seconds,
             per_second: per_second(self.counted, seconds),
-            violations: self.violations,
-            violations_told: self.told.clone(),
+            findings: self.findings.clone(),
             message_bytes: sends.then_some(self.message_bytes),
             generator_late_us: sends.then(|| us(self.late_ns)),
             confirm_us: None,

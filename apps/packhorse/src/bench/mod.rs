@@ -8,6 +8,7 @@ mod consumer;
 mod control;
 mod diary;
 mod figures;
+mod findings;
 mod intact;
 mod moving;
 mod options;
@@ -210,7 +211,7 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
 fn render(bench: &Bench, Sides { producer, consumer, span }: &Sides, history: Option<Verdict>) -> Report {
     let seconds = (span.to_ns != u64::MAX).then(|| (span.to_ns - span.from_ns) as f64 / 1e9);
     let Bench { consumers, window, rate, .. } = *bench;
-    let seen: u64 = producer.iter().chain(consumer).map(|side| side.violations.total()).sum();
+    let seen: u64 = producer.iter().chain(consumer).map(|side| side.findings.violations.total()).sum();
     Report {
         settings: Some(settings(bench, ScenarioSettings::Pipe { queues: bench.queue.len(), consumers, window, rate })),
         producer: producer.as_ref().map(|side| Figures { confirm_us: side.latencies(), ..side.figures(seconds) }),

@@ -276,10 +276,9 @@ impl Link {
                 let message = MessageId::new(*number, slot.sequence);
                 free.push(outcome.token as u32);
                 if outcome.state != Decision::Accepted {
-                    side.violations.refused += 1;
                     let why = refusal(outcome.state, state.as_ref());
                     diary.refused(now, message, &why)?;
-                    side.tell(format!("message {message} was not accepted: {why}"));
+                    side.findings.record(format_args!("message {message} was not accepted: {why}")).refused += 1;
                     continue;
                 }
                 diary.confirmed(now, message)?;

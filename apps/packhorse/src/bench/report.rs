@@ -1,6 +1,6 @@
 //! The result of a run. It is what `--json` prints, and the text for people is made from it.
 
-use super::seen::Violations;
+use super::findings::Findings;
 use super::verdict::Verdict;
 use crate::output::escape;
 use serde::Serialize;
@@ -50,8 +50,8 @@ pub(super) struct Figures {
     pub(super) counted: u64,
     pub(super) seconds: f64,
     pub(super) per_second: f64,
-    pub(super) violations: Violations,
-    pub(super) violations_told: Vec<String>,
+    #[serde(flatten)]
+    pub(super) findings: Findings,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) message_bytes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,8 +96,8 @@ pub(super) struct Recovery {
     pub(super) begun_ns: u64,
     pub(super) complete_ns: u64,
     pub(super) milliseconds: f64,
-    pub(super) violations: Violations,
-    pub(super) violations_told: Vec<String>,
+    #[serde(flatten)]
+    pub(super) findings: Findings,
 }
 
 impl Report {
@@ -119,8 +119,8 @@ impl Report {
             outln!("recover   {answered} of {expected} branches in {milliseconds:.1} ms");
         }
         let sides = self.producer.iter().chain(&self.consumer).chain(self.mover.as_ref().map(|mover| &mover.figures));
-        let of_recovery = self.recover.iter().flat_map(|recovery| &recovery.violations_told);
-        for violation in sides.flat_map(|side| &side.violations_told).chain(of_recovery) {
+        let of_recovery = self.recover.iter().flat_map(|recovery| &recovery.findings.descriptions);
+        for violation in sides.flat_map(|side| &side.findings.descriptions).chain(of_recovery) {
             outln!("violation {}", escape(violation));
         }
         if let Some(verdict) = &self.history {

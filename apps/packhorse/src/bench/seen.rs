@@ -3,36 +3,9 @@
 //! A run without faults has no reason for any exception, so each one is a violation. Memory is a number per producer and one
 //! per message that came before its neighbor.
 
+use super::findings::Findings;
 use packhorse_history::MessageId;
 use std::collections::BTreeSet;
-
-/// How many violations are told in words.
-const TOLD: usize = 10;
-
-/// Violations by kind.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub(super) struct Violations {
-    /// Expected and never came.
-    pub(super) lost: u64,
-    /// Came again.
-    pub(super) duplicated: u64,
-    /// Came after a later message of its producer, on the same link.
-    pub(super) reordered: u64,
-    /// The body is not what its producer made.
-    pub(super) corrupt: u64,
-    /// Came from another queue than it was sent to.
-    pub(super) misrouted: u64,
-    /// Refused by the broker, or given back by it.
-    pub(super) refused: u64,
-}
-
-impl Violations {
-    /// All of them.
-    pub(super) fn total(&self) -> u64 {
-        let Violations { lost, duplicated, reordered, corrupt, misrouted, refused } = self;
-        lost + duplicated + reordered + corrupt + misrouted + refused
-    }
-}
 
 /// One producer's messages.
 #[derive(Clone, Debug, Default)]
@@ -43,15 +16,13 @@ struct Producer {
     ahead: BTreeSet<u64>,
 }
 
-/// See the module.
+/// The messages that the consumers have received.
 #[derive(Debug)]
 pub(super) struct Seen {
     producers: Vec<Producer>,
     /// One past the highest sequence by link and producer.
     highest: Vec<u64>,
-    pub(super) violations: Violations,
-    /// The first of them in words.
-    pub(super) told: Vec<String>,
+    pub(super) findings: Findings,
 }
 
 impl Seen {
@@ -60,8 +31,7 @@ impl Seen {
         Seen {
             producers: vec![Producer::default(); producers as usize],
             highest: vec![0; producers as usize * links as usize],
-            violations: Violations::default(),
-            told: Vec::new(),
+            findings: Findings::default(),
         }
     }
 
@@ -70,13 +40,11 @@ impl Seen {
         let MessageId { producer, sequence } = message;
         let count = self.producers.len();
         let Some(known) = self.producers.get_mut(producer as usize) else {
-            self.violations.corrupt += 1;
-            self.tell(|| format!("message {message} is from an unknown producer"));
+            self.findings.record(format_args!("message {message} is from an unknown producer")).corrupt += 1;
             return false;
         };
         if sequence < known.next || known.ahead.contains(&sequence) {
-            self.violations.duplicated += 1;
-            self.tell(|| format!("message {message} was received twice"));
+            self.findings.record(format_args!("message {message} was received twice")).duplicated += 1;
             return false;
         }
         if sequence == known.next {
@@ -91,40 +59,23 @@ impl Seen {
         let highest = &mut self.highest[link as usize * count + producer as usize];
         if sequence < *highest {
             let before = *highest - 1;
-            self.violations.reordered += 1;
-            self.tell(|| format!("message {message} was received out of order, after {producer}/{before}"));
+            let what = format_args!("message {message} was received out of order, after {producer}/{before}");
+            self.findings.record(what).reordered += 1;
         } else {
             *highest = sequence + 1;
         }
         true
     }
 
-    /// The body of a message was not what its producer made.
-    pub(super) fn corrupt(&mut self, message: MessageId) {
-        self.violations.corrupt += 1;
-        self.tell(|| format!("the body of message {message} differs from the body that was sent"));
-    }
-
-    /// A message came from a queue that it was not sent to.
-    pub(super) fn misrouted(&mut self, message: MessageId, queue: &str) {
-        self.violations.misrouted += 1;
-        self.tell(|| format!("message {message} was received from {queue}, but was sent to another queue"));
-    }
-
     /// The end: so many messages were confirmed, and so many different ones came.
     pub(super) fn end(&mut self, expected: u64, received: u64) {
         let lost = expected.saturating_sub(received);
-        self.violations.lost += lost;
         if lost > 0 {
             let hole = self.producers.iter().position(|producer| !producer.ahead.is_empty());
             let first = hole.map(|at| format!("; the first one is {at}/{}", self.producers[at].next));
-            self.tell(|| format!("{lost} messages were confirmed but never received{}", first.unwrap_or_default()));
-        }
-    }
-
-    fn tell(&mut self, what: impl FnOnce() -> String) {
-        if self.told.len() < TOLD {
-            self.told.push(what());
+            let first = first.unwrap_or_default();
+            let what = format_args!("{lost} messages were confirmed but never received{first}");
+            self.findings.record(what).lost += lost;
         }
     }
 }
@@ -132,6 +83,7 @@ impl Seen {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::findings::{MAX_DESCRIPTIONS, Violations};
 
     fn run(came: &[(u32, u64, u32)]) -> Violations {
         let mut seen = Seen::new(2, 2);
@@ -140,7 +92,7 @@ mod tests {
             received += u64::from(seen.came(MessageId::new(producer, sequence), link));
         }
         seen.end(3, received);
-        seen.violations
+        seen.findings.violations
     }
 
     #[test]
@@ -166,7 +118,7 @@ mod tests {
         for _ in 0..100 {
             seen.came(MessageId::new(0, 0), 0);
         }
-        assert_eq!((seen.violations.duplicated, seen.told.len()), (99, TOLD));
-        assert_eq!(seen.violations.total(), 99);
+        assert_eq!((seen.findings.violations.duplicated, seen.findings.descriptions.len()), (99, MAX_DESCRIPTIONS));
+        assert_eq!(seen.findings.violations.total(), 99);
     }
 }

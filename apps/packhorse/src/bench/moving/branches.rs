@@ -56,11 +56,11 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     let mut ring = Ring::new(bench.queue.len(), bench.ring.unwrap_or(0));
     count(&plan, &mut vec![0; READ_BYTES], &mut ring)?;
     if missing > 0 || unexpected > 0 || !ordered {
-        ring.tell(|| {
-            format!("recover: {missing} branches are missing, {unexpected} are unexpected, in order: {ordered}")
-        });
+        let what =
+            format_args!("recover: {missing} branches are missing, {unexpected} are unexpected, in order: {ordered}");
+        ring.findings.record(what);
     }
-    let violations = ring.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
+    let violations = ring.findings.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
     let recovery = Recovery {
         expected: expected.len(),
         answered: answered.len(),
@@ -69,8 +69,7 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
         begun_ns,
         complete_ns,
         milliseconds: (complete_ns - begun_ns) as f64 / 1e6,
-        violations: ring.violations,
-        violations_told: ring.told,
+        findings: ring.findings,
     };
     Ok(Report { recover: Some(recovery), violations, ..Report::default() })
 }

@@ -206,9 +206,8 @@ impl Moved {
     fn into_report(mut self, plan: &Plan<'_>) -> Report {
         let Span { from_ns, to_ns, .. } = plan.span;
         let seconds = (to_ns != u64::MAX).then(|| (to_ns - from_ns) as f64 / 1e9);
-        self.side.violations = self.ring.violations;
-        self.side.told = self.ring.told;
-        let violations = self.side.violations.total();
+        self.side.findings = self.ring.findings;
+        let violations = self.side.findings.violations.total();
         let figures = Figures { confirm_us: self.side.latencies(), ..self.side.figures(seconds) };
         let mover = Mover {
             whole_us: self.whole.latencies(),
@@ -301,7 +300,7 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
                     let Some(bytes) = joiners[queue].push(&transfer) else { return Ok(()) };
                     match plan.intact.check(bytes) {
                         Checked::Intact(message) => ring.left(queue, message),
-                        Checked::Corrupt(message) => ring.corrupt(message),
+                        Checked::Corrupt(message) => ring.findings.record_corrupt(message),
                         Checked::Unreadable | Checked::OtherRun(_) => {
                             return Err(super::intact::not_empty(&plan.bench.queue[queue]));
                         }

@@ -4,11 +4,8 @@
 //! message that is lost, doubled or out of its place shows at once; how it ended up is counted when nothing moves any more.
 //! Must not know how they are moved.
 
-use crate::bench::seen::Violations;
+use crate::bench::findings::Findings;
 use packhorse_history::MessageId;
-
-/// How many violations are told in words.
-const TOLD: usize = 10;
 
 /// All pairs. Queue 2n and queue 2n + 1 are pair n, whose messages are those of producer n.
 pub(super) struct Ring {
@@ -18,9 +15,7 @@ pub(super) struct Ring {
     next: Vec<Option<u64>>,
     /// How often each message was found at the end.
     left: Vec<u8>,
-    pub(super) violations: Violations,
-    /// The first of them in words.
-    pub(super) told: Vec<String>,
+    pub(super) findings: Findings,
 }
 
 impl Ring {
@@ -28,7 +23,7 @@ impl Ring {
     pub(super) fn new(queues: usize, count: u64) -> Ring {
         let next = (0..queues).map(|queue| Some(Ring::filled(queue, count).start)).collect();
         let left = vec![0; queues / 2 * count as usize];
-        Ring { count, next, left, violations: Violations::default(), told: Vec::new() }
+        Ring { count, next, left, findings: Findings::default() }
     }
 
     /// Numbers of the messages that a queue has in the beginning: half of its pair's.
@@ -40,26 +35,19 @@ impl Ring {
     pub(super) fn came(&mut self, queue: usize, message: MessageId) {
         let MessageId { producer, sequence } = message;
         if producer as usize != queue / 2 {
-            self.violations.misrouted += 1;
-            self.tell(|| format!("message {message} was received from queue {queue}, but was sent to another queue"));
+            let what = format_args!("message {message} was received from queue {queue}, but was sent to another queue");
+            self.findings.record(what).misrouted += 1;
             return;
         }
         if sequence >= self.count {
-            self.violations.corrupt += 1;
-            self.tell(|| format!("message {message} was never sent"));
+            self.findings.record(format_args!("message {message} was never sent")).corrupt += 1;
             return;
         }
         let expected = self.next[queue].replace((sequence + 1) % self.count);
         if let Some(expected) = expected.filter(|expected| *expected != sequence) {
-            self.violations.reordered += 1;
-            self.tell(|| format!("expected message {producer}/{expected} from queue {queue}, got {message}"));
+            let what = format_args!("expected message {producer}/{expected} from queue {queue}, got {message}");
+            self.findings.record(what).reordered += 1;
         }
-    }
-
-    /// The body of a message was not what it should be.
-    pub(super) fn corrupt(&mut self, message: MessageId) {
-        self.violations.corrupt += 1;
-        self.tell(|| format!("the body of message {message} differs from the body that was sent"));
     }
 
     /// Nothing moves any more: from now on what is left is counted, wherever it is.
@@ -81,19 +69,11 @@ impl Ring {
         for (place, times) in std::mem::take(&mut self.left).into_iter().enumerate() {
             let message = MessageId::new((place as u64 / self.count) as u32, place as u64 % self.count);
             if times == 0 {
-                self.violations.lost += 1;
-                self.tell(|| format!("message {message} is missing from both of its queues"));
+                self.findings.record(format_args!("message {message} is missing from both of its queues")).lost += 1;
             } else if times > 1 {
-                self.violations.duplicated += u64::from(times) - 1;
-                self.tell(|| format!("message {message} has {times} copies"));
+                let what = format_args!("message {message} has {times} copies");
+                self.findings.record(what).duplicated += u64::from(times) - 1;
             }
-        }
-    }
-
-    /// A violation in words, if there are not too many.
-    pub(super) fn tell(&mut self, what: impl FnOnce() -> String) {
-        if self.told.len() < TOLD {
-            self.told.push(what());
         }
     }
 }
@@ -101,6 +81,7 @@ impl Ring {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::findings::Violations;
 
     /// Messages of the first pair, of which there are four, come from the first queue; then these are left in both.
     fn run(came: &[u64], left: [&[u64]; 2]) -> Violations {
@@ -115,7 +96,7 @@ mod tests {
             }
         }
         ring.end();
-        ring.violations
+        ring.findings.violations
     }
 
     #[test]
@@ -141,7 +122,11 @@ mod tests {
         let mut ring = Ring::new(4, 2);
         ring.came(0, MessageId::new(0, 0));
         ring.came(2, MessageId::new(0, 1));
-        assert_eq!(ring.violations, Violations { misrouted: 1, ..Violations::default() });
-        assert!(ring.told[0].contains("0/1 was received from queue 2"), "{:?}", ring.told);
+        assert_eq!(ring.findings.violations, Violations { misrouted: 1, ..Violations::default() });
+        assert!(
+            ring.findings.descriptions[0].contains("0/1 was received from queue 2"),
+            "{:?}",
+            ring.findings.descriptions
+        );
     }
 }

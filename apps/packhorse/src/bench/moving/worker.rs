@@ -325,7 +325,7 @@ impl Worker {
         let message = match plan.intact.check(bytes) {
             Checked::Intact(message) => message,
             Checked::Corrupt(message) => {
-                moved.ring.corrupt(message);
+                moved.ring.findings.record_corrupt(message);
                 message
             }
             Checked::Unreadable | Checked::OtherRun(_) => return Err(not_empty(&plan.bench.queue[queue])),
@@ -363,8 +363,8 @@ impl Worker {
             _ => outcome.state == Decision::Accepted,
         };
         if !accepted {
-            moved.ring.violations.refused += 1;
-            moved.ring.tell(|| format!("a message of worker {} was not accepted: {state:?}", self.number));
+            let what = format_args!("a message of worker {} was not accepted: {state:?}", self.number);
+            moved.ring.findings.record(what).refused += 1;
         }
         // Before the run messages are only filled in.
         if plan.mode == Mode::Alone && self.phase != Phase::Idle {
