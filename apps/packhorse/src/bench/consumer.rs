@@ -11,6 +11,7 @@ use super::seen::Seen;
 use super::wire::{self, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{Client, Event, Joiner, LinkId, ReceiverOptions, Verdict};
+use packhorse_history::Event as Record;
 use packhorse_history::body::Checked;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -56,7 +57,9 @@ impl Consumers {
         for number in 0..bench.consumers.unwrap_or(1) {
             let (mut wire, session) = Wire::open(&bench.amqp, &format!("bench-consumer-{number}"))?;
             let queue = bench.queue_of(number);
-            diary.attached(clock::now_ns(), number, queue)?;
+            let attach =
+                Record::Attach { consumer: number, queue: &bench.queue[queue], presettled: false, filtered: false };
+            diary.put(clock::now_ns(), &attach)?;
             diary.flush()?;
             // Credit comes when it can be told whose messages come: they may be there already.
             let options =
@@ -125,7 +128,7 @@ impl Consumers {
             }
             if !came {
                 // Nothing had reached us when we began to wait.
-                diary.ticked(now)?;
+                diary.put(now, &Record::Tick)?;
             }
             let now = clock::now_ns();
             if side.done > before {
@@ -148,10 +151,11 @@ impl Consumers {
         }
         seen.end(expected, side.done);
         for one in links {
-            diary.detached(clock::now_ns(), one.number, false)?;
+            let detach = |confirmed| Record::Detach { consumer: one.number, orderly: true, confirmed };
+            diary.put(clock::now_ns(), &detach(false))?;
             diary.flush()?;
             if one.wire.close(&mut buffer)? {
-                diary.detached(clock::now_ns(), one.number, true)?;
+                diary.put(clock::now_ns(), &detach(true))?;
             }
         }
         diary.end()?;
@@ -188,10 +192,10 @@ fn drain(
     }
     for queue in 0..plan.bench.queue.len() {
         if links.iter().filter(|one| one.queue == queue).all(|one| one.drained == Some(true)) {
-            diary.drained(asked, queue)?;
+            diary.put(asked, &Record::Drained { queue: &plan.bench.queue[queue] })?;
         }
     }
-    diary.ticked(clock::now_ns())
+    diary.put(clock::now_ns(), &Record::Tick)
 }
 
 impl Link {
@@ -209,7 +213,7 @@ impl Link {
         let came = wire.read(buffer, wait, |client: &mut Client, event, now| {
             if let (Event::Drained { .. }, Some(answered)) = (&event, &mut *drained) {
                 *answered = true;
-                return diary.credit(now, *number, 0);
+                return diary.put(now, &Record::Credit { consumer: *number, credit: 0 });
             }
             let Event::Message(transfer) = event else { return Ok(()) };
             let delivery = transfer.delivery_id;
@@ -228,14 +232,14 @@ impl Link {
                 let what = format_args!("message {message} was received from {name}, but was sent to another queue");
                 seen.findings.record(what).misrouted += 1;
             }
-            diary.received(now, message, *number, *queue, bytes)?;
+            diary.received(now, message, *number, name, bytes)?;
             side.begun(now);
             if seen.came(message, *number) {
                 let due = plan.bench.due_ns(plan.span.start_ns, message.producer, message.sequence);
                 let counts = plan.span.counts(due.unwrap_or(now));
                 side.happened(now, counts.then(|| due.map_or(0, |due| now.saturating_sub(due))));
             }
-            diary.acknowledged(now, message, *number)?;
+            diary.put(now, &Record::Ack { message, consumer: *number, confirmed: false, tx: None })?;
             client.settle(*link, delivery, Verdict::Accept).map_err(misuse)?;
             Ok(())
         })?;
@@ -247,7 +251,7 @@ impl Link {
 
     /// Gives the whole credit.
     fn grant(&mut self, plan: &Plan<'_>, diary: &mut Diary) -> Result<(), End> {
-        diary.credit(clock::now_ns(), self.number, plan.bench.credit)?;
+        diary.put(clock::now_ns(), &Record::Credit { consumer: self.number, credit: plan.bench.credit })?;
         self.wire.client.grant(self.link, plan.bench.credit).map_err(misuse)
     }
 }

@@ -10,16 +10,13 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// See the module. Without a folder it writes nothing.
-pub(super) struct Diary {
-    writer: Option<JsonlWriter<File>>,
-    queues: Vec<String>,
-}
+/// Writes the history. Without a folder it writes nothing.
+pub(super) struct Diary(Option<JsonlWriter<File>>);
 
 impl Diary {
-    /// Begins `NAME.jsonl` in the folder. `queues`: the addresses, as the sides number them.
-    pub(super) fn new(folder: Option<&Path>, name: &str, run: u64, queues: &[String]) -> Result<Diary, End> {
-        let Some(folder) = folder else { return Ok(Diary { writer: None, queues: Vec::new() }) };
+    /// Begins `NAME.jsonl` in the folder.
+    pub(super) fn new(folder: Option<&Path>, name: &str, run: u64) -> Result<Diary, End> {
+        let Some(folder) = folder else { return Ok(Diary(None)) };
         std::fs::create_dir_all(folder).map_err(|e| failed(folder, &e))?;
         let path = folder.join(format!("{name}.jsonl"));
         let file = File::create(&path).map_err(|e| failed(&path, &e))?;
@@ -36,52 +33,11 @@ impl Diary {
             wall_ns: wall.as_nanos() as u64,
         };
         let writer = JsonlWriter::new(file, &header).map_err(|e| failed(&path, &e))?;
-        Ok(Diary { writer: Some(writer), queues: queues.to_vec() })
+        Ok(Diary(Some(writer)))
     }
 
-    fn put(&mut self, at_ns: u64, event: &Event<'_>) -> Result<(), End> {
-        let Some(writer) = &mut self.writer else { return Ok(()) };
-        writer.put(at_ns, event).map_err(|e| lost(&e))
-    }
-
-    /// A message goes out.
-    pub(super) fn sent(
-        &mut self,
-        at_ns: u64,
-        message: MessageId,
-        queue: usize,
-        size: usize,
-        crc: u32,
-        persistent: bool,
-    ) -> Result<(), End> {
-        let Some(writer) = &mut self.writer else { return Ok(()) };
-        let size_bytes = u32::try_from(size).unwrap_or(u32::MAX);
-        let queue = &self.queues[queue];
-        let event =
-            Event::Send { message, queue, size_bytes, crc, persistent, ttl_ms: 0, delay_ms: 0, priority: 4, tx: None };
-        writer.put(at_ns, &event).map_err(|e| lost(&e))
-    }
-
-    /// A message was confirmed.
-    pub(super) fn confirmed(&mut self, at_ns: u64, message: MessageId) -> Result<(), End> {
-        self.put(at_ns, &Event::SentOk { message })
-    }
-
-    /// A message was not accepted.
-    pub(super) fn refused(&mut self, at_ns: u64, message: MessageId, reason: &str) -> Result<(), End> {
-        self.put(at_ns, &Event::SentRejected { message, reason })
-    }
-
-    /// A consumer attaches.
-    pub(super) fn attached(&mut self, at_ns: u64, consumer: u32, queue: usize) -> Result<(), End> {
-        let Some(writer) = &mut self.writer else { return Ok(()) };
-        let event = Event::Attach { consumer, queue: &self.queues[queue], presettled: false, filtered: false };
-        writer.put(at_ns, &event).map_err(|e| lost(&e))
-    }
-
-    /// A consumer's credit is set.
-    pub(super) fn credit(&mut self, at_ns: u64, consumer: u32, credit: u32) -> Result<(), End> {
-        self.put(at_ns, &Event::Credit { consumer, credit })
+    pub(super) fn put(&mut self, at_ns: u64, event: &Event<'_>) -> Result<(), End> {
+        self.0.as_mut().map_or(Ok(()), |writer| writer.put(at_ns, event).map_err(|e| lost(&e)))
     }
 
     /// A message came, whole and unchanged as far as its body says; `bytes`: all of it.
@@ -90,54 +46,26 @@ impl Diary {
         at_ns: u64,
         message: MessageId,
         consumer: u32,
-        queue: usize,
+        queue: &str,
         bytes: &[u8],
     ) -> Result<(), End> {
-        let Some(writer) = &mut self.writer else { return Ok(()) };
+        let Some(writer) = &mut self.0 else { return Ok(()) };
         let limits = Limits { message_head_bytes: u32::MAX, ..Limits::default() };
         let view = MessageView::parse(bytes, &limits).map_err(|e| End::Refused(format!("message {message}: {e}")))?;
         let delivery_count = view.header().delivery_count.unwrap_or(0);
-        let event = Event::Recv {
-            message,
-            consumer,
-            queue: &self.queues[queue],
-            delivery_count,
-            redelivered: delivery_count > 0,
-            crc_ok: true,
-            tx: None,
-        };
+        let redelivered = delivery_count > 0;
+        let event = Event::Recv { message, consumer, queue, delivery_count, redelivered, crc_ok: true, tx: None };
         writer.put(at_ns, &event).map_err(|e| lost(&e))
-    }
-
-    /// A message is accepted; no answer is asked for.
-    pub(super) fn acknowledged(&mut self, at_ns: u64, message: MessageId, consumer: u32) -> Result<(), End> {
-        self.put(at_ns, &Event::Ack { message, consumer, confirmed: false, tx: None })
-    }
-
-    /// A consumer ends; `confirmed`: the broker has answered that, and everything that came before is told.
-    pub(super) fn detached(&mut self, at_ns: u64, consumer: u32, confirmed: bool) -> Result<(), End> {
-        self.put(at_ns, &Event::Detach { consumer, orderly: true, confirmed })
-    }
-
-    /// All that had reached us by then is told.
-    pub(super) fn ticked(&mut self, at_ns: u64) -> Result<(), End> {
-        self.put(at_ns, &Event::Tick)
-    }
-
-    /// A queue holds nothing; asked for at that time.
-    pub(super) fn drained(&mut self, at_ns: u64, queue: usize) -> Result<(), End> {
-        let Some(writer) = &mut self.writer else { return Ok(()) };
-        writer.put(at_ns, &Event::Drained { queue: &self.queues[queue] }).map_err(|e| lost(&e))
     }
 
     /// Whether anybody will read this.
     pub(super) fn kept(&self) -> bool {
-        self.writer.is_some()
+        self.0.is_some()
     }
 
     /// Everything so far goes to the file.
     pub(super) fn flush(&mut self) -> Result<(), End> {
-        self.writer.as_mut().map_or(Ok(()), JsonlWriter::flush).map_err(|e| lost(&e))
+        self.0.as_mut().map_or(Ok(()), JsonlWriter::flush).map_err(|e| lost(&e))
     }
 
     /// The last event.

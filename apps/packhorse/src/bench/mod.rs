@@ -76,8 +76,8 @@ fn measure(bench: &Bench) -> Result<Sides, End> {
     });
     let shared = Arc::new(Shared::new());
     let folder = bench.history.as_deref();
-    let mut eating = Diary::new(folder.filter(|_| bench.role != Role::Producer), "consumer", run, &bench.queue)?;
-    let sending = Diary::new(folder.filter(|_| bench.role != Role::Consumer), "producer", run, &bench.queue)?;
+    let mut eating = Diary::new(folder.filter(|_| bench.role != Role::Producer), "consumer", run)?;
+    let sending = Diary::new(folder.filter(|_| bench.role != Role::Consumer), "producer", run)?;
     // Consumers first: a queue that comes to be with its first use is then there, and empty.
     let consumers = (bench.role != Role::Producer).then(|| Consumers::attach(bench, &mut eating)).transpose()?;
     let producers = (bench.role != Role::Consumer).then(|| Producers::attach(bench, run)).transpose()?;

@@ -14,8 +14,8 @@ use packhorse_client_core::codec::DeliveryState;
 use packhorse_client_core::{
     Body, Client, Decision, Draft, Event, LinkId, Misuse, Piece, SenderOptions, SenderSettleMode,
 };
-use packhorse_history::MessageId;
 use packhorse_history::body::Template;
+use packhorse_history::{Event as Record, MessageId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -238,7 +238,20 @@ impl Link {
             }
             let message = MessageId::new(self.number, self.next);
             let (body, crc) = self.template.stamp(message).map_err(|e| End::Usage(e.to_string()))?;
-            diary.sent(now, message, self.queue, plan.bench.size, crc, plan.bench.durable)?;
+            let (queue, size_bytes, persistent) =
+                (&plan.bench.queue[self.queue], plan.bench.size as u32, plan.bench.durable);
+            let send = Record::Send {
+                message,
+                queue,
+                size_bytes,
+                crc,
+                persistent,
+                ttl_ms: 0,
+                delay_ms: 0,
+                priority: 4,
+                tx: None,
+            };
+            diary.put(now, &send)?;
             let token = u64::from(slot);
             if client.fits(self.link, plan.head.len() + body.len()) {
                 let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
@@ -277,11 +290,11 @@ impl Link {
                 free.push(outcome.token as u32);
                 if outcome.state != Decision::Accepted {
                     let why = refusal(outcome.state, state.as_ref());
-                    diary.refused(now, message, &why)?;
+                    diary.put(now, &Record::SentRejected { message, reason: &why })?;
                     side.findings.record(format_args!("message {message} was not accepted: {why}")).refused += 1;
                     continue;
                 }
-                diary.confirmed(now, message)?;
+                diary.put(now, &Record::SentOk { message })?;
                 // Of a schedule, what was due in the span counts, however late it came.
                 let counts = plan.span.counts(if plan.bench.rate.is_some() { slot.at_ns } else { now });
                 side.happened(now, counts.then(|| now.saturating_sub(slot.at_ns)));
