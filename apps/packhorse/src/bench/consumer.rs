@@ -6,9 +6,8 @@ use super::diary::Diary;
 use super::figures::Side;
 use super::intact::{Intact, not_empty};
 use super::options::Bench;
-use super::producer::misuse;
 use super::seen::Seen;
-use super::wire::{self, READ_BYTES, Wire};
+use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{Client, Event, Joiner, LinkId, ReceiverOptions, Verdict};
 use packhorse_history::Event as Record;
@@ -16,8 +15,6 @@ use packhorse_history::body::Checked;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Longest sleep; orders and the keeping alive of connections are looked after so often.
-const NAP_NS: u64 = 50_000_000;
 /// Without any message for so long the rest is lost: the first while it is not known how many there are.
 const PATIENCE_NS: u64 = 120_000_000_000;
 const PATIENCE_AT_END_NS: u64 = 20_000_000_000;
@@ -31,16 +28,19 @@ struct Link {
     number: u32,
     queue: usize,
     joiner: Joiner,
-    unwritten: bool,
     /// It was asked to send what there is and no more: whether the answer came.
     drained: Option<bool>,
 }
 
-/// What does not change during a run.
-struct Plan<'a> {
+/// What all links of a run share.
+struct Run<'a> {
     bench: &'a Bench,
     span: Span,
     intact: Intact,
+    buffer: Vec<u8>,
+    seen: Seen,
+    side: Side,
+    diary: Diary,
 }
 
 /// The consumers, attached, with credit.
@@ -64,40 +64,29 @@ impl Consumers {
             // Credit comes when it can be told whose messages come: they may be there already.
             let options =
                 ReceiverOptions { name: "bench", address: &bench.queue[queue], presettled: false, credit: 0, token: 0 };
-            let link = wire.client.receiver(session, &options).map_err(misuse)?;
-            wire.set_patience(Duration::from_nanos(NAP_NS))?;
+            let link = wire.client.receiver(session, &options)?;
+            wire.set_patience(Duration::from_nanos(MAX_SLEEP_NS))?;
             let mut stands = false;
             while !stands {
                 wire.write()?;
-                wire.read(&mut buffer, true, |_, event, _| match event {
-                    Event::Attached { .. } => {
-                        stands = true;
-                        Ok(())
-                    }
-                    _ => Ok(()),
+                wire.read(&mut buffer, true, |_, event, _| {
+                    stands |= matches!(event, Event::Attached { .. });
+                    Ok(())
                 })?;
             }
-            links.push(Link { wire, link, number, queue, joiner: Joiner::default(), unwritten: false, drained: None });
+            links.push(Link { wire, link, number, queue, joiner: Joiner::default(), drained: None });
         }
         Ok(Consumers { links, buffer })
     }
 
     /// Receives until as many messages came as are expected.
-    pub(super) fn run(
-        self,
-        bench: &Bench,
-        run: u64,
-        shared: &Shared,
-        span: Span,
-        mut diary: Diary,
-    ) -> Result<Side, End> {
-        let Consumers { mut links, mut buffer } = self;
-        let plan = Plan { bench, span, intact: Intact::new(bench, run) };
-        let mut seen = Seen::new(bench.connections, links.len() as u32);
-        let mut side = Side::new(0);
+    pub(super) fn run(self, bench: &Bench, run: u64, shared: &Shared, span: Span, diary: Diary) -> Result<Side, End> {
+        let Consumers { mut links, buffer } = self;
+        let (intact, seen) = (Intact::new(bench, run), Seen::new(bench.connections, links.len() as u32));
+        let mut run = Run { bench, span, intact, buffer, seen, side: Side::new(0), diary };
         let mut readable = vec![false; links.len()];
         for one in &mut links {
-            one.grant(&plan, &mut diary)?;
+            one.grant(&mut run)?;
         }
         let mut last = clock::now_ns();
         let mut ticked = last;
@@ -105,37 +94,37 @@ impl Consumers {
             if shared.abort.load(Ordering::Relaxed) {
                 return Err(End::Code(1));
             }
-            diary.flush()?;
+            run.diary.flush()?;
             for one in &mut links {
-                one.unwritten = !one.wire.write()?;
+                one.wire.write()?;
             }
             let expected = shared.expect.load(Ordering::Relaxed);
             let now = clock::now_ns();
             let patience = if expected == u64::MAX { PATIENCE_NS } else { PATIENCE_AT_END_NS };
-            if side.done >= expected || now.saturating_sub(last.max(span.start_ns)) > patience {
+            if run.side.done >= expected || now.saturating_sub(last.max(span.start_ns)) > patience {
                 break;
             }
-            let alone = links.len() == 1 && !links[0].unwritten;
+            let alone = links.len() == 1 && !links[0].wire.unwritten;
             if !alone {
-                wire::wait(links.iter().map(|one| (&one.wire, one.unwritten)), NAP_NS, &mut readable)?;
+                wire::wait(links.iter().map(|one| &one.wire), MAX_SLEEP_NS, &mut readable)?;
             }
-            let before = side.done;
+            let before = run.side.done;
             let mut came = false;
             for (one, readable) in links.iter_mut().zip(&readable) {
                 if alone || *readable {
-                    came |= one.read(&plan, alone, &mut buffer, &mut seen, &mut side, &mut diary)?;
+                    came |= one.read(&mut run, alone)?;
                 }
             }
             if !came {
                 // Nothing had reached us when we began to wait.
-                diary.put(now, &Record::Tick)?;
+                run.diary.put(now, &Record::Tick)?;
             }
             let now = clock::now_ns();
-            if side.done > before {
+            if run.side.done > before {
                 last = now;
-                shared.received.store(side.done, Ordering::Relaxed);
+                shared.received.store(run.side.done, Ordering::Relaxed);
             }
-            if now - ticked > NAP_NS {
+            if now - ticked > MAX_SLEEP_NS {
                 ticked = now;
                 for one in &mut links {
                     one.wire.tick()?;
@@ -146,69 +135,55 @@ impl Consumers {
         if expected == u64::MAX {
             return Err(End::Refused(format!("no message received for {} s", PATIENCE_NS / 1_000_000_000)));
         }
-        if diary.kept() {
-            drain(&mut links, &plan, &mut buffer, &mut seen, &mut side, &mut diary)?;
+        if run.diary.kept() {
+            drain(&mut links, &mut run)?;
         }
-        seen.end(expected, side.done);
+        run.seen.end(expected, run.side.done);
         for one in links {
             let detach = |confirmed| Record::Detach { consumer: one.number, orderly: true, confirmed };
-            diary.put(clock::now_ns(), &detach(false))?;
-            diary.flush()?;
-            if one.wire.close(&mut buffer)? {
-                diary.put(clock::now_ns(), &detach(true))?;
+            run.diary.put(clock::now_ns(), &detach(false))?;
+            run.diary.flush()?;
+            if one.wire.close(&mut run.buffer)? {
+                run.diary.put(clock::now_ns(), &detach(true))?;
             }
         }
-        diary.end()?;
-        side.findings = seen.findings;
-        Ok(side)
+        run.diary.end()?;
+        run.side.findings = run.seen.findings;
+        Ok(run.side)
     }
 }
 
 /// Asks for whatever is left, until the broker says that there is nothing more: a queue of which all links hear that is
 /// empty, for nobody else uses it and we give nothing back.
-fn drain(
-    links: &mut [Link],
-    plan: &Plan<'_>,
-    buffer: &mut [u8],
-    seen: &mut Seen,
-    side: &mut Side,
-    diary: &mut Diary,
-) -> Result<(), End> {
+fn drain(links: &mut [Link], run: &mut Run<'_>) -> Result<(), End> {
     let asked = clock::now_ns();
     for one in links.iter_mut() {
-        one.wire.client.drain(one.link).map_err(misuse)?;
+        one.wire.client.drain(one.link)?;
         one.drained = Some(false);
     }
     let mut readable = vec![false; links.len()];
     while links.iter().any(|one| one.drained == Some(false)) && clock::now_ns() - asked < DRAIN_PATIENCE_NS {
-        diary.flush()?;
+        run.diary.flush()?;
         for one in links.iter_mut() {
-            one.unwritten = !one.wire.write()?;
+            one.wire.write()?;
         }
-        wire::wait(links.iter().map(|one| (&one.wire, one.unwritten)), NAP_NS, &mut readable)?;
+        wire::wait(links.iter().map(|one| &one.wire), MAX_SLEEP_NS, &mut readable)?;
         for (one, _) in links.iter_mut().zip(&readable).filter(|(_, readable)| **readable) {
-            one.read(plan, false, buffer, seen, side, diary)?;
+            one.read(run, false)?;
         }
     }
-    for queue in 0..plan.bench.queue.len() {
+    for queue in 0..run.bench.queue.len() {
         if links.iter().filter(|one| one.queue == queue).all(|one| one.drained == Some(true)) {
-            diary.put(asked, &Record::Drained { queue: &plan.bench.queue[queue] })?;
+            run.diary.put(asked, &Record::Drained { queue: &run.bench.queue[queue] })?;
         }
     }
-    diary.put(clock::now_ns(), &Record::Tick)
+    run.diary.put(clock::now_ns(), &Record::Tick)
 }
 
 impl Link {
     /// Takes what is there. False: nothing was.
-    fn read(
-        &mut self,
-        plan: &Plan<'_>,
-        wait: bool,
-        buffer: &mut [u8],
-        seen: &mut Seen,
-        side: &mut Side,
-        diary: &mut Diary,
-    ) -> Result<bool, End> {
+    fn read(&mut self, run: &mut Run<'_>, wait: bool) -> Result<bool, End> {
+        let Run { bench, span, intact, buffer, seen, side, diary } = run;
         let Link { wire, link, number, queue, joiner, drained, .. } = self;
         let came = wire.read(buffer, wait, |client: &mut Client, event, now| {
             if let (Event::Drained { .. }, Some(answered)) = (&event, &mut *drained) {
@@ -218,8 +193,8 @@ impl Link {
             let Event::Message(transfer) = event else { return Ok(()) };
             let delivery = transfer.delivery_id;
             let Some(bytes) = joiner.push(&transfer) else { return Ok(()) };
-            let name = &plan.bench.queue[*queue];
-            let message = match plan.intact.check(bytes) {
+            let name = &bench.queue[*queue];
+            let message = match intact.check(bytes) {
                 Checked::Intact(message) => message,
                 Checked::Corrupt(message) => {
                     seen.findings.record_corrupt(message);
@@ -228,30 +203,30 @@ impl Link {
                 // Somebody else's: not acknowledged, so it goes back.
                 Checked::Unreadable | Checked::OtherRun(_) => return Err(not_empty(name)),
             };
-            if plan.bench.queue_of(message.producer) != *queue {
+            if bench.queue_of(message.producer) != *queue {
                 let what = format_args!("message {message} was received from {name}, but was sent to another queue");
                 seen.findings.record(what).misrouted += 1;
             }
             diary.received(now, message, *number, name, bytes)?;
             side.begun(now);
             if seen.came(message, *number) {
-                let due = plan.bench.due_ns(plan.span.start_ns, message.producer, message.sequence);
-                let counts = plan.span.counts(due.unwrap_or(now));
+                let due = bench.due_ns(span.start_ns, message.producer, message.sequence);
+                let counts = span.counts(due.unwrap_or(now));
                 side.happened(now, counts.then(|| due.map_or(0, |due| now.saturating_sub(due))));
             }
             diary.put(now, &Record::Ack { message, consumer: *number, confirmed: false, tx: None })?;
-            client.settle(*link, delivery, Verdict::Accept).map_err(misuse)?;
+            client.settle(*link, delivery, Verdict::Accept)?;
             Ok(())
         })?;
-        if self.drained.is_none() && self.wire.client.credit(self.link) <= plan.bench.credit / 2 {
-            self.grant(plan, diary)?;
+        if self.drained.is_none() && self.wire.client.credit(self.link) <= run.bench.credit / 2 {
+            self.grant(run)?;
         }
         Ok(came)
     }
 
     /// Gives the whole credit.
-    fn grant(&mut self, plan: &Plan<'_>, diary: &mut Diary) -> Result<(), End> {
-        diary.put(clock::now_ns(), &Record::Credit { consumer: self.number, credit: plan.bench.credit })?;
-        self.wire.client.grant(self.link, plan.bench.credit).map_err(misuse)
+    fn grant(&mut self, run: &mut Run<'_>) -> Result<(), End> {
+        run.diary.put(clock::now_ns(), &Record::Credit { consumer: self.number, credit: run.bench.credit })?;
+        Ok(self.wire.client.grant(self.link, run.bench.credit)?)
     }
 }

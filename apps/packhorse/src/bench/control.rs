@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// What the sides of one process, the driver's orders and the progress lines share. Counters only: nothing is decided by
 /// how two of them relate at one instant.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Shared {
     /// When to begin; 0 = not known yet.
     pub(super) start_ns: AtomicU64,
@@ -27,14 +27,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new() -> Shared {
-        Shared {
-            start_ns: AtomicU64::new(0),
-            expect: AtomicU64::new(u64::MAX),
-            sent: AtomicU64::new(0),
-            confirmed: AtomicU64::new(0),
-            received: AtomicU64::new(0),
-            abort: AtomicBool::new(false),
-        }
+        Shared { expect: AtomicU64::new(u64::MAX), ..Shared::default() }
     }
 
     /// Follows the orders of `input` until it ends; `count` is answered on `output` with `counter`.

@@ -15,10 +15,7 @@ pub(super) struct Intact {
 
 impl Intact {
     pub(super) fn new(bench: &Bench, run: u64) -> Intact {
-        let mut prefix = Vec::new();
-        Draft::new(Body::Data(&vec![0; bench.size])).encode(&mut prefix);
-        prefix.truncate(prefix.len() - bench.size);
-        Intact { run, size: bench.size, prefix }
+        Intact { run, size: bench.size, prefix: message_head(bench.size, None) }
     }
 
     /// Whose the message is, and whether it is whole.
@@ -42,6 +39,14 @@ impl Intact {
             _ => Checked::Unreadable,
         }
     }
+}
+
+/// Returns what precedes a body of `size` bytes in an encoded message.
+pub(super) fn message_head(size: usize, durable: Option<bool>) -> Vec<u8> {
+    let mut head = Vec::new();
+    Draft { durable, ..Draft::new(Body::Data(&vec![0; size])) }.encode(&mut head);
+    head.truncate(head.len() - size);
+    head
 }
 
 /// A queue has messages of somebody else.

@@ -34,6 +34,7 @@ use report::{Figures, Report, ScenarioSettings, Settings};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::Scope;
 use std::time::Duration;
 use verdict::Verdict;
 
@@ -44,15 +45,19 @@ const LOOK: Duration = Duration::from_millis(5);
 
 pub(crate) fn run(args: &Bench) -> CommandResult {
     let bench = args.clone().checked()?;
+    let run = bench.run.unwrap_or_else(|| match bench.role {
+        Role::Both => clock::now_ns() ^ u64::from(std::process::id()) << 40,
+        Role::Producer | Role::Consumer => 0,
+    });
     let report = match bench.scenario {
         Scenario::Pipe => {
-            let sides = measure(&bench)?;
+            let sides = measure(&bench, run)?;
             // One role alone has half of the history; who starts both has it judged.
             let folder = bench.history.as_deref().filter(|_| bench.role == Role::Both);
             render(&bench, &sides, folder.map(verdict::judge).transpose()?)
         }
         Scenario::Recover => moving::recover(&bench)?,
-        _ => move_messages(&bench)?,
+        _ => move_messages(&bench, run)?,
     };
     if args.json {
         outln!("{}", packhorse_api::to_json(&report));
@@ -69,32 +74,20 @@ struct Sides {
     span: Span,
 }
 
-fn measure(bench: &Bench) -> Result<Sides, End> {
-    let run = bench.run.unwrap_or_else(|| match bench.role {
-        Role::Both => clock::now_ns() ^ u64::from(std::process::id()) << 40,
-        Role::Producer | Role::Consumer => 0,
-    });
-    let shared = Arc::new(Shared::new());
+fn measure(bench: &Bench, run: u64) -> Result<Sides, End> {
     let folder = bench.history.as_deref();
     let mut eating = Diary::new(folder.filter(|_| bench.role != Role::Producer), "consumer", run)?;
     let sending = Diary::new(folder.filter(|_| bench.role != Role::Consumer), "producer", run)?;
     // Consumers first: a queue that comes to be with its first use is then there, and empty.
     let consumers = (bench.role != Role::Producer).then(|| Consumers::attach(bench, &mut eating)).transpose()?;
     let producers = (bench.role != Role::Consumer).then(|| Producers::attach(bench, run)).transpose()?;
-    if bench.control {
-        obey(bench.role, &shared);
-    }
-    let start_ns = begin(bench, &shared)?;
-    let span = bench.span(start_ns);
+    let (shared, span) = begin(bench)?;
     if let (Some(count), Role::Consumer) = (bench.count, bench.role) {
         shared.expect.store(count, Ordering::Relaxed);
     }
     let shared = &*shared;
     std::thread::scope(|scope| {
-        let (over, ended) = mpsc::channel::<()>();
-        if !bench.quiet {
-            scope.spawn(move || progress(bench, shared, span, &ended));
-        }
+        let reporting = report_progress(scope, bench, shared, span);
         let receiving = consumers.map(|consumers| {
             scope.spawn(move || {
                 packhorse_os::use_precise_timers();
@@ -113,7 +106,7 @@ fn measure(bench: &Bench) -> Result<Sides, End> {
             shared.expect.store(side.done, Ordering::Relaxed);
         }
         let consumer = receiving.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        drop(over);
+        drop(reporting);
         match (producer, consumer) {
             // Ended by the other side, which says why.
             (Some(Err(End::Code(_))), Some(Err(end))) => Err(end),
@@ -125,56 +118,49 @@ fn measure(bench: &Bench) -> Result<Sides, End> {
 }
 
 /// The same where workers move messages.
-fn move_messages(bench: &Bench) -> Result<Report, End> {
-    let run = bench.run.unwrap_or_else(|| clock::now_ns() ^ u64::from(std::process::id()) << 40);
-    let shared = Arc::new(Shared::new());
+fn move_messages(bench: &Bench, run: u64) -> Result<Report, End> {
     let movers = Movers::attach(bench, run)?;
-    if bench.control {
-        obey(bench.role, &shared);
-    }
-    let span = bench.span(begin(bench, &shared)?);
-    let shared = &*shared;
+    let (shared, span) = begin(bench)?;
     packhorse_os::use_precise_timers();
     std::thread::scope(|scope| {
-        let (over, ended) = mpsc::channel::<()>();
-        if !bench.quiet {
-            scope.spawn(move || progress(bench, shared, span, &ended));
-        }
-        let moved = movers.run(bench, shared, span);
-        drop(over);
-        moved
+        let _reporting = report_progress(scope, bench, &shared, span);
+        movers.run(bench, &shared, span)
     })
 }
 
-/// Follows the driver's orders on a thread that ends with the process: standard input cannot be woken from.
-fn obey(role: Role, shared: &Arc<Shared>) {
-    let shared = Arc::clone(shared);
-    std::thread::spawn(move || {
-        let counter = if role == Role::Consumer { &shared.received } else { &shared.confirmed };
-        shared.obey(std::io::stdin().lock(), counter, std::io::stdout());
-    });
-}
-
-/// Says that we are ready, and learns when to begin.
-fn begin(bench: &Bench, shared: &Shared) -> Result<u64, End> {
+/// Returns the span of the run. With `--control`, it reports readiness and waits for the start time.
+fn begin(bench: &Bench) -> Result<(Arc<Shared>, Span), End> {
+    let shared = Arc::new(Shared::new());
     if !bench.control {
-        return Ok(clock::now_ns());
+        return Ok((shared, bench.span(clock::now_ns())));
     }
+    let (role, controlled) = (bench.role, Arc::clone(&shared));
+    // This thread ends with the process, because a read from standard input cannot be interrupted.
+    std::thread::spawn(move || {
+        let counter = if role == Role::Consumer { &controlled.received } else { &controlled.confirmed };
+        controlled.obey(std::io::stdin().lock(), counter, std::io::stdout());
+    });
     outln!("ready");
     loop {
         match shared.start_ns.load(Ordering::Relaxed) {
             0 if shared.abort.load(Ordering::Relaxed) => return Err(End::Code(1)),
             0 => look(),
-            at => return Ok(at),
+            at => return Ok((shared, bench.span(at))),
         }
     }
 }
 
+/// Prints progress on another thread until the result is dropped.
+fn report_progress<'s>(scope: &'s Scope<'s, '_>, bench: &'s Bench, shared: &'s Shared, span: Span) -> mpsc::Sender<()> {
+    let (reporting, ended) = mpsc::channel();
+    if !bench.quiet {
+        scope.spawn(move || progress(bench, shared, span, &ended));
+    }
+    reporting
+}
+
+#[expect(clippy::disallowed_methods, reason = "the control thread has nobody to wake, and nothing is measured yet")]
 fn look() {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "orders come on a thread that knows no one to wake; this is before any measuring"
-    )]
     std::thread::sleep(LOOK);
 }
 

@@ -7,24 +7,19 @@ use super::clock::{self, Span};
 use super::control::Shared;
 use super::diary::Diary;
 use super::figures::Side;
+use super::intact::message_head;
 use super::options::Bench;
-use super::wire::{self, READ_BYTES, Wire};
+use super::wire::{self, MAX_SLEEP_NS, OUTPUT_BYTES, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::codec::DeliveryState;
-use packhorse_client_core::{
-    Body, Client, Decision, Draft, Event, LinkId, Misuse, Piece, SenderOptions, SenderSettleMode,
-};
+use packhorse_client_core::{Client, Decision, Event, LinkId, Piece, SenderOptions, SenderSettleMode};
 use packhorse_history::body::Template;
 use packhorse_history::{Event as Record, MessageId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Longest sleep; orders and the keeping alive of connections are looked after so often.
-const NAP_NS: u64 = 50_000_000;
 /// Without any confirm for so long the run has failed.
 const PATIENCE_NS: u64 = 60_000_000_000;
-/// Output of a connection above which it takes no further message: the rest goes out first.
-const OUTPUT_BYTES: usize = 256 << 10;
 
 /// A message without an outcome.
 #[derive(Clone, Copy, Default)]
@@ -49,7 +44,6 @@ struct Link {
     partial_at: usize,
     slots: Vec<Slot>,
     free: Vec<u32>,
-    unwritten: bool,
 }
 
 /// What does not change during a run.
@@ -81,7 +75,7 @@ impl Producers {
                 settle: SenderSettleMode::Unsettled,
                 token: 0,
             };
-            let link = wire.client.sender(session, &options).map_err(misuse)?;
+            let link = wire.client.sender(session, &options)?;
             let template = Template::new(run, bench.size).map_err(|e| End::Usage(e.to_string()))?;
             links.push(Link {
                 wire,
@@ -95,11 +89,10 @@ impl Producers {
                 partial_at: 0,
                 slots: vec![Slot::default(); bench.window as usize],
                 free: (0..bench.window).rev().collect(),
-                unwritten: false,
             });
         }
         for one in &mut links {
-            one.wire.set_patience(Duration::from_nanos(NAP_NS))?;
+            one.wire.set_patience(Duration::from_nanos(MAX_SLEEP_NS))?;
             let begun = clock::now_ns();
             while !one.wire.client.sendable(one.link) {
                 one.wire.write()?;
@@ -115,12 +108,8 @@ impl Producers {
     /// Sends until the span or the count says stop and every message has its outcome.
     pub(super) fn run(self, bench: &Bench, shared: &Shared, span: Span, mut diary: Diary) -> Result<Side, End> {
         let Producers { mut links, mut buffer } = self;
-        let mut head = Vec::new();
-        Draft { durable: Some(bench.durable), ..Draft::new(Body::Data(&vec![0; bench.size])) }.encode(&mut head);
-        let message_bytes = head.len();
-        head.truncate(message_bytes - bench.size);
-        let plan = Plan { bench, shared, span, head };
-        let mut side = Side::new(message_bytes);
+        let plan = Plan { bench, shared, span, head: message_head(bench.size, Some(bench.durable)) };
+        let mut side = Side::new(plan.head.len() + bench.size);
         let mut readable = vec![false; links.len()];
         let mut last = clock::now_ns();
         let mut ticked = last;
@@ -129,7 +118,7 @@ impl Producers {
                 return Err(End::Code(1));
             }
             let now = clock::now_ns();
-            let mut wake = now + NAP_NS;
+            let mut wake = now + MAX_SLEEP_NS;
             let mut open = false;
             for one in &mut links {
                 wake = wake.min(one.pump(&plan, &mut side, &mut diary)?);
@@ -137,16 +126,16 @@ impl Producers {
             }
             diary.flush()?;
             for one in &mut links {
-                one.unwritten = !one.wire.write()?;
+                one.wire.write()?;
             }
             if !open {
                 break;
             }
             // One connection that only waits for the broker: reading is waiting, and saves a call.
-            let alone = links.len() == 1 && !links[0].unwritten && bench.rate.is_none();
+            let alone = links.len() == 1 && !links[0].wire.unwritten && bench.rate.is_none();
             if !alone {
                 let wait = wake.saturating_sub(clock::now_ns());
-                wire::wait(links.iter().map(|one| (&one.wire, one.unwritten)), wait, &mut readable)?;
+                wire::wait(links.iter().map(|one| &one.wire), wait, &mut readable)?;
             }
             let before = side.done;
             for (one, readable) in links.iter_mut().zip(&readable) {
@@ -166,7 +155,7 @@ impl Producers {
                     links.iter().map(Link::in_flight).sum::<usize>()
                 )));
             }
-            if now - ticked > NAP_NS {
+            if now - ticked > MAX_SLEEP_NS {
                 ticked = now;
                 for one in &mut links {
                     one.wire.tick()?;
@@ -209,7 +198,7 @@ impl Link {
             let client = &mut self.wire.client;
             if !self.partial.is_empty() {
                 let rest = Piece::Copy(&self.partial[self.partial_at..]);
-                let part = client.send_part(self.link, rest, true).map_err(misuse)?;
+                let part = client.send_part(self.link, rest, true)?;
                 if !part.done {
                     self.partial_at += part.consumed;
                     return Ok(u64::MAX);
@@ -255,9 +244,9 @@ impl Link {
             let token = u64::from(slot);
             if client.fits(self.link, plan.head.len() + body.len()) {
                 let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
-                client.send(self.link, token, false, &pieces).map_err(misuse)?;
+                client.send(self.link, token, false, &pieces)?;
             } else {
-                client.begin_message(self.link, token, false).map_err(misuse)?;
+                client.begin_message(self.link, token, false)?;
                 self.partial.extend_from_slice(&plan.head);
                 self.partial.extend_from_slice(body);
             }
@@ -312,8 +301,4 @@ fn refusal(decision: Decision, state: Option<&DeliveryState<'_>>) -> String {
             .map_or_else(|| "rejected".into(), |e| format!("{}: {}", e.condition, e.description.unwrap_or("rejected"))),
         _ => format!("{decision:?}"),
     }
-}
-
-pub(super) fn misuse(misuse: Misuse) -> End {
-    End::Refused(misuse.to_string())
 }

@@ -2,11 +2,10 @@
 
 use super::clock;
 use super::socket::Socket;
-use crate::End;
-use crate::amqp;
 use crate::cli::Amqp;
 use crate::endpoint::Endpoint;
-use packhorse_client_core::{Client, Event, Failure, Input, Login, Options, SessionId};
+use crate::{End, amqp};
+use packhorse_client_core::{Client, Event, Failure, Input, Login, Misuse, Options, SessionId};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, Interrupted, WouldBlock};
@@ -15,6 +14,10 @@ use std::time::{Duration, Instant};
 
 /// Bytes read at once.
 pub(super) const READ_BYTES: usize = 256 << 10;
+/// Longest sleep, and the interval at which control commands and heartbeats are handled.
+pub(super) const MAX_SLEEP_NS: u64 = 50_000_000;
+/// Output of a connection above which no further message is added until some is written.
+pub(super) const OUTPUT_BYTES: usize = 256 << 10;
 /// Pieces of output handed to one call.
 const PIECES: usize = 64;
 
@@ -25,6 +28,8 @@ pub(super) struct Wire {
     held: Vec<u8>,
     start: Instant,
     is_open: bool,
+    /// Whether the last write left output behind.
+    pub(super) unwritten: bool,
 }
 
 impl Wire {
@@ -42,8 +47,8 @@ impl Wire {
             },
             ..Options::default()
         };
-        let mut wire =
-            Wire { client: Client::new(options, 0), socket, held: Vec::new(), start: Instant::now(), is_open: false };
+        let (client, start) = (Client::new(options, 0), Instant::now());
+        let mut wire = Wire { client, socket, held: Vec::new(), start, is_open: false, unwritten: false };
         let mut buffer = vec![0; READ_BYTES];
         while !wire.is_open {
             if wire.start.elapsed() >= amqp::REPLY_TIMEOUT {
@@ -52,13 +57,8 @@ impl Wire {
             wire.write()?;
             wire.read(&mut buffer, true, |_, _, _| Ok(()))?;
         }
-        let session = wire.session()?;
+        let session = wire.client.begin(0)?;
         Ok((wire, session))
-    }
-
-    /// Begins another session.
-    pub(super) fn session(&mut self) -> Result<SessionId, End> {
-        self.client.begin(0).map_err(|misuse| End::Refused(misuse.to_string()))
     }
 
     fn now_ms(&self) -> u64 {
@@ -104,12 +104,13 @@ impl Wire {
         Ok(true)
     }
 
-    /// Writes as much as the socket takes. False: something is left.
-    pub(super) fn write(&mut self) -> Result<bool, End> {
+    /// Writes as much as the socket takes.
+    pub(super) fn write(&mut self) -> Result<(), End> {
         self.client.flush(self.now_ms());
         loop {
-            if self.client.output_len() == 0 && !self.socket.has_buffered_output() {
-                return Ok(true);
+            self.unwritten = self.client.output_len() > 0 || self.socket.has_buffered_output();
+            if !self.unwritten {
+                return Ok(());
             }
             let mut pieces = [IoSlice::new(&[]); PIECES];
             let mut count = 0;
@@ -119,7 +120,7 @@ impl Wire {
             }
             match self.socket.write(&pieces[..count], false) {
                 Ok(bytes) => self.client.written(bytes),
-                Err(e) if e.kind() == WouldBlock => return Ok(false),
+                Err(e) if e.kind() == WouldBlock => return Ok(()),
                 Err(e) if e.kind() == Interrupted => {}
                 Err(e) => return Err(lost(e)),
             }
@@ -173,23 +174,25 @@ impl Wire {
     }
 }
 
+impl From<Misuse> for End {
+    fn from(misuse: Misuse) -> End {
+        End::Refused(misuse.to_string())
+    }
+}
+
 fn lost(error: std::io::Error) -> End {
     End::Unreachable(format!("the connection to the broker was lost: {}", packhorse_tls::explain(&error)))
 }
 
-/// Waits until one of the connections can be read, or written where `unwritten` says so, at most `wait_ns`. Fills
+/// Waits until one of the connections can be read, or written if it has output left, at most `wait_ns`. Fills
 /// `readable`.
 pub(super) fn wait<'a>(
-    wires: impl Iterator<Item = (&'a Wire, bool)>,
+    wires: impl Iterator<Item = &'a Wire>,
     wait_ns: u64,
     readable: &mut Vec<bool>,
 ) -> Result<(), End> {
-    let mut fds: Vec<PollFd<'_>> = wires
-        .map(|(wire, unwritten)| {
-            let flags = if unwritten { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
-            PollFd::new(&wire.socket.tcp, flags)
-        })
-        .collect();
+    let flags = |wire: &Wire| if wire.unwritten { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
+    let mut fds: Vec<_> = wires.map(|wire| PollFd::new(&wire.socket.tcp, flags(wire))).collect();
     let timeout = Timespec { tv_sec: (wait_ns / 1_000_000_000) as i64, tv_nsec: (wait_ns % 1_000_000_000) as _ };
     match poll(&mut fds, Some(&timeout)) {
         Ok(_) | Err(Errno::INTR) => {}

@@ -5,14 +5,12 @@ use super::{count, plan};
 use crate::End;
 use crate::bench::clock;
 use crate::bench::options::Bench;
-use crate::bench::producer::misuse;
 use crate::bench::report::{Recovery, Report};
 use crate::bench::wire::{READ_BYTES, Wire};
 use packhorse_client_core::transaction::{Request, Response, XaCommit, XaRecover, XaXid};
 use packhorse_client_core::{Client, ControllerOptions, Event, Limits, LinkId, response};
 use packhorse_model::Xid;
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,11 +24,7 @@ const COMMITS: usize = 100;
 /// Writes the branches whose prepare was answered, one a line.
 pub(super) fn write_log(bench: &Bench, prepared: &[Xid]) -> Result<(), End> {
     let Some(path) = &bench.log else { return Ok(()) };
-    let mut text = String::new();
-    for xid in prepared {
-        // Into a string it cannot fail.
-        let _ = writeln!(text, "{xid}");
-    }
+    let text: String = prepared.iter().map(|xid| xid.to_string() + "\n").collect();
     std::fs::write(path, text).map_err(|e| End::Refused(format!("cannot write {}: {e}", path.display())))
 }
 
@@ -85,7 +79,7 @@ impl Asker {
     fn open(bench: &Bench) -> Result<Asker, End> {
         let (mut wire, session) = Wire::open(&bench.amqp, "bench-recover")?;
         let options = ControllerOptions { name: "bench-recover", xa: true, token: 0 };
-        let controller = wire.client.controller(session, &options).map_err(misuse)?;
+        let controller = wire.client.controller(session, &options)?;
         wire.set_patience(PATIENCE)?;
         let mut asker = Asker { wire, controller, buffer: vec![0; READ_BYTES] };
         while !asker.wire.client.sendable(controller) {
@@ -94,9 +88,8 @@ impl Asker {
         Ok(asker)
     }
 
-    fn turn(&mut self, on: impl FnMut(&mut Client, Event<'_>) -> Result<(), End>) -> Result<(), End> {
+    fn turn(&mut self, mut on: impl FnMut(&mut Client, Event<'_>) -> Result<(), End>) -> Result<(), End> {
         self.wire.write()?;
-        let mut on = on;
         if self.wire.read(&mut self.buffer, true, |client, event, _| on(client, event))? {
             return Ok(());
         }
@@ -113,28 +106,26 @@ impl Asker {
                 branch_qualifier: xid.qualifier(),
             });
             let request = Request::Recover(XaRecover { after, max: PAGE });
-            self.wire.client.request(self.controller, 0, &request).map_err(misuse)?;
-            let mut page = None;
-            while page.is_none() {
+            self.wire.client.request(self.controller, 0, &request)?;
+            let mut more = None;
+            while more.is_none() {
                 self.turn(|_, event| {
                     let Event::Outcomes { state } = event else { return Ok(()) };
                     let Response::Result(result) = response(state.as_ref()) else {
                         return Err(End::Refused(format!("unexpected response to recover: {state:?}")));
                     };
-                    let xids = result.xids(&Limits::default()).map_err(|e| End::Refused(e.to_string()))?;
-                    let own = |x: &XaXid<'_>| Xid::new(x.format_id, x.global_id, x.branch_qualifier);
-                    let xids: Result<Vec<Xid>, _> = xids.iter().map(own).collect();
-                    page = Some((xids.map_err(|e| End::Refused(e.to_string()))?, result.more));
+                    for x in result.xids(&Limits::default()).map_err(|e| End::Refused(e.to_string()))? {
+                        let xid = Xid::new(x.format_id, x.global_id, x.branch_qualifier);
+                        all.push(xid.map_err(|e| End::Refused(e.to_string()))?);
+                    }
+                    more = Some(result.more);
                     Ok(())
                 })?;
             }
-            let Some((xids, more)) = page else { break };
-            all.extend(xids);
-            if !more {
-                break;
+            if more == Some(false) {
+                return Ok(all);
             }
         }
-        Ok(all)
     }
 
     /// Commits them in this order.
@@ -146,7 +137,7 @@ impl Asker {
                 let (format_id, global_id, branch_qualifier) = (xid.format_id(), xid.global(), xid.qualifier());
                 let commit = XaCommit { format_id, global_id, branch_qualifier, one_phase: false };
                 let request = Request::Commit(commit);
-                self.wire.client.request(self.controller, asked as u64, &request).map_err(misuse)?;
+                self.wire.client.request(self.controller, asked as u64, &request)?;
                 asked += 1;
             }
             self.turn(|client, event| {

@@ -12,23 +12,19 @@ pub(super) use branches::recover;
 use super::clock::{self, Span};
 use super::control::Shared;
 use super::figures::{Side, per_second};
-use super::intact::Intact;
+use super::intact::{Intact, message_head};
 use super::options::{Bench, Scenario};
-use super::producer::misuse;
 use super::report::{Figures, Mover, Report, ScenarioSettings};
-use super::wire::{self, READ_BYTES, Wire};
+use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{
-    Body, Client, ControllerOptions, Draft, Event, LinkId, ReceiverOptions, SenderOptions, SenderSettleMode, SessionId,
-    Verdict,
+    Client, ControllerOptions, Event, LinkId, ReceiverOptions, SenderOptions, SenderSettleMode, SessionId, Verdict,
 };
 use packhorse_history::body::Checked;
 use ring::Ring;
 use std::sync::atomic::Ordering;
 use worker::{Links, Mode, Moved, Plan, Worker};
 
-/// Longest sleep; orders and the keeping alive of connections are looked after so often.
-const NAP_NS: u64 = 50_000_000;
 /// Without any progress for so long the run has failed.
 const PATIENCE_NS: u64 = 60_000_000_000;
 /// How long nothing may come from a queue before it is counted as it is.
@@ -44,7 +40,6 @@ const CONTROLLER: u64 = 2;
 struct Place {
     wire: Wire,
     workers: Vec<Worker>,
-    unwritten: bool,
 }
 
 /// All workers, attached, with what they move in their queues.
@@ -64,11 +59,11 @@ impl Movers {
             let mut session = Some(first);
             let mut workers = Vec::new();
             for number in (connection..bench.workers).step_by(bench.connections as usize) {
-                let session = session.take().map_or_else(|| wire.session(), Ok)?;
+                let session = session.take().map_or_else(|| wire.client.begin(0), Ok)?;
                 let links = attach(&mut wire.client, session, &plan, number, workers.len() as u64)?;
                 workers.push(Worker::new(&plan, number, links)?);
             }
-            places.push(Place { wire, workers, unwritten: false });
+            places.push(Place { wire, workers });
         }
         let mut movers = Movers { places, buffer: vec![0; READ_BYTES], run };
         movers.fill(&plan)?;
@@ -128,7 +123,7 @@ impl Movers {
             if now.saturating_sub(last.1.max(span.start_ns)) > PATIENCE_NS {
                 return Err(End::Refused(format!("no message was moved for {} s", PATIENCE_NS / 1_000_000_000)));
             }
-            if now - ticked > NAP_NS {
+            if now - ticked > MAX_SLEEP_NS {
                 ticked = now;
                 for place in &mut self.places {
                     place.wire.tick()?;
@@ -149,10 +144,10 @@ impl Movers {
     /// Writes, waits, reads.
     fn turn(&mut self, plan: &Plan<'_>, moved: &mut Moved) -> Result<(), End> {
         for place in &mut self.places {
-            place.unwritten = !place.wire.write()?;
+            place.wire.write()?;
         }
         let mut readable = Vec::new();
-        wire::wait(self.places.iter().map(|place| (&place.wire, place.unwritten)), NAP_NS, &mut readable)?;
+        wire::wait(self.places.iter().map(|place| &place.wire), MAX_SLEEP_NS, &mut readable)?;
         for (place, _) in self.places.iter_mut().zip(&readable).filter(|(_, readable)| **readable) {
             place.read(plan, &mut self.buffer, moved)?;
         }
@@ -228,9 +223,7 @@ impl Moved {
 }
 
 fn plan(bench: &Bench, run: u64, span: Span) -> Plan<'_> {
-    let mut head = Vec::new();
-    Draft { durable: Some(bench.durable), ..Draft::new(Body::Data(&vec![0; bench.size])) }.encode(&mut head);
-    head.truncate(head.len() - bench.size);
+    let head = message_head(bench.size, Some(bench.durable));
     let mode = match bench.scenario {
         Scenario::Pipe | Scenario::Transform => Mode::Alone,
         Scenario::LocalTx => Mode::Local,
@@ -257,12 +250,9 @@ fn attach(client: &mut Client, session: SessionId, plan: &Plan<'_>, number: u32,
     let xa = matches!(plan.mode, Mode::Branch { .. });
     let controller = ControllerOptions { name: &name, xa, token: token(CONTROLLER) };
     Ok(Links {
-        receiver: client.receiver(session, &receiver).map_err(misuse)?,
-        sender: client.sender(session, &sender).map_err(misuse)?,
-        controller: (plan.mode != Mode::Alone)
-            .then(|| client.controller(session, &controller))
-            .transpose()
-            .map_err(misuse)?,
+        receiver: client.receiver(session, &receiver)?,
+        sender: client.sender(session, &sender)?,
+        controller: (plan.mode != Mode::Alone).then(|| client.controller(session, &controller)).transpose()?,
     })
 }
 
@@ -275,7 +265,7 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
     for (queue, address) in plan.bench.queue.iter().enumerate() {
         let credit = plan.bench.credit;
         let options = ReceiverOptions { name: address, address, presettled: false, credit, token: queue as u64 };
-        links.push(wire.client.receiver(session, &options).map_err(misuse)?);
+        links.push(wire.client.receiver(session, &options)?);
     }
     let mut joiners: Vec<_> = links.iter().map(|_| packhorse_client_core::Joiner::default()).collect();
     let (mut left, mut last) = (0, clock::now_ns());
@@ -284,13 +274,12 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
         if left >= expected && drained.is_none() {
             // What comes beyond is too much.
             for link in &links {
-                wire.client.drain(*link).map_err(misuse)?;
+                wire.client.drain(*link)?;
             }
             drained = Some(0);
         }
-        let unwritten = !wire.write()?;
-        let mut readable = Vec::new();
-        wire::wait([(&wire, unwritten)].into_iter(), NAP_NS, &mut readable)?;
+        wire.write()?;
+        wire::wait([&wire].into_iter(), MAX_SLEEP_NS, &mut Vec::new())?;
         let before = left;
         wire.read(buffer, false, |client, event, _| {
             match event {
@@ -306,7 +295,7 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
                         }
                     }
                     left += 1;
-                    client.settle(transfer.link, transfer.delivery_id, Verdict::Accept).map_err(misuse)?;
+                    client.settle(transfer.link, transfer.delivery_id, Verdict::Accept)?;
                 }
                 _ => {}
             }
@@ -317,7 +306,7 @@ fn count(plan: &Plan<'_>, buffer: &mut [u8], ring: &mut Ring) -> Result<(), End>
         }
         for link in links.iter().filter(|_| drained.is_none()) {
             if wire.client.credit(*link) <= plan.bench.credit / 2 {
-                wire.client.grant(*link, plan.bench.credit).map_err(misuse)?;
+                wire.client.grant(*link, plan.bench.credit)?;
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::bench::clock::{self, Span};
 use crate::bench::figures::Side;
 use crate::bench::intact::{Intact, not_empty};
 use crate::bench::options::Bench;
-use crate::bench::producer::misuse;
+use crate::bench::wire::OUTPUT_BYTES;
 use packhorse_client_core::codec::{DeliveryState, Discharge, Outcome};
 use packhorse_client_core::transaction::{Request, Response, XaCommit, XaEnd, XaPrepare, XaStart, flags};
 use packhorse_client_core::{
@@ -20,9 +20,6 @@ use packhorse_history::MessageId;
 use packhorse_history::body::{Checked, Template};
 use packhorse_model::Xid;
 use std::collections::VecDeque;
-
-/// Output of a connection above which its workers send nothing further: the rest goes out first.
-const OUTPUT_BYTES: usize = 256 << 10;
 
 /// The format of our branches' names.
 const FORMAT_ID: i32 = 0x5048;
@@ -190,9 +187,9 @@ impl Worker {
         let (body, _) = self.template.stamp(message).map_err(|e| End::Usage(e.to_string()))?;
         let pieces = [Piece::Copy(&plan.head), Piece::Copy(body)];
         if self.phase == Phase::Working && plan.mode != Mode::Alone {
-            client.send_in(&self.txn, self.links.sender, token, false, &pieces).map_err(misuse)?;
+            client.send_in(&self.txn, self.links.sender, token, false, &pieces)?;
         } else {
-            client.send(self.links.sender, token, false, &pieces).map_err(misuse)?;
+            client.send(self.links.sender, token, false, &pieces)?;
         }
         self.open += 1;
         Ok(())
@@ -221,7 +218,7 @@ impl Worker {
                 self.begun_ns = clock::now_ns();
             }
             self.send(client, plan, sequence, 0)?;
-            client.settle_in(&self.txn, self.links.receiver, delivery, Verdict::Accept).map_err(misuse)?;
+            client.settle_in(&self.txn, self.links.receiver, delivery, Verdict::Accept)?;
             self.taken += 1;
         }
         if self.taken == plan.batch || (stopping && self.taken > 0) {
@@ -253,7 +250,7 @@ impl Worker {
 
     fn ask(&self, client: &mut Client, token: u64, request: &Request<'_>) -> Result<(), End> {
         let Some(controller) = self.links.controller else { return Ok(()) };
-        client.request(controller, token, request).map_err(misuse)?;
+        client.request(controller, token, request)?;
         Ok(())
     }
 
@@ -339,7 +336,7 @@ impl Worker {
     pub(super) fn grant(&self, client: &mut Client, plan: &Plan<'_>) -> Result<(), End> {
         if client.credit(self.links.receiver) <= plan.bench.credit / 2 && self.held.len() <= plan.bench.credit as usize
         {
-            client.grant(self.links.receiver, plan.bench.credit).map_err(misuse)?;
+            client.grant(self.links.receiver, plan.bench.credit)?;
         }
         Ok(())
     }
@@ -371,7 +368,7 @@ impl Worker {
             let slot = self.slots[outcome.token as usize];
             self.free.push(outcome.token as u32);
             let verdict = if accepted { Verdict::Accept } else { Verdict::Release };
-            client.settle(self.links.receiver, slot.delivery, verdict).map_err(misuse)?;
+            client.settle(self.links.receiver, slot.delivery, verdict)?;
             self.taken = 1;
             self.done(plan, moved, slot.at_ns, slot.at_ns, now);
         }
