@@ -229,6 +229,12 @@ pub enum Input<'a> {
         /// The deliveries.
         keys: &'a [DeliveryKey],
     },
+    /// Returns a delivery whose settlement was dropped because its transaction had ended, as the rollback would have
+    /// returned it. Has no effect if the key is stale, or if the consumer retains its deliveries.
+    ReturnUnstaged {
+        /// The delivery.
+        key: DeliveryKey,
+    },
     /// An operation of a transaction has come, and was refused.
     StageRefused {
         /// The transaction.

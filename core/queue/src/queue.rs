@@ -326,6 +326,7 @@ impl Queue {
             Input::StageAccept { txn, keys } => {
                 return Answer::Settled(self.parts().stage_accept(txn, keys, turn, out));
             }
+            Input::ReturnUnstaged { key } => self.parts().return_unstaged(key, turn, out),
             Input::StageRefused { txn } => self.parts().stage_refused(txn, turn, out),
             Input::StageDuplicate { txn, identity, bytes } => {
                 self.parts().stage_duplicate(txn, &identity, bytes, turn, out)

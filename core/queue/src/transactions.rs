@@ -331,6 +331,16 @@ impl Parts<'_> {
         held
     }
 
+    #[cold]
+    pub(crate) fn return_unstaged(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        let Some(place) = self.settlement().delivery(key) else { return };
+        let history = self.entries.histories().get(self.entries.slot(key.level, place).packed.history);
+        if !self.entries.consumers().get(history.consumer).retains {
+            let outcome = Outcome::ReturnLost { attempted: !self.transactions.is_stopping };
+            self.settlement().settle(key, outcome, turn, out);
+        }
+    }
+
     /// A delivery ends in an open part; false: there is none such.
     #[inline]
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {

@@ -157,18 +157,16 @@ impl Consumer {
         let Some(key) = key else { return txns.fail_txn(broker, handle, Cause::Stale) };
         let pending = match txns.consume_in(handle) {
             None => Pending::Late(outcome),
-            Some((txn, control)) if self.add_removals(broker, txn, control, 1) => {
-                broker.request(self.queue, Request::StageSettle { txn, key, outcome });
+            Some((txn, control)) => {
+                if self.add_removals(broker, txn, control, 1) {
+                    broker.request(self.queue, Request::StageSettle { txn, key, outcome });
+                } else {
+                    self.settle_key(broker, key, RETURN_SEEN, None);
+                }
                 if confirm.is_none() {
                     return;
                 }
                 Pending::Staged
-            }
-            Some(_) => {
-                if confirm.is_none() {
-                    self.settle_key(broker, key, RETURN_SEEN, None);
-                }
-                return;
             }
         };
         let outcome = txns.hold(handle, TransactedDelivery { link: self.link, id, key, confirm, pending });
@@ -250,7 +248,7 @@ impl Consumer {
         let outcome = match (pending, committed, confirm) {
             (Pending::Acquired, ..) if !only_acquired => return Ok(Settling::Silent),
             // The delivery stays with the link, outside any transaction.
-            (Pending::Acquired, true, _) | (Pending::Late(_), false, Some(_)) => {
+            (Pending::Acquired, true, _) => {
                 self.unsettled.enlisted.remove(&id);
                 return Ok(Settling::Silent);
             }
@@ -264,7 +262,7 @@ impl Consumer {
                 return Ok(self.settle_key(broker, key, RETURN_SEEN, None));
             }
             (Pending::Late(outcome), true, _) => Some(outcome),
-            (Pending::Late(_), false, None) => Some(self.spec.default_outcome.clone()),
+            (Pending::Late(_), false, _) => Some(RETURN_SEEN),
             (Pending::Staged, ..) => None,
         };
         if is_unsettled {

@@ -22,7 +22,7 @@ pub(crate) struct TransactedDelivery {
 
 #[derive(Debug)]
 pub(super) enum Pending {
-    /// The queue has staged the outcome.
+    /// The queue has staged the outcome, or has taken the message back because the transaction cannot commit.
     Staged,
     /// The outcome came after the transaction stopped taking work. It applies after a commit.
     Late(Outcome),

@@ -195,25 +195,30 @@ impl Driver {
         {
             merge_earlier_annotations(queue, key, &mut outcome);
         }
-        self.stage_removal(cx, id, txn, Input::StageSettle { txn, key, outcome });
+        self.stage_removal(cx, id, txn, &[key], Input::StageSettle { txn, key, outcome });
     }
 
     /// Stages the acknowledgement of several deliveries from a queue of any shard.
     pub(super) fn stage_accept(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey]) {
         if cx.owns(id) {
-            self.stage_removal(cx, id, txn, Input::StageAccept { txn, keys });
+            self.stage_removal(cx, id, txn, keys, Input::StageAccept { txn, keys });
         } else {
             forward(cx, id, Request::StageAccept { txn, keys: keys.to_vec() });
         }
     }
 
-    fn stage_removal(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, input: Input<'_>) {
+    fn stage_removal(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, keys: &[DeliveryKey], input: Input<'_>) {
         let Some(slot) = self.slots.find(id) else {
             return fail_for_deletion(cx, id, txn);
         };
         // A failure must reach the home before the part that this operation may complete.
         if !self.handle(cx, slot, input).settled() {
             cx.outbox.tell_home(HomeInput::Failed { txn, cause: Cause::Stale });
+            // If the rollback overtook this operation, the queue still has the deliveries as acquired. Their link has
+            // forgotten them, so nothing else would return them before the consumer closes.
+            for &key in keys {
+                self.handle(cx, slot, Input::ReturnUnstaged { key });
+            }
         }
         self.run_effects(cx, slot);
     }

@@ -1,11 +1,12 @@
 //! Frames that race with the end of a link, session or transaction never apply partly or to another message.
 
-use crate::transactions::{raw, ready};
-use crate::world::{P, ReceiverTerms, World, each, number};
+use crate::coordinator::{controlled, end, rollback, start};
+use crate::transactions::{raw, ready, received};
+use crate::world::{P, ReceiverTerms, World, each, four_shards, number};
 use packhorse_amqp10::codec::{
     Attach, Begin, DeliveryState, Detach, Discharge, Outcome, Role, Source, Symbols, TransactionalState, Transfer,
 };
-use packhorse_amqp10::transaction::Request;
+use packhorse_amqp10::transaction::{Request, flags};
 use packhorse_broker::Command;
 
 fn in_txn<'a>(txn_id: &'a [u8], outcome: Option<Outcome<'a>>) -> Option<DeliveryState<'a>> {
@@ -51,6 +52,56 @@ fn a_late_accept_of_a_rolled_back_acquisition_acknowledges_nothing() {
             assert_eq!(world.queue("in").counters.depth, depth);
         }
     });
+}
+
+/// Acknowledges one delivery per turn in branches that have timed out. The names spread the homes over the shards.
+fn assert_refused_acknowledgements_return(world: &mut World, settled: bool) {
+    let (c, control) = controlled(world, "c");
+    for round in 0..16 {
+        let (queue, xid) = (format!("q{}", round % 4), [round]);
+        let r = received(world, c, &queue, 1..=6, 6);
+        assert_eq!(start(world, c, control, &xid, flags::NONE), "declared");
+        let txn = world[c].links[control].declared.last().expect("the branch has started").clone();
+        (0..31).for_each(|_| world.pass(10_000));
+        for at in 0..6 {
+            world[c].decide_in(&txn, r, at, Some(Outcome::Accepted), settled);
+            world.turn();
+        }
+        world.run();
+        assert_eq!(end(world, c, control, &xid, flags::SUCCESS), "xa 106");
+        assert_eq!(rollback(world, c, control, &xid), "xa 0");
+        assert_eq!(world.take(&queue), [1, 2, 3, 4, 5, 6].map(|number| (number, 1)), "round {round}");
+        assert!(settled || world[c].links[r].got.iter().all(|got| got.settled_later), "round {round}");
+    }
+}
+
+#[test]
+fn acknowledgements_that_a_rollback_overtakes_return_their_messages_flagged() {
+    each(|world| assert_refused_acknowledgements_return(world, true));
+    four_shards(|world| assert_refused_acknowledgements_return(world, true));
+}
+
+#[test]
+fn unsettled_acknowledgements_in_a_failed_branch_return_their_messages_and_are_settled() {
+    each(|world| assert_refused_acknowledgements_return(world, false));
+    four_shards(|world| assert_refused_acknowledgements_return(world, false));
+}
+
+#[test]
+fn an_outcome_right_behind_the_rollback_of_its_acquisition_returns_the_message_flagged() {
+    for settled in [false, true] {
+        each(|world| {
+            world.fill("in", [1]);
+            let (p, txn) = raw(world);
+            world[p].attach_receiver("r", 2, "in");
+            world[p].flow_in(&txn, 2, 0, 1);
+            world.run();
+            world[p].request(0, 1, &Request::Discharge(Discharge { txn_id: &txn, fail: true }));
+            world[p].dispose(0, 0, Some(DeliveryState::Accepted), settled);
+            world.run();
+            assert_eq!(world.take("in"), [(1, 1)], "settled: {settled}");
+        });
+    }
 }
 
 #[test]
