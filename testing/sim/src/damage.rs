@@ -4,18 +4,20 @@
 
 use crate::draw::Draw;
 use crate::message::find_bodies;
-use crate::topics::find_published;
+use crate::topics::{PUBLISHER, identify_published};
 use packhorse_history::MessageId;
 use packhorse_journal::FileName;
 use packhorse_journal::sim::SimDisk;
+use std::ops::Range;
 
 const UNIT: usize = 4096;
 const HEADER: usize = 64;
 /// Offset of the salt in a segment's header.
 const SALT: usize = 36;
 
-/// No protocol stores more on either side of a body of the workload.
-const MAX_FIELDS_BYTES: usize = 400;
+/// Codes of the records that begin a batch, and that describe an index page.
+const BATCH: u8 = 64;
+const PAGE: u8 = 28;
 
 /// The position and header fields of a block in a segment file.
 #[derive(Clone, Copy, Debug)]
@@ -97,10 +99,10 @@ pub(crate) fn flip_tail(disk: &mut SimDisk, durable: u64, one_bit: bool, draw: &
     let block = tail[draw.below(tail.len())];
     let at = draw.below(block.length);
     disk.write_back(block.name);
-    let bodies = bodies_of(disk, &block);
+    let messages = messages_in(&disk.content(block.name)?[block.offset..]);
     let hit = |count: usize| {
-        let here = bodies.iter().filter(|(from, length, _)| *from < at + count && at < from + length);
-        here.map(|(_, _, id)| *id).collect()
+        let here = messages.iter().filter(|(range, _)| range.start < at + count && at < range.end);
+        here.map(|(_, id)| *id).collect()
     };
     if one_bit {
         flip(disk, block.name, block.offset + at, draw.range(0, 7) as u8);
@@ -112,35 +114,40 @@ pub(crate) fn flip_tail(disk: &mut SimDisk, durable: u64, one_bit: bool, draw: &
     Some(hit(count))
 }
 
-/// Returns the offset, length and id of each message in a block. The fields between two bodies count for both, because
-/// OpenWire stores some behind the body.
-fn bodies_of(disk: &SimDisk, block: &Block) -> Vec<(usize, usize, MessageId)> {
-    let mut bodies = Vec::new();
-    let content = HEADER + block.meta;
-    let bytes = disk.content(block.name).and_then(|file| file.get(block.offset + content..block.offset + block.length));
-    let bytes = bytes.unwrap_or_default();
-    find_bodies(bytes, |at, length, id| bodies.push((at, length, id)));
-    // Other bytes can look like a published body, so those must not bound the fields of the real ones.
-    let kinds = [bodies, find_published(bytes).collect()];
-    kinds.into_iter().flat_map(|bodies| with_fields(bodies, content, bytes.len())).collect()
+/// Returns the byte range and id of each intact message in the block at the start of `bytes`.
+///
+/// Every record that stores a message has its offset, length and CRC as adjacent fields. The CRC tells those from other
+/// fields, so the layouts of the records need not be known.
+fn messages_in(bytes: &[u8]) -> Vec<(Range<usize>, MessageId)> {
+    let content = HEADER + u32_at(bytes, 44) as usize;
+    let mut records = bytes.get(HEADER..content).unwrap_or_default();
+    let (mut batch, mut messages) = (content..content, Vec::new());
+    while records.len() >= 8
+        && let Some((record, rest)) = records.split_at_checked((u32_at(records, 4) as usize).max(8))
+    {
+        records = rest;
+        match record[0] {
+            BATCH if record.len() >= 12 => batch = batch.end..batch.end + u32_at(record, 8) as usize,
+            BATCH | PAGE => {}
+            _ => messages.extend(record.windows(12).filter_map(|fields| {
+                let start = batch.start + u32_at(fields, 0) as usize;
+                let range = start..start + u32_at(fields, 4) as usize;
+                let message = bytes.get(range.clone()).filter(|_| range.end <= batch.end)?;
+                (crc32c::crc32c(message) == u32_at(fields, 8)).then(|| identify(message))?.map(|id| (range, id))
+            })),
+        }
+    }
+    // The copies for several subscriptions may share their bytes.
+    messages.sort_by_key(|(range, _)| range.start);
+    messages.dedup();
+    messages
 }
 
-/// Widens bodies to the fields around them, in content of `size` bytes that begins at offset `content` of its block.
-fn with_fields(
-    mut bodies: Vec<(usize, usize, MessageId)>,
-    content: usize,
-    size: usize,
-) -> Vec<(usize, usize, MessageId)> {
-    bodies.sort_unstable();
-    let next_starts: Vec<usize> = bodies.iter().skip(1).map(|(at, ..)| *at).chain([size]).collect();
-    let mut end = 0;
-    for ((at, length, _), next) in bodies.iter_mut().zip(next_starts) {
-        let before = at.saturating_sub(end).min(MAX_FIELDS_BYTES);
-        let behind = next.saturating_sub(*at + *length).min(MAX_FIELDS_BYTES);
-        end = end.max(*at + *length);
-        (*at, *length) = (content + *at - before, before + *length + behind);
-    }
-    bodies
+/// Returns the id of a stored message, unless it is one that no oracle judges.
+fn identify(message: &[u8]) -> Option<MessageId> {
+    let mut found = None;
+    find_bodies(message, |_, _, id| found = Some(id));
+    found.or_else(|| identify_published(message))
 }
 
 /// Zeroes the last block from a random 4 KiB boundary on, like a torn write. Returns false and does nothing if that
@@ -259,12 +266,22 @@ pub(crate) fn bodies_in(disk: &SimDisk, name: FileName, offset: u64, length: u32
     // A large message's file holds one body, so damage anywhere in the file affects that message.
     let part = if matches!(name, FileName::Large(_)) { bytes } else { &bytes[from..to] };
     find_bodies(part, |_, _, id| out.push(id));
-    out.extend(find_published(part).map(|(.., id)| id));
+    // A topic's message has no mark to search for, so only the records of its block can locate it.
+    for start in (UNIT..to).step_by(UNIT) {
+        let block = &bytes[start..];
+        if block.len() >= HEADER && block.starts_with(b"phBK") && from < start + u32_at(block, 40) as usize {
+            let is_inside = |range: &Range<usize>| from <= start + range.start && start + range.end <= to;
+            let inside = messages_in(block).into_iter().filter(|(range, _)| is_inside(range));
+            out.extend(inside.map(|(_, id)| id).filter(|id| id.producer == PUBLISHER));
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use packhorse_history::FanOut;
+    use packhorse_workload::topics::published;
 
     /// Builds a segment with one 4 KiB block for each of `numbers`.
     fn segment(numbers: &[u64]) -> Vec<u8> {
@@ -286,6 +303,24 @@ mod tests {
             bytes.extend(block);
         }
         bytes
+    }
+
+    #[test]
+    fn a_message_is_located_by_its_record_and_zeros_in_its_fields_are_no_other_message() {
+        let stored = |number| [&[1][..], &[0; 20], &FanOut::body(number)].concat();
+        let batches = [stored(32), stored(0)];
+        let mut block = vec![0; HEADER];
+        for message in &batches {
+            let (length, crc) = (message.len() as u32, crc32c::crc32c(message));
+            let enqueue = [1, 24, 0, length, crc, 0];
+            let words = [&[u32::from(BATCH), 24, length, 0, 0, 0][..], &enqueue, &enqueue].concat();
+            block.extend(words.into_iter().flat_map(u32::to_le_bytes));
+        }
+        let (first, meta) = (block.len(), (block.len() - HEADER) as u32);
+        block[44..48].copy_from_slice(&meta.to_le_bytes());
+        block.extend(batches.concat());
+        let second = first + batches[0].len();
+        assert_eq!(messages_in(&block), [(first..second, published(32)), (second..block.len(), published(0))]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use crate::host::Setup;
 use crate::plan::{PlannedClient, Topology};
 use packhorse_history::{FanOut, MessageId};
 use packhorse_model::{AddressRule, PolicyPatch};
+use packhorse_workload::topics::published;
 pub(crate) use packhorse_workload::topics::{Listener, PUBLISHER, TOPIC, Topics, subscription_name};
 
 /// In every world above this seed, a topic feeds eight subscriptions on four shards. `--topics` adds it to the seeds.
@@ -16,23 +17,10 @@ const WILDCARD: &str = "topic://net.topics.*";
 /// Messages per publisher.
 const MESSAGES: u64 = 150;
 
-/// Returns the offset, length and id of each body of a topic's message in `bytes`.
-pub(crate) fn find_published(bytes: &[u8]) -> impl Iterator<Item = (usize, usize, MessageId)> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        loop {
-            let sequence = u64::from_be_bytes(*bytes[at..].first_chunk()?);
-            // The body of message 0 is a few zeros, so only the byte before it can tell it from padding.
-            let is_candidate = sequence < 2 * MESSAGES && (sequence > 0 || at > 0 && bytes[at - 1] != 0);
-            if let Some(body) =
-                is_candidate.then(|| FanOut::body(sequence)).filter(|body| bytes[at..].starts_with(body))
-            {
-                at += body.len();
-                return Some((at - body.len(), body.len(), MessageId { producer: PUBLISHER, sequence }));
-            }
-            at += 1;
-        }
-    })
+/// Returns the id of a stored message, if it was published to the topic. Every stored form ends with the body.
+pub(crate) fn identify_published(message: &[u8]) -> Option<MessageId> {
+    let number = u64::from_be_bytes(*message.last_chunk()?);
+    (number < 2 * MESSAGES && message.ends_with(&FanOut::body(number))).then(|| published(number))
 }
 
 /// Adds the workload to some of the worlds in which no message can become a dead letter through a crash.

@@ -76,10 +76,6 @@ impl History<'_> {
     pub(super) fn damaged(&mut self, messages: &[MessageId]) {
         for message in messages {
             if message.producer == PUBLISHER {
-                // Other bytes can look like the body of a message that is yet to be published.
-                if message.sequence >= self.books.topics.oracle.sent() {
-                    continue;
-                }
                 self.books.topics.oracle.note_damaged(message.sequence);
             }
             self.put(&Event::Damaged { message: *message });
