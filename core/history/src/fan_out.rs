@@ -97,11 +97,13 @@ impl FanOut {
             Some(_) if !subscription.received.insert(number) => {
                 (!is_redelivered).then_some("was redelivered without the flag")
             }
-            // A message that could not be read is set aside, and may be readable after a restart.
-            Some(_) if is_redelivered || self.is_unordered || self.damaged.contains(&number) => None,
+            Some(_) if is_redelivered || self.is_unordered => None,
             Some(group) => {
-                let before = subscription.latest.insert((group.link, FanOut::priority(number)), number);
-                (before > Some(number)).then_some("was delivered out of order")
+                let latest = subscription.latest.entry((group.link, FanOut::priority(number))).or_default();
+                *latest = number.max(*latest);
+                // A message that could not be read is set aside, and may be readable after a restart. So it may come
+                // late, but never early.
+                (*latest > number && !self.damaged.contains(&number)).then_some("was delivered out of order")
             }
         };
         self.violations.extend(problem.map(|problem| format!("subscription {index}: message {number} {problem}")));
@@ -175,5 +177,15 @@ mod tests {
         oracle.note_damaged(1);
         [0, 2, 1].into_iter().for_each(|number| oracle.receive(index, &FanOut::body(number), false));
         assert_eq!(oracle.violations(), [""; 0]);
+    }
+
+    #[test]
+    fn a_message_that_was_unreadable_must_not_come_early() {
+        let mut oracle = FanOut::default();
+        let index = oracle.subscribe(false);
+        oracle.send(0, 3);
+        oracle.note_damaged(2);
+        [0, 2, 1].into_iter().for_each(|number| oracle.receive(index, &FanOut::body(number), false));
+        assert_eq!(oracle.violations(), ["subscription 0: message 1 was delivered out of order"]);
     }
 }
