@@ -105,11 +105,7 @@ impl Campaign {
             return Err(error);
         }
         let state = &run.state;
-        // Topic worlds have too few messages in queues to reach every transition.
-        let gaps = match self.from {
-            crate::TOPIC_SEEDS.. => Vec::new(),
-            from => table::gaps(state.seeds(), &state.hits, &state.cells, from >= crate::NETWORK_SEEDS),
-        };
+        let gaps = table::gaps(state.seeds(), &state.hits, &state.cells, self.from);
         if let Some(path) = &self.report {
             fs::write(path, report(state, &gaps))?;
         }

@@ -24,9 +24,14 @@ fn pairs() -> Vec<(State, Event)> {
 
 /// Returns one sentence per coverage gap: a kind of fault with too few hits or with no transition, or a transition that
 /// never occurred. A campaign of fewer than [`SEEDS`] seeds has no gaps.
-pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, linked_only: bool) -> Vec<String> {
-    // `Abandon` needs a queue to be deleted during a move between two shards, which is too rare in linked worlds alone.
-    let is_required = |(_, event): &(State, Event)| !(linked_only && *event == Event::Abandon);
+pub(crate) fn gaps(seeds: u64, hits: &[u64; Kind::COUNT], cells: &Cells, first_seed: u64) -> Vec<String> {
+    let is_required = |(_, event): &(State, Event)| match first_seed {
+        // Topic worlds have too few messages in queues to reach every transition.
+        crate::TOPIC_SEEDS.. => false,
+        // `Abandon` needs a queue to be deleted during a move between two shards, which is too rare in linked worlds.
+        crate::NETWORK_SEEDS.. => *event != Event::Abandon,
+        _ => true,
+    };
     let mut gaps = Vec::new();
     if seeds < SEEDS {
         return gaps;
@@ -101,14 +106,16 @@ mod tests {
     #[test]
     fn coverage_gaps_are_reported() {
         let (mut hits, mut cells) = ([HITS; Kind::COUNT], vec![[1; CELLS]; Kind::COUNT + 1]);
-        assert_eq!(gaps(SEEDS, &hits, &cells, false), [""; 0]);
+        assert_eq!(gaps(SEEDS, &hits, &cells, 1), [""; 0]);
         hits[Kind::Kill as usize] = HITS - 1;
         cells[Kind::Stop as usize] = [0; CELLS];
         for (state, event) in [(State::Acquired, Event::Postpone), (State::Staged, Event::Abandon)] {
             cells.iter_mut().for_each(|cells| cells[cell(state, event)] = 0);
         }
-        assert_eq!(gaps(SEEDS - 1, &hits, &cells, false), [""; 0], "it was too short to say");
-        let gaps = gaps(SEEDS, &hits, &cells, false);
+        assert_eq!(gaps(SEEDS - 1, &hits, &cells, 1), [""; 0], "it was too short to say");
+        assert_eq!(gaps(SEEDS, &hits, &cells, crate::NETWORK_SEEDS + 1).len(), 3);
+        assert_eq!(gaps(SEEDS, &hits, &cells, crate::TOPIC_SEEDS + 1).len(), 2, "every kind of fault must still hit");
+        let gaps = gaps(SEEDS, &hits, &cells, 1);
         assert_eq!(gaps.len(), 4, "{gaps:?}");
         for (gap, word) in gaps.iter().zip(["kill", "stop", "Abandon", "Postpone"]) {
             assert!(gap.contains(word), "{gap}");
