@@ -9,6 +9,8 @@
 mod expiry;
 mod retries;
 
+pub(crate) use retries::Target;
+
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::entry::{Event, State};
@@ -26,7 +28,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, planted};
 use packhorse_store::Op;
-use retries::Retries;
 
 /// How long an entry that the dead-letter queue could not take waits before it is offered again, µs.
 pub const RETRY_US: u64 = 1_000_000;
@@ -48,37 +49,6 @@ pub(crate) enum Cause {
 struct PendingRelocation {
     epoch: u32,
     cause: Cause,
-}
-
-/// The dead-letter queue or the expiry queue, as this queue sees it.
-#[derive(Debug, Default)]
-pub(crate) struct Target {
-    retries: Retries,
-    /// It refused the last entry that it was offered.
-    is_full: bool,
-}
-
-impl Target {
-    const EMPTY: Target = Target { retries: Retries::new(), is_full: false };
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.is_full
-    }
-
-    /// The number of entries that wait for an offer.
-    pub(crate) fn waiting(&self) -> u64 {
-        self.retries.waiting() as u64
-    }
-
-    /// The number of entries that wait because the target is full.
-    pub(crate) fn blocked(&self) -> u64 {
-        if self.is_full { self.waiting() } else { 0 }
-    }
-
-    /// The monotonic time of the next offer, in microseconds.
-    pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.retries.next_deadline()
-    }
 }
 
 /// The entries that are on their way to other queues.
@@ -126,7 +96,7 @@ impl Relocations {
         let place = entries.find(level, sequence).expect("it was just put in");
         entries.slot_mut(level, place).packed.set_delayed(false);
         self.divert_later(entries, level, place, letter.reason, letter.detail, turn);
-        self.dead_letters.retries.schedule((sequence, level), turn.now.mono_us);
+        self.dead_letters.schedule((sequence, level), turn.now.mono_us);
     }
 
     /// As [`Relocations::divert`], but the caller schedules the offer.
@@ -164,8 +134,8 @@ impl Relocations {
     /// Forgets that an entry is on its way, if it is.
     fn end_relocation(&mut self, entries: &Entries, level: u8, sequence: Sequence, place: Place) -> Option<Cause> {
         let pending = self.pending.remove(&(level, sequence))?;
-        self.dead_letters.retries.remove((sequence, level));
-        self.expired.retries.remove((sequence, level));
+        self.dead_letters.remove((sequence, level));
+        self.expired.remove((sequence, level));
         self.bytes -= entries.slot(level, place).packed.length();
         Some(pending.cause)
     }
@@ -237,14 +207,14 @@ impl Relocations {
         }
         let is_expired = self.reason(key.level, key.sequence) == Some(Reason::Expired);
         let target = if is_expired { &mut self.expired } else { &mut self.dead_letters };
-        target.retries.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
+        target.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
         target.is_full = true;
         None
     }
 
     /// Offers the dead letters again whose retry time has come.
     pub(crate) fn retry_dead_letters(&mut self, entries: &Entries, turn: &Turn<'_>, out: &mut Vec<Effect>) {
-        while let Some((sequence, level)) = self.dead_letters.retries.pop_due(turn.now.mono_us) {
+        while let Some((sequence, level)) = self.dead_letters.pop_due(turn.now.mono_us) {
             self.offer_relocation(entries, level, sequence, out);
         }
     }
@@ -289,7 +259,7 @@ impl Relocations {
 
     /// Returns an entry below `below` that waits for an offer.
     pub(crate) fn waiting_below(&self, below: Sequence) -> Option<(Sequence, u8)> {
-        [&self.dead_letters, &self.expired].iter().find_map(|target| target.retries.waiting_below(below))
+        [&self.dead_letters, &self.expired].iter().find_map(|target| target.waiting_below(below))
     }
 
     /// Returns whether nothing is left to remember. An empty queue forgets that its expiry queue was full.

@@ -21,13 +21,13 @@ impl Relocations {
             entries.discard(level, place, DiscardReason::Expired, turn);
         } else {
             self.divert_later(entries, level, place, Reason::Expired, String::new(), turn);
-            self.expired.retries.defer((sequence, level));
+            self.expired.defer((sequence, level));
         }
     }
 
     pub(crate) fn offer_expired(&mut self, entries: &mut IndexedEntries, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         for _ in 0..OFFERS_PER_DISPATCH {
-            let Some((sequence, level)) = self.expired.retries.pop_due(turn.now.mono_us) else { return };
+            let Some((sequence, level)) = self.expired.pop_due(turn.now.mono_us) else { return };
             if entries.policy().discard_expired {
                 // The setting changed while the entry waited.
                 let place = entries.find(level, sequence).expect("an expired entry is in its list");

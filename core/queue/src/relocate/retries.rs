@@ -12,17 +12,23 @@ const ACTIVE_MAX: usize = 256;
 /// Sequence and priority level.
 type Entry = (Sequence, u8);
 
+/// The dead-letter queue or the expiry queue, as this queue sees it.
 #[derive(Debug, Default)]
-pub(super) struct Retries {
+pub(crate) struct Target {
     /// Time of each active entry's next offer, in microseconds; `None` while an offer awaits its answer.
     active: BTreeMap<Entry, Option<u64>>,
     timers: BTreeSet<(u64, Entry)>,
     backlog: BTreeSet<Entry>,
+    /// It refused the last entry that it was offered.
+    pub(super) is_full: bool,
 }
 
-impl Retries {
-    pub(super) const fn new() -> Retries {
-        Retries { active: BTreeMap::new(), timers: BTreeSet::new(), backlog: BTreeSet::new() }
+impl Target {
+    pub(super) const EMPTY: Target =
+        Target { active: BTreeMap::new(), timers: BTreeSet::new(), backlog: BTreeSet::new(), is_full: false };
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
     }
 
     /// Schedules an offer for `at_us`, or puts the entry in the backlog.
@@ -68,13 +74,19 @@ impl Retries {
         !self.backlog.is_empty() && self.active.len() < ACTIVE_MAX
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    /// The monotonic time of the next offer, in microseconds.
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
         if self.can_activate() { Some(0) } else { self.timers.first().map(|(at_us, _)| *at_us) }
     }
 
     /// Number of entries that wait for an offer.
-    pub(super) fn waiting(&self) -> usize {
-        self.timers.len() + self.backlog.len()
+    pub(crate) fn waiting(&self) -> u64 {
+        (self.timers.len() + self.backlog.len()) as u64
+    }
+
+    /// Number of entries that wait because the target is full.
+    pub(crate) fn blocked(&self) -> u64 {
+        if self.is_full { self.waiting() } else { 0 }
     }
 
     /// Returns a waiting entry with a sequence below `below`. The backlog comes first: a purge that removed active
