@@ -181,7 +181,7 @@ impl Browsing<'_> {
             let is_held = |slot: &Slot| {
                 slot.packed.state() == State::Acquired && !self.relocations.contains(level, slot.sequence)
             };
-            let (sequence, place) = match list.visible_with(from, below, steps, is_held) {
+            let (sequence, place) = match list.visible(from, below, steps, is_held) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
                 // Others of its level may not be seen before it is; lower levels may.
                 Some(Seen::Waits | Seen::End) => continue,

@@ -4,6 +4,7 @@
 //! ready than all their credit. Only entries whose body is in memory are given; where that is not so for the first one that
 //! a consumer should get, the consumer waits: no later entry overtakes it, and no entry is acquired while it is being read.
 
+use crate::consumers::Consumer;
 use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::history::NONE;
@@ -12,10 +13,10 @@ use crate::input::{Deliver, DeliveryKey, Effect, Turn};
 use crate::list::Place;
 use crate::marks::Marks;
 use crate::planted;
-use crate::slot::Flag;
+use crate::slot::{Flag, Slot};
 use crate::suspects::Suspects;
 use alloc::vec::Vec;
-use packhorse_model::{Content, ContentFormat, Sequence};
+use packhorse_model::{ContentFormat, Sequence};
 
 /// Most entries that one consumer gets at once.
 const RUN: u64 = 32;
@@ -171,53 +172,35 @@ fn give(
     turn: &mut Turn<'_>,
     out: &mut Vec<Effect>,
 ) -> bool {
-    let consumer = entries.consumers().get(index);
-    let (id, pre_settled) = (consumer.id, consumer.pre_settled);
+    let &Consumer { id: consumer, pre_settled, .. } = entries.consumers().get(index);
     entries.consumers_mut().took(index);
     entries.transition_or_panic(level, place, Event::Dispatch, turn);
     let epoch = entries.next_epoch();
-    let slot = *entries.slot(level, place);
-    let mut history = slot.packed.history;
+    let Slot { sequence, packed } = *entries.slot(level, place);
+    let deliver = |deliveries| Effect::Deliver(Deliver { consumer, sequence, epoch, deliveries, packed });
+    let mut history = packed.history;
     // The file of a large message is removed with its entry, so the entry stays until all of it is sent. A message in
     // any format but the default stays until the link has converted it, which may fail.
-    if pre_settled
-        && !matches!(slot.packed.content(), Content::Large { .. })
-        && slot.packed.head().format == ContentFormat::default()
-    {
+    if pre_settled && !packed.has(Flag::Large) && packed.head().format == ContentFormat::default() {
         let mut deliveries = 0;
         if history != NONE {
             let past = entries.histories_mut().get_mut(history);
             deliveries = past.deliveries;
-            if let Some(overlay) = past.overlay.take() {
-                out.push(Effect::Overlay(overlay));
-            }
+            out.extend(past.overlay.take().map(Effect::Overlay));
         }
-        out.push(Effect::Deliver(Deliver {
-            consumer: id,
-            sequence: slot.sequence,
-            epoch,
-            deliveries,
-            packed: slot.packed,
-        }));
+        out.push(deliver(deliveries));
         entries.transition_or_panic(level, place, Event::Acknowledge, turn);
         return false;
     }
     if history == NONE {
-        history = entries.histories_mut().add(level, slot.sequence);
+        history = entries.histories_mut().add(level, sequence);
         entries.slot_mut(level, place).packed.history = history;
     }
     let past = entries.histories_mut().get_mut(history);
     (past.epoch, past.acquired_ms) = (epoch, turn.broker_ms);
-    let deliveries = planted::hide_redelivery(past.deliveries);
+    out.push(deliver(planted::hide_redelivery(past.deliveries)));
     let (consumers, histories) = entries.split_consumers();
     consumers.attach(histories, index, history);
-    out.push(Effect::Deliver(Deliver {
-        consumer: id,
-        sequence: slot.sequence,
-        epoch,
-        deliveries,
-        packed: slot.packed,
-    }));
     true
 }
 

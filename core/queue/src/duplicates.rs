@@ -12,14 +12,14 @@ use crate::footprint::Empty;
 use crate::input::Turn;
 use alloc::collections::BTreeMap;
 use ids::Ids;
-use packhorse_model::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId, QueueId, TxnId};
+use packhorse_model::{Identity, IdentityKey, Numbered, ProducerId, QueueId, TxnId};
 use packhorse_store::{Op, RecoveredProducer, Ticket};
 use producers::Producers;
 
 #[derive(Debug, Default)]
 pub(crate) struct Duplicates {
     producers: Producers,
-    ids: Ids,
+    pub(crate) ids: Ids,
     /// The ticket of the batch that stores the latest duplicate id.
     ids_stored_by: Ticket,
     /// The undecided transaction that holds each duplicate id or producer number.
@@ -32,26 +32,6 @@ impl Empty for Duplicates {
 }
 
 impl Duplicates {
-    pub(crate) fn id_bounds(&self) -> IdBounds {
-        self.ids.bounds()
-    }
-
-    pub(crate) fn set_id_bounds(&mut self, bounds: IdBounds) {
-        self.ids.set_bounds(bounds);
-    }
-
-    pub(crate) fn ids_known(&mut self, now_ms: u64) -> usize {
-        self.ids.known(now_ms)
-    }
-
-    pub(crate) fn forget_half_of_ids(&mut self) {
-        self.ids.forget_half();
-    }
-
-    pub(crate) fn recover_id(&mut self, id: DuplicateId, at_ms: u64) {
-        self.ids.take(id, at_ms);
-    }
-
     pub(crate) fn recover_producer(&mut self, producer: RecoveredProducer) {
         self.producers.recovered(producer);
     }

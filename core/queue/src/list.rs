@@ -234,14 +234,9 @@ impl List {
         self.chunks.range(chunk.min(self.chunks.len())..).flat_map(|c| &c.slots).skip(slot)
     }
 
-    /// What stands at or above `*from`, without what is neither ready nor to come; `*from` moves past that, at the cost of
-    /// one of `steps` each. From `below` on something may still enter before it. `None`: there are no more steps.
-    pub(crate) fn visible(&self, from: &mut Sequence, below: Sequence, steps: &mut u32) -> Option<Seen> {
-        self.visible_with(from, below, steps, |_| false)
-    }
-
-    /// As [`List::visible`], but an entry that is `also_shown` counts as ready.
-    pub(crate) fn visible_with(
+    /// Returns the first entry at or above `*from` that is ready, `also_shown` or still to come. Moves `*from` past the
+    /// others, at one of `steps` each, and returns `None` if those run out. From `below` on, entries may still be inserted.
+    pub(crate) fn visible(
         &self,
         from: &mut Sequence,
         below: Sequence,
@@ -336,9 +331,8 @@ impl List {
         let returned = self.returned.first().copied();
         let mut restricted = None;
         if !self.restricted.is_empty() {
-            let found = self.restricted.range(*from..).copied().find(|s| allowed(*s));
-            *from = found.unwrap_or(self.fresh);
-            restricted = found;
+            restricted = self.restricted.range(*from..).copied().find(|s| allowed(*s));
+            *from = restricted.unwrap_or(self.fresh);
         }
         if returned.is_some()
             && planted(Planted::ReturnToTail)

@@ -108,14 +108,6 @@ impl Ranges {
         true
     }
 
-    /// Marks a reinserted entry if its range counts as marked here, because the store drops marks below its oldest entry.
-    fn renew(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
-        let range = sequence / RANGE;
-        if self.cover(sequence) || self.pending_in(range).is_some() {
-            turn.batch.push(Op::DispatchMark { queue, first: sequence, count: 1 });
-        }
-    }
-
     /// Returns whether `sequence`, dispatched now, is the first past the middle of its range.
     #[inline]
     fn passes_middle(&mut self, sequence: Sequence) -> bool {
@@ -201,7 +193,10 @@ impl Marks {
     /// Follows the return of a persistent entry to its old position.
     pub(crate) fn on_reinserted(&mut self, queue: QueueId, sequence: Sequence, turn: &mut Turn<'_>) {
         self.single = None;
-        self.ranges.renew(queue, sequence, turn);
+        // The store drops marks below its oldest entry, so a range that counts as marked here may not be marked there.
+        if self.cover(sequence) || self.ranges.pending_in(sequence / RANGE).is_some() {
+            turn.batch.push(Op::DispatchMark { queue, first: sequence, count: 1 });
+        }
     }
 
     /// Marks the next ranges when a dispatched entry passes the middle of its own.

@@ -83,7 +83,7 @@ impl Matcher {
     #[inline(never)]
     pub(crate) fn on_unready(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
         let position = Position::new(level, sequence);
-        self.searches.remove_entry(position);
+        self.searches.indexes_mut().for_each(|index| index.remove(position));
         if let Some(last_values) = &mut self.last_values {
             last_values.index.remove(position);
         }

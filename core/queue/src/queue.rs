@@ -196,8 +196,8 @@ impl Queue {
 
     /// Sets how many duplicate ids the queue remembers, and for how long.
     pub fn remember_ids(&mut self, bounds: IdBounds) {
-        if bounds != self.duplicates.id_bounds() {
-            self.duplicates.set_id_bounds(bounds);
+        if bounds != self.duplicates.ids.bounds() {
+            self.duplicates.ids.set_bounds(bounds);
         }
     }
 
@@ -355,7 +355,7 @@ impl Queue {
             Input::Identify { identity, persistent } => {
                 self.duplicates.identify(self.entries.id(), &identity, persistent, turn)
             }
-            Input::RecoveredId(id, at_ms) => self.duplicates.recover_id(id, at_ms),
+            Input::RecoveredId(id, at_ms) => self.duplicates.ids.take(id, at_ms),
             Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
             Input::RecoveredOp(op) => self.parts().recovered_op(*op, turn),
             Input::Delete => {
@@ -839,7 +839,7 @@ impl Queue {
 
     /// Forgets the older half of the duplicate ids.
     pub fn forget_half_of_ids(&mut self) {
-        self.duplicates.allocated().into_iter().for_each(Duplicates::forget_half_of_ids);
+        self.duplicates.allocated().into_iter().for_each(|duplicates| duplicates.ids.forget_half());
     }
 
     /// Frees memory that is kept for reuse. Call it when the queue has been idle for a while.
@@ -920,7 +920,7 @@ impl Queue {
 
     /// Returns how many duplicate ids are known at this broker time, in milliseconds.
     pub fn ids_known(&mut self, now_ms: u64) -> usize {
-        self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids_known(now_ms))
+        self.duplicates.allocated().map_or(0, |duplicates| duplicates.ids.known(now_ms))
     }
 
     /// Checks the invariants by visiting every entry, and describes a violation. For tests and simulations.

@@ -254,18 +254,15 @@ impl Settlement<'_> {
             loop {
                 let consumer = self.entries.consumers().get(index);
                 let (id, leaving) = (consumer.id, consumer.leaving.expect("it is leaving"));
+                if *work == 0 {
+                    return false;
+                }
                 if consumer.chain.first == NONE {
-                    if *work == 0 {
-                        return false;
-                    }
                     if !self.entries.forget_exclusion(id) {
                         break;
                     }
                     *work -= 1;
                     continue;
-                }
-                if *work == 0 {
-                    return false;
                 }
                 *work -= 1;
                 let history = self.entries.histories().get(consumer.chain.first);

@@ -15,7 +15,6 @@ use crate::footprint::{Empty, Lazy};
 use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Gathered, Turn};
 use crate::limits::{Capacity, OpenWork};
-use crate::list::Place;
 use crate::relocate::Relocations;
 use crate::settle::Settlement;
 use crate::suspects::Suspects;
@@ -105,7 +104,7 @@ impl Transactions {
             None => self.to_drop.contains_key(&txn),
         };
         if closed {
-            expect_drops(&mut self.to_drop, txn, -(operations as i64));
+            self.expect_drops(txn, -(operations as i64));
             return None;
         }
         // Not where many are open, for most of them may be small.
@@ -115,14 +114,14 @@ impl Transactions {
         Some(part)
     }
 
-    /// Whether it has a part that takes no operations any more.
-    fn is_closed(&self, txn: TxnId) -> bool {
-        self.parts.get(&txn).is_some_and(|part| part.closed)
-    }
-
-    /// So many more are to be dropped when they come.
+    /// Adds to the number of operations that are dropped when they arrive.
+    #[cold]
     fn expect_drops(&mut self, txn: TxnId, operations: i64) {
-        expect_drops(&mut self.to_drop, txn, operations);
+        let owed = self.to_drop.entry(txn).or_default();
+        *owed += operations;
+        if *owed == 0 {
+            self.to_drop.remove(&txn);
+        }
     }
 
     /// A part's answer waits for this ticket, if not for a later one.
@@ -344,39 +343,30 @@ impl Parts<'_> {
     /// A delivery ends in an open part; false: there is none such.
     #[inline]
     fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
-        let ended = self.settlement().delivery(key).map(|place| {
-            let on_commit = self.settlement().on_commit(key, place, outcome);
-            let consumer = self
-                .entries
-                .consumers()
-                .get(self.entries.histories().get(self.entries.slot(key.level, place).packed.history).consumer);
-            let holder = consumer.retains.then_some(consumer.id);
-            self.settlement().release_delivery(key.level, place);
-            self.entries.transition_or_panic(key.level, place, Event::Remove, turn);
-            let DeliveryKey { sequence, level, .. } = key;
-            let packed = self.entries.slot(level, place).packed;
-            let history = self.entries.histories().get(packed.history);
-            let numbers = (history.deliveries, history.attempts);
-            // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
-            if holder.is_some()
-                && numbers.0 > 0
-                && let Some(ticket) = self.entries.last_hold()
-            {
-                self.transactions.wait(txn, ticket);
-            }
-            let to_record = |on_commit: &OnCommit| {
-                Arc::new(on_commit.to_record(self.entries.name(), sequence, numbers, history.overlay.as_deref()))
-            };
-            let op = packed.persistent().then(|| TxnOp::Acknowledge {
-                sequence,
-                deliveries: numbers.0.saturating_add(1),
-                attempts: numbers.1.saturating_add(1),
-                redelivery: on_commit.as_deref().map(to_record),
-            });
-            (Remove { level, sequence, on_commit, holder }, op)
+        let Some(place) = self.settlement().delivery(key) else { return false };
+        let DeliveryKey { sequence, level, .. } = key;
+        let packed = self.entries.slot(level, place).packed;
+        let on_commit = self.settlement().on_commit(key, place, outcome);
+        let consumer = self.entries.consumers().get(self.entries.histories().get(packed.history).consumer);
+        let holder = consumer.retains.then_some(consumer.id);
+        self.settlement().release_delivery(level, place);
+        self.entries.transition_or_panic(level, place, Event::Remove, turn);
+        let history = self.entries.histories().get(packed.history);
+        // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
+        if holder.is_some()
+            && history.deliveries > 0
+            && let Some(ticket) = self.entries.last_hold()
+        {
+            self.transactions.wait(txn, ticket);
+        }
+        let op = packed.persistent().then(|| TxnOp::Acknowledge {
+            sequence,
+            deliveries: history.deliveries.saturating_add(1),
+            attempts: history.attempts.saturating_add(1),
+            redelivery: on_commit.as_ref().map(|it| Arc::new(it.to_record(self.entries.name(), history))),
         });
-        let Some((remove, op)) = ended else { return false };
-        self.transactions.parts.get_mut(&txn).expect("it was opened").remove(remove, op);
+        let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
+        part.remove(Remove { level, sequence, on_commit, holder }, op);
         true
     }
 
@@ -440,8 +430,7 @@ impl Parts<'_> {
             out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
             return;
         }
-        let part = self.transactions.part_of(txn);
-        part.question = Some(Question { operations, purpose });
+        self.transactions.part_of(txn).question = Some(Question { operations, purpose });
         self.answer(txn, turn, out);
     }
 
@@ -525,23 +514,22 @@ impl Parts<'_> {
         for identity in core::mem::take(&mut part.identities) {
             self.duplicates.end_claim(&identity, commit, turn.broker_ms);
         }
-        let transactions = &mut self.transactions;
-        if resolution == Resolution::Rollback && part.leaves_ahead() {
+        if !commit && part.leaves_ahead() {
             turn.batch.push(Op::TxDrop { txn, queue: self.entries.id() });
         }
         if let Some(ticket) = part.until {
-            transactions.waits.remove(&(ticket, txn));
+            self.transactions.waits.remove(&(ticket, txn));
         }
-        if resolution == Resolution::Commit {
+        if commit {
             part.commit(buffers);
         }
-        transactions.ending.push_back(Ending::new(part, resolution == Resolution::Commit));
+        self.transactions.ending.push_back(Ending::new(part, commit));
     }
 
     /// Whether a part was rolled back.
     #[cold]
     pub(crate) fn drop_refused(&mut self, txn: TxnId, operations: u64, turn: &mut Turn<'_>) -> bool {
-        if self.transactions.is_closed(txn) {
+        if self.transactions.parts.get(&txn).is_some_and(|part| part.closed) {
             self.transactions.expect_drops(txn, operations as i64);
             return false;
         }
@@ -573,7 +561,7 @@ impl Parts<'_> {
             RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {
                 self.entries.end_delay(sequence, turn);
                 // One that is not there did not survive, and the branch has nothing to do with it.
-                let Some((level, place)) = self.find_ready(sequence) else { return };
+                let Some((level, place, State::Available)) = self.entries.find_live(sequence) else { return };
                 let before = deliveries.saturating_sub(1);
                 let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
                 self.transactions.part_of(txn).removes.push(Remove { level, sequence, on_commit, holder: None });
@@ -583,20 +571,5 @@ impl Parts<'_> {
                 self.entries.transition_or_panic(level, place, Event::Remove, turn);
             }
         }
-    }
-
-    /// A ready entry of this number, whatever its level.
-    fn find_ready(&self, sequence: Sequence) -> Option<(u8, Place)> {
-        let found = (0..10).find_map(|level| Some((level, self.entries.find(level, sequence)?)));
-        found.filter(|(level, place)| self.entries.slot(*level, *place).packed.state() == State::Available)
-    }
-}
-
-#[cold]
-fn expect_drops(to_drop: &mut BTreeMap<TxnId, i64>, txn: TxnId, operations: i64) {
-    let owed = to_drop.entry(txn).or_default();
-    *owed += operations;
-    if *owed == 0 {
-        to_drop.remove(&txn);
     }
 }

@@ -30,7 +30,7 @@ type Age = (u64, u64);
 
 /// The duplicate ids that a queue remembers.
 #[derive(Debug, Default)]
-pub(super) struct Ids {
+pub(crate) struct Ids {
     bounds: IdBounds,
     known: BTreeMap<DuplicateId, Age>,
     by_age: BTreeMap<Age, DuplicateId>,
@@ -42,7 +42,7 @@ impl Ids {
     pub(super) const NONE: Ids =
         Ids { bounds: DEFAULT_BOUNDS, known: BTreeMap::new(), by_age: BTreeMap::new(), count: 0 };
 
-    pub(super) fn bounds(&self) -> IdBounds {
+    pub(crate) fn bounds(&self) -> IdBounds {
         self.bounds
     }
 
@@ -52,7 +52,7 @@ impl Ids {
     }
 
     /// A message with this id was taken at this broker time, ms.
-    pub(super) fn take(&mut self, id: DuplicateId, at_ms: u64) {
+    pub(crate) fn take(&mut self, id: DuplicateId, at_ms: u64) {
         if self.bounds.max == 0 {
             return;
         }
@@ -62,28 +62,23 @@ impl Ids {
             self.by_age.remove(&before);
         }
         self.by_age.insert(age, id);
-        self.bound();
+        self.keep(self.bounds.max as usize);
     }
 
     /// How many are known at this time, ms.
-    pub(super) fn known(&mut self, now_ms: u64) -> usize {
+    pub(crate) fn known(&mut self, now_ms: u64) -> usize {
         self.expire(now_ms);
         self.known.len()
     }
 
     /// The older half is not known any more.
-    pub(super) fn forget_half(&mut self) {
-        let left = self.known.len() / 2;
-        self.keep(left);
+    pub(crate) fn forget_half(&mut self) {
+        self.keep(self.known.len() / 2);
     }
 
     /// Others are known for longer, or shorter, from now on.
-    pub(super) fn set_bounds(&mut self, bounds: IdBounds) {
+    pub(crate) fn set_bounds(&mut self, bounds: IdBounds) {
         self.bounds = bounds;
-        self.bound();
-    }
-
-    fn bound(&mut self) {
         self.keep(self.bounds.max as usize);
     }
 

@@ -163,7 +163,7 @@ impl LevelCursor {
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
         }
         loop {
-            match list.visible(&mut self.from, Sequence::MAX, budget).ok_or(Backlog::Searching)? {
+            match list.visible(&mut self.from, Sequence::MAX, budget, |_| false).ok_or(Backlog::Searching)? {
                 Seen::Ready(sequence, place) if eligible(list.slot(place)) => {
                     self.from = sequence;
                     return Ok(place);

@@ -178,10 +178,6 @@ impl Searches {
         self.indexes.iter_mut().map(|field| &mut field.index)
     }
 
-    pub(super) fn remove_entry(&mut self, position: Position) {
-        self.indexes_mut().for_each(|index| index.remove(position));
-    }
-
     /// Extends each index in use by one slice. Returns whether more can be done at once.
     pub(super) fn update_indexes(&mut self, log: &ReadyLog, scan: &mut Scan<'_>, out: &mut Vec<Effect>) -> bool {
         let (mut has_more, seed) = (false, scan.seed);

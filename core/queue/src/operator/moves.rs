@@ -76,14 +76,15 @@ impl Commands {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Progress {
-        while let Some(&Mover { token, below, left, window, under_way, moved, kind }) = self.moves.front() {
+        while let Some(mover) = self.moves.front_mut() {
+            let Mover { token, below, left, window, under_way, moved, kind } = *mover;
             let oldest = entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
                 if left > 0 && entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
                     return Progress::Blocked;
                 }
                 if under_way > 0 {
-                    self.mover(token).end();
+                    mover.left = 0;
                     return Progress::Blocked;
                 }
                 self.moves.pop_front();
@@ -94,7 +95,7 @@ impl Commands {
                 if under_way > 0 {
                     return Progress::Blocked;
                 }
-                self.mover(token).window = left.min(WINDOW);
+                mover.window = left.min(WINDOW);
                 return Progress::Yielded;
             }
             if !marks.may_leave(entries, level, place, left.min(below - sequence), turn) {
@@ -104,7 +105,6 @@ impl Commands {
                 return Progress::OutOfBudget;
             }
             *work -= 1;
-            let mover = self.mover(token);
             (mover.left, mover.window, mover.under_way) = (left - 1, window - 1, under_way + 1);
             relocations.divert(entries, level, place, Cause::Move { token, kind }, turn, out);
         }
@@ -126,7 +126,7 @@ impl Commands {
         mover.under_way -= 1;
         mover.moved += u64::from(moved);
         if !moved {
-            mover.end();
+            mover.left = 0;
         }
     }
 
@@ -137,12 +137,5 @@ impl Commands {
 
     pub(crate) fn on_offered(&mut self, token: u64) {
         self.mover(token).under_way += 1;
-    }
-}
-
-impl Mover {
-    /// Nothing more is offered.
-    fn end(&mut self) {
-        (self.left, self.window) = (0, 0);
     }
 }

@@ -27,6 +27,18 @@ pub(super) struct Purge {
     delayed: Timer,
 }
 
+impl Purge {
+    /// Returns an entry to remove: one that nobody holds and nobody waits for.
+    fn next(&mut self, entries: &mut IndexedEntries, relocations: &Relocations) -> Option<(u8, Sequence)> {
+        if let Some((level, sequence, _)) = entries.oldest_ready().filter(|(_, sequence, _)| *sequence < self.below) {
+            return Some((level, sequence));
+        }
+        let delayed = entries.timers().delayed_below(self.below, &mut self.delayed);
+        let scheduled = delayed.or_else(|| relocations.waiting_below(self.below));
+        scheduled.map(|(sequence, level)| (level, sequence)).or_else(|| entries.damaged_below(self.below))
+    }
+}
+
 impl Commands {
     #[cold]
     pub(crate) fn begin_purge(&mut self, entries: &Entries, token: u64) {
@@ -43,8 +55,8 @@ impl Commands {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Progress {
-        while let Some(&purge) = self.purges.front() {
-            while let Some((level, sequence)) = self.purgeable(entries, relocations, purge.below) {
+        while let Some(purge) = self.purges.front_mut() {
+            while let Some((level, sequence)) = purge.next(entries, relocations) {
                 let place = entries.find(level, sequence).expect("what is ready or set aside is in its list");
                 let ready = entries.slot(level, place).packed.state() == State::Available;
                 if ready && !marks.may_leave(entries, level, place, purge.below - sequence, turn) {
@@ -55,13 +67,13 @@ impl Commands {
                 }
                 *work -= 1;
                 relocations.discard(entries, level, place, DiscardReason::Purged, turn);
-                self.purges.front_mut().expect("it is under way").count += 1;
+                purge.count += 1;
             }
             if entries.want_page_below(purge.below) {
                 return Progress::Blocked;
             }
-            let done = self.purges.pop_front().expect("it is under way");
-            out.push(Effect::Purged { token: done.token, count: done.count });
+            out.push(Effect::Purged { token: purge.token, count: purge.count });
+            self.purges.pop_front();
         }
         Progress::Done
     }
@@ -71,22 +83,6 @@ impl Commands {
         if let Some(purge) = self.purges.front_mut() {
             purge.delayed = Timer::default();
         }
-    }
-
-    /// An entry below `below` that nobody holds and nobody waits for.
-    fn purgeable(
-        &mut self,
-        entries: &mut IndexedEntries,
-        relocations: &Relocations,
-        below: Sequence,
-    ) -> Option<(u8, Sequence)> {
-        if let Some((level, sequence, _)) = entries.oldest_ready().filter(|(_, sequence, _)| *sequence < below) {
-            return Some((level, sequence));
-        }
-        let delayed = entries.timers().delayed_below(below, &mut self.purges.front_mut()?.delayed);
-        let leaving = || relocations.waiting_below(below);
-        let scheduled = delayed.or_else(leaving).map(|(sequence, level)| (level, sequence));
-        scheduled.or_else(|| entries.damaged_below(below))
     }
 
     pub(crate) fn purges(&self) -> impl Iterator<Item = (u64, u64)> {

@@ -5,6 +5,7 @@
 
 use crate::ConsumerId;
 use crate::entry::{Event, State};
+use crate::history::History;
 use crate::slot::{Flag, Packed};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -64,14 +65,9 @@ pub(crate) enum Destination {
 }
 
 impl OnCommit {
-    /// As a record says it, of an entry of this queue that has these numbers, and this overlay.
-    pub(super) fn to_record(
-        &self,
-        address: &QueueName,
-        sequence: Sequence,
-        (deliveries, attempts): (u32, u32),
-        before: Option<&Overlay>,
-    ) -> Redelivery {
+    /// Returns what the transaction's record says of the entry with this history, in the queue `address`.
+    pub(super) fn to_record(&self, address: &QueueName, history: &History) -> Redelivery {
+        let History { sequence, deliveries, attempts, .. } = *history;
         let overlay = self.overlay.clone();
         match &self.destination {
             Destination::Back(Event::CommitSeen) => {
@@ -79,7 +75,7 @@ impl OnCommit {
             }
             Destination::Back(_) => Redelivery { deliveries, attempts, overlay },
             Destination::Letter { reason, detail } => {
-                let mut overlay = overlay.unwrap_or_else(|| Box::new(before.cloned().unwrap_or_default()));
+                let mut overlay = overlay.or_else(|| history.overlay.clone()).unwrap_or_default();
                 overlay.dead_letter = Some(Box::new(DeadLetter {
                     reason: *reason,
                     detail: detail.clone(),
