@@ -10,6 +10,8 @@ use crate::entry::{Reason, Record, State, Transition};
 use crate::latency::Latency;
 use packhorse_model::{Planted, planted};
 
+const REASONS: usize = Reason::Expired as usize + 1;
+
 /// What a queue reports. Totals count since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
@@ -68,11 +70,8 @@ pub(crate) struct Counts {
     staged_bytes: u64,
     enqueued: u64,
     recovered: u64,
-    acknowledged: u64,
-    dead_lettered: u64,
-    expired: u64,
-    purged: u64,
-    moved: u64,
+    /// Entries that have left the depth, by [`Reason`].
+    gone: [u64; REASONS],
     redelivered: u64,
     pub(crate) duplicates: u64,
     /// Totals of [`crate::MatchingStats`], which outlive the matcher.
@@ -90,11 +89,7 @@ impl Counts {
         staged_bytes: 0,
         enqueued: 0,
         recovered: 0,
-        acknowledged: 0,
-        dead_lettered: 0,
-        expired: 0,
-        purged: 0,
-        moved: 0,
+        gone: [0; REASONS],
         redelivered: 0,
         duplicates: 0,
         examined: 0,
@@ -111,11 +106,7 @@ impl Counts {
             staged_bytes: _,
             enqueued,
             recovered,
-            acknowledged,
-            dead_lettered,
-            expired,
-            purged,
-            moved,
+            gone,
             redelivered,
             duplicates,
             examined,
@@ -123,10 +114,8 @@ impl Counts {
             unreported,
             latency,
         } = self;
-        [enqueued, recovered, acknowledged, dead_lettered, expired, purged, moved]
-            .into_iter()
-            .chain([redelivered, duplicates, examined, superseded, unreported])
-            .chain(latency.counters())
+        let others = [enqueued, recovered, redelivered, duplicates, examined, superseded, unreported];
+        others.into_iter().chain(gone).chain(latency.counters())
     }
 
     /// An entry begins to exist.
@@ -157,7 +146,7 @@ impl Counts {
     pub(crate) fn lost(&mut self, count: u64, bytes: u64) {
         self.states[State::Available as usize] -= count;
         self.bytes -= bytes;
-        self.purged += count;
+        self.gone[Reason::Purged as usize] += count;
         self.unreported += count;
     }
 
@@ -175,19 +164,10 @@ impl Counts {
             self.bytes -= length;
         }
         if transition.to == State::Gone {
-            match transition.reason {
-                Some(Reason::Acknowledged) => self.acknowledged += 1,
-                Some(Reason::DeadLettered) => self.dead_lettered += 1,
-                Some(Reason::Expired) => {
-                    self.expired += 1;
-                    self.unreported += u64::from(transition.record != Record::Relocate);
-                }
-                Some(Reason::Purged) => {
-                    self.purged += 1;
-                    self.unreported += 1;
-                }
-                Some(Reason::Moved) => self.moved += 1,
-                Some(Reason::Abandoned) | None => {}
+            if let Some(reason) = transition.reason.filter(|reason| *reason != Reason::Abandoned) {
+                self.gone[reason as usize] += 1;
+                let is_discarded = matches!(reason, Reason::Purged | Reason::Expired);
+                self.unreported += u64::from(is_discarded && transition.record != Record::Relocate);
             }
             return;
         }
@@ -214,7 +194,7 @@ impl Counts {
     #[inline]
     pub(crate) fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         let backlog = self.of(State::Available) + self.of(State::Acquired) + self.of(State::Removing);
-        (backlog > 0).then_some((self.enqueued, self.acknowledged))
+        (backlog > 0).then_some((self.enqueued, self.gone[Reason::Acknowledged as usize]))
     }
 
     /// The statistics that follow from states.
@@ -230,20 +210,19 @@ impl Counts {
             depth: self.depth(),
             bytes: self.bytes,
             enqueued_total: self.enqueued,
-            acknowledged_total: self.acknowledged,
+            acknowledged_total: self.gone[Reason::Acknowledged as usize],
             redelivered_total: self.redelivered,
             duplicates_total: self.duplicates,
-            dead_lettered_total: self.dead_lettered,
-            expired_total: self.expired,
-            purged_total: self.purged,
-            moved_total: self.moved,
+            dead_lettered_total: self.gone[Reason::DeadLettered as usize],
+            expired_total: self.gone[Reason::Expired as usize],
+            purged_total: self.gone[Reason::Purged as usize],
+            moved_total: self.gone[Reason::Moved as usize],
             ..Stats::default()
         }
     }
 
     /// Conservation: what came in is there or has gone by a counted way.
     pub(crate) fn conserved(&self) -> bool {
-        let gone = self.acknowledged + self.dead_lettered + self.expired + self.purged + self.moved;
-        self.recovered + self.enqueued == self.depth() + gone
+        self.recovered + self.enqueued == self.depth() + self.gone.iter().sum::<u64>()
     }
 }

@@ -20,7 +20,7 @@ pub(crate) const NONE: u32 = 0;
 /// Not with a consumer.
 pub(crate) const NOBODY: u32 = u32::MAX;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) sequence: Sequence,
     pub(crate) deliveries: u32,
@@ -89,30 +89,10 @@ impl Histories {
     /// A new history for an entry, with nobody.
     pub(crate) fn add(&mut self, level: u8, sequence: Sequence) -> u32 {
         self.live += 1;
-        let fresh = History {
-            sequence,
-            deliveries: 0,
-            attempts: 0,
-            epoch: 0,
-            consumer: NOBODY,
-            acquired_ms: 0,
-            previous: NONE,
-            next: NONE,
-            level,
-            doubt: Doubt::No,
-            crashes: 0,
-            passed: 0,
-            marked_s: 0,
-            owes_backoff: false,
-            is_recovered: false,
-            overlay: None,
-        };
+        let fresh = History { sequence, level, consumer: NOBODY, ..History::default() };
         if self.free != NONE {
             let index = self.free;
-            let place = self.get_mut(index);
-            let next = place.next;
-            *place = fresh;
-            self.free = next;
+            self.free = core::mem::replace(self.get_mut(index), fresh).next;
             return index;
         }
         if self.chunks.last().is_none_or(|c| c.len() == CHUNK) {
