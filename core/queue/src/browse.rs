@@ -5,10 +5,10 @@
 //! that was hidden when it was passed, as by a delay or a transaction, is not shown when it comes back.
 
 use crate::consumers::ConsumerId;
+use crate::context::Context;
 use crate::entry::State;
 use crate::footprint::Empty;
-use crate::indexed::IndexedEntries;
-use crate::input::{Deliver, Effect, Turn};
+use crate::input::{Deliver, Effect};
 use crate::list::Seen;
 use crate::matching::Contents;
 use crate::options::ConsumerOptions;
@@ -17,13 +17,12 @@ use crate::relocate::Relocations;
 use crate::slot::Slot;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
 use packhorse_model::Sequence;
 
 /// Most entries that one browser passes in one dispatch.
 const STEPS: u32 = 64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Browser {
     /// As a consumer's: see [`crate::Input::Credit`].
     limit: u64,
@@ -62,16 +61,8 @@ impl Browsers {
         self.all.values().map(Browser::credit).sum()
     }
 
-    fn get(&self, id: ConsumerId) -> Option<&Browser> {
-        self.all.get(&id)
-    }
-
-    fn get_mut(&mut self, id: ConsumerId) -> &mut Browser {
-        self.all.get_mut(&id).expect("a browser with credit is attached")
-    }
-
     pub(crate) fn options(&self, id: ConsumerId) -> Option<&ConsumerOptions> {
-        self.get(id).map(|browser| &browser.options)
+        self.all.get(&id).map(|browser| &browser.options)
     }
 
     pub(crate) fn set_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
@@ -79,7 +70,7 @@ impl Browsers {
     }
 
     pub(crate) fn credit_of(&self, id: ConsumerId) -> u64 {
-        self.get(id).map_or(0, Browser::credit)
+        self.all.get(&id).map_or(0, Browser::credit)
     }
 
     /// Moves the browsers that wait for an unreadable entry past it. Only a ready one can be set aside as damaged.
@@ -90,15 +81,12 @@ impl Browsers {
 
     /// Whether there is nothing for this one; also when there is no such browser.
     pub(crate) fn quiet(&self, id: ConsumerId) -> bool {
-        self.get(id).is_none_or(|b| b.quiet)
+        self.all.get(&id).is_none_or(|b| b.quiet)
     }
 
     #[cold]
     pub(crate) fn add(&mut self, id: ConsumerId) {
-        self.all.insert(
-            id,
-            Browser { limit: 0, given: 0, from: Box::new([0; 10]), quiet: false, options: ConsumerOptions::default() },
-        );
+        self.all.insert(id, Browser::default());
     }
 
     /// Returns whether `id` is a browser.
@@ -119,6 +107,7 @@ impl Browsers {
 }
 
 /// What a browser comes to.
+#[derive(PartialEq, Eq)]
 enum Next {
     /// An entry was shown, or did not match.
     Passed,
@@ -129,54 +118,39 @@ enum Next {
 }
 
 /// Shows entries to browsers.
-pub(crate) struct Browsing<'a> {
-    pub(crate) browsers: &'a mut Browsers,
-    pub(crate) entries: &'a mut IndexedEntries,
+pub(crate) struct Browsing<'a, 't> {
+    pub(crate) cx: Context<'a, 't>,
+    pub(crate) contents: &'a mut dyn Contents,
     pub(crate) relocations: &'a Relocations,
     /// From this sequence number on, a commit in progress may still add entries.
     pub(crate) first_drawn: Option<Sequence>,
 }
 
-impl Browsing<'_> {
+impl Browsing<'_, '_> {
     /// Shows browsers what they have credit for, a slice each; true: there is more.
-    pub(crate) fn show_all(&mut self, contents: &mut dyn Contents, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+    pub(crate) fn show_all(&mut self, browsers: &mut Browsers) -> bool {
         let mut more = false;
-        let mut with_credit = core::mem::take(&mut self.browsers.with_credit);
-        with_credit.retain(|&id| {
+        browsers.with_credit.retain(|&id| {
+            let browser = browsers.all.get_mut(&id).expect("a browser with credit is attached");
             let mut steps = STEPS;
-            while self.browsers.credit_of(id) > 0 {
-                match self.show(id, contents, &mut steps, turn, out) {
-                    Next::Passed => {}
-                    Next::Nothing { quiet } => {
-                        self.browsers.get_mut(id).quiet = quiet;
-                        break;
-                    }
-                    Next::Enough => {
-                        self.browsers.get_mut(id).quiet = false;
-                        more = true;
-                        break;
-                    }
+            while browser.credit() > 0 {
+                let next = self.show(id, browser, &mut steps);
+                if next != Next::Passed {
+                    browser.quiet = next == Next::Nothing { quiet: true };
+                    more |= next == Next::Enough;
+                    break;
                 }
             }
-            self.browsers.credit_of(id) > 0
+            browser.credit() > 0
         });
-        self.browsers.with_credit = with_credit;
         more
     }
 
-    fn show(
-        &mut self,
-        id: ConsumerId,
-        contents: &mut dyn Contents,
-        steps: &mut u32,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Next {
+    fn show(&mut self, id: ConsumerId, browser: &mut Browser, steps: &mut u32) -> Next {
         // What a transaction adds is seen in its place, as soon as it is there.
         let below = self.first_drawn.unwrap_or(Sequence::MAX);
         for level in (0..10u8).rev() {
-            let Some(list) = self.entries.reader().list(level) else { continue };
-            let browser = self.browsers.get_mut(id);
+            let Some(list) = self.cx.entries.reader().list(level) else { continue };
             let from = &mut browser.from[usize::from(level)];
             let is_held = |slot: &Slot| {
                 slot.packed.state() == State::Acquired && !self.relocations.contains(level, slot.sequence)
@@ -186,7 +160,7 @@ impl Browsing<'_> {
                 // Others of its level may not be seen before it is; lower levels may.
                 Some(Seen::Waits | Seen::End) => continue,
                 Some(Seen::Paged(sequence)) => {
-                    self.entries.want_page(level, sequence);
+                    self.cx.entries.want_page(level, sequence);
                     return Next::Nothing { quiet: false };
                 }
                 None => return Next::Enough,
@@ -197,27 +171,24 @@ impl Browsing<'_> {
             }
             *steps -= 1;
             let slot = *list.slot(place);
-            if !slot.packed.resident(turn.oldest_resident) {
-                self.entries.load(level, sequence, out);
+            if !slot.packed.resident(self.cx.turn.oldest_resident) {
+                self.cx.entries.load(level, sequence, self.cx.out);
                 return Next::Nothing { quiet: false };
             }
-            let selector = browser.options.selector.clone();
-            let Some(is_match) = selector
-                .map_or(Some(true), |selector| self.entries.scan(contents, 0, steps).1.evaluate(&selector, &slot))
-            else {
+            let evaluate = |selector| self.cx.entries.scan(self.contents, 0, steps).1.evaluate(selector, &slot);
+            let Some(is_match) = browser.options.selector.as_deref().map_or(Some(true), evaluate) else {
                 return Next::Nothing { quiet: false };
             };
-            let browser = self.browsers.get_mut(id);
-            browser.from[usize::from(level)] = sequence + 1;
+            *from = sequence + 1;
             if !is_match {
                 return Next::Passed;
             }
             browser.given += 1;
             let deliveries =
-                planted::hide_redelivery(self.entries.history_of(&slot).map_or(0, |history| history.deliveries));
+                planted::hide_redelivery(self.cx.entries.history_of(&slot).map_or(0, |history| history.deliveries));
             // A number of its own, so that no word on it can be taken for one on a delivery.
-            let epoch = self.entries.next_epoch();
-            out.push(Effect::Deliver(Deliver { consumer: id, sequence, epoch, deliveries, packed: slot.packed }));
+            let (epoch, packed) = (self.cx.entries.next_epoch(), slot.packed);
+            self.cx.out.push(Effect::Deliver(Deliver { consumer: id, sequence, epoch, deliveries, packed }));
             return Next::Passed;
         }
         Next::Nothing { quiet: true }

@@ -5,18 +5,17 @@
 //! a consumer should get, the consumer waits: no later entry overtakes it, and no entry is acquired while it is being read.
 
 use crate::consumers::Consumer;
+use crate::context::Context;
 use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::history::NONE;
-use crate::indexed::IndexedEntries;
-use crate::input::{Deliver, DeliveryKey, Effect, Turn};
+use crate::input::{Deliver, DeliveryKey, Effect};
 use crate::list::Place;
 use crate::marks::Marks;
 use crate::planted;
 use crate::slot::{Flag, Slot};
 use crate::suspects::Suspects;
-use alloc::vec::Vec;
-use packhorse_model::{ContentFormat, Sequence};
+use packhorse_model::ContentFormat;
 
 /// Most entries that one consumer gets at once.
 const RUN: u64 = 32;
@@ -43,38 +42,38 @@ pub(crate) enum Progress {
 }
 
 /// Gives ready entries to consumers, once their marks are durable and no probation is in the way.
-pub(crate) struct Dispatcher<'a> {
-    pub(crate) entries: &'a mut IndexedEntries,
+pub(crate) struct Dispatcher<'a, 't> {
+    pub(crate) cx: Context<'a, 't>,
     pub(crate) marks: &'a mut Marks,
     pub(crate) suspects: &'a mut Lazy<Suspects>,
 }
 
-impl Dispatcher<'_> {
+impl Dispatcher<'_, '_> {
     /// Lets the consumers with credit take turns. Returns whether `work` ran out.
     #[inline(always)]
-    pub(crate) fn take_turns(&mut self, mut work: u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+    pub(crate) fn take_turns(&mut self, mut work: u32) -> bool {
         let (mut idle, mut delivered) = (0, false);
-        while idle < self.entries.consumers().waiting() && self.entries.has_deliverable() {
-            let Some(index) = self.entries.consumers_mut().turn() else { break };
-            let plenty = self.entries.counts().of(State::Available) > self.entries.consumers().credit();
-            let run = if plenty { self.entries.consumers().get(index).credit().min(RUN) } else { 1 };
+        while idle < self.cx.entries.consumers().waiting() && self.cx.entries.has_deliverable() {
+            let Some(index) = self.cx.entries.consumers_mut().turn() else { break };
+            let plenty = self.cx.entries.counts().of(State::Available) > self.cx.entries.consumers().credit();
+            let run = if plenty { self.cx.entries.consumers().get(index).credit().min(RUN) } else { 1 };
             let mut given = 0;
             while given < run {
                 if work == 0 {
                     return true;
                 }
                 work -= 1;
-                if self.offer(index, turn, out) == Offer::Nothing {
+                if self.offer(index) == Offer::Nothing {
                     break;
                 }
-                given += 1 + planted::deliver_twice(self.entries, index, out);
-                planted::deliver_to_two(self.entries, index, out);
+                given += 1 + planted::deliver_twice(self.cx.entries, index, self.cx.out);
+                planted::deliver_to_two(self.cx.entries, index, self.cx.out);
             }
-            if given == 0 && !self.entries.has_exclusions() {
+            if given == 0 && !self.cx.entries.has_exclusions() {
                 // All would get the same entry. Whose turn it is keeps it, also if that entry is being waited for.
                 break;
             }
-            self.entries.consumers_mut().rotate();
+            self.cx.entries.consumers_mut().rotate();
             delivered |= given > 0;
             // Skipping consumers is free until something is delivered. Otherwise a round over more consumers than
             // the budget would never finish, and the queue would ask for another call forever.
@@ -85,98 +84,79 @@ impl Dispatcher<'_> {
     }
 
     #[inline(always)]
-    fn offer(&mut self, index: u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> Offer {
-        let mut rest = self.entries.level_bits();
+    fn offer(&mut self, index: u32) -> Offer {
+        let mut rest = self.cx.entries.level_bits();
         while rest != 0 {
             let level = rest.ilog2() as u8;
             rest &= !(1 << level);
-            let Some((sequence, place)) = self.entries.candidate(index, level) else {
-                let Some(barrier) = self.entries.list(level).pages.barrier() else { continue };
-                self.entries.want_page(level, barrier);
+            let Some((sequence, place)) = self.cx.entries.candidate(index, level) else {
+                let Some(barrier) = self.cx.entries.list(level).pages.barrier() else { continue };
+                self.cx.entries.want_page(level, barrier);
                 return Offer::Nothing;
             };
-            let (sequence, place) = planted::swap_messages(self.entries, level, sequence, place);
-            return self.offer_entry(index, level, sequence, place, turn, out);
+            return self.offer_entry(index, level, planted::swap_messages(self.cx.entries, level, sequence, place));
         }
-        self.entries.consumers_mut().found_nothing(index);
+        self.cx.entries.consumers_mut().found_nothing(index);
         Offer::Nothing
     }
 
     /// Gives a ready entry to a consumer, or asks for what must be loaded or durable first.
     #[inline(always)]
-    pub(crate) fn offer_entry(
-        &mut self,
-        index: u32,
-        level: u8,
-        sequence: Sequence,
-        place: Place,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Offer {
-        let slot = self.entries.slot(level, place);
-        let (held, persistent) = (slot.packed.has(Flag::Held), slot.packed.persistent());
-        let (resident, history) = (slot.packed.resident(turn.oldest_resident), slot.packed.history);
-        let suspect = self.suspects.is_suspect(self.entries, sequence, history);
-        if self.suspects.wait() && self.suspects.waits_for_probation(self.entries, level, sequence, suspect, turn) {
+    pub(crate) fn offer_entry(&mut self, index: u32, level: u8, place: Place) -> Offer {
+        let slot @ Slot { sequence, packed } = *self.cx.entries.slot(level, place);
+        let (persistent, resident) = (packed.persistent(), packed.resident(self.cx.turn.oldest_resident));
+        let suspect = self.suspects.is_suspect(self.cx.entries, sequence, packed.history);
+        if self.suspects.wait() && self.suspects.waits_for_probation(&mut self.cx, &slot, suspect) {
             return Offer::Nothing;
         }
-        if held {
-            if self.entries.held_by(turn) {
-                turn.batch.require_flush();
+        if packed.has(Flag::Held) {
+            if self.cx.entries.held_by(self.cx.turn) {
+                self.cx.turn.batch.require_flush();
             }
             return Offer::Nothing;
         }
         if !resident {
-            self.entries.load(level, sequence, out);
+            self.cx.entries.load(level, sequence, self.cx.out);
         }
         let marked = if suspect {
             // Only when nothing else keeps it: its mark is to tell when it went.
-            resident && self.suspects.try_release_suspect(self.entries, level, sequence, history, turn)
+            resident && self.suspects.try_release_suspect(&mut self.cx, &slot)
         } else {
             let marked = !persistent || self.marks.cover(sequence);
-            if !marked
-                && let Some(is_ready) = self.marks.mark_single(self.entries, index, level, sequence, resident, turn)
-            {
+            if !marked && let Some(is_ready) = self.marks.mark_single(&mut self.cx, index, &slot) {
                 if !is_ready {
                     return Offer::Nothing;
                 }
-                give(self.entries, index, level, place, turn, out);
+                give(&mut self.cx, index, level, place);
                 return Offer::Given;
             }
-            if !marked && self.marks.mark(self.entries, sequence, turn) {
-                turn.batch.require_flush();
+            if !marked && self.marks.mark(self.cx.entries, sequence, self.cx.turn) {
+                self.cx.turn.batch.require_flush();
             }
             marked
         };
         if !resident || !marked {
             return Offer::Nothing;
         }
-        let settles = give(self.entries, index, level, place, turn, out);
+        let settles = give(&mut self.cx, index, level, place);
         if suspect && settles {
-            self.suspects.begin_probation(self.entries, level, sequence, history, turn);
+            self.suspects.begin_probation(&mut self.cx, &slot);
         }
-        self.entries.load_ahead(level, sequence, turn.oldest_resident, out);
+        self.cx.entries.load_ahead(level, sequence, self.cx.turn.oldest_resident, self.cx.out);
         if persistent && !suspect {
-            self.marks.mark_ahead(self.entries, sequence, turn);
+            self.marks.mark_ahead(self.cx.entries, sequence, self.cx.turn);
         }
         Offer::Given
     }
 }
 
 /// Gives an entry to a consumer; true: it is to be settled.
-fn give(
-    entries: &mut IndexedEntries,
-    index: u32,
-    level: u8,
-    place: Place,
-    turn: &mut Turn<'_>,
-    out: &mut Vec<Effect>,
-) -> bool {
-    let &Consumer { id: consumer, pre_settled, .. } = entries.consumers().get(index);
-    entries.consumers_mut().took(index);
-    entries.transition_or_panic(level, place, Event::Dispatch, turn);
-    let epoch = entries.next_epoch();
-    let Slot { sequence, packed } = *entries.slot(level, place);
+fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
+    let &Consumer { id: consumer, pre_settled, .. } = cx.entries.consumers().get(index);
+    cx.entries.consumers_mut().took(index);
+    cx.transition(level, place, Event::Dispatch);
+    let epoch = cx.entries.next_epoch();
+    let Slot { sequence, packed } = *cx.entries.slot(level, place);
     let deliver = |deliveries| Effect::Deliver(Deliver { consumer, sequence, epoch, deliveries, packed });
     let mut history = packed.history;
     // The file of a large message is removed with its entry, so the entry stays until all of it is sent. A message in
@@ -184,22 +164,22 @@ fn give(
     if pre_settled && !packed.has(Flag::Large) && packed.head().format == ContentFormat::default() {
         let mut deliveries = 0;
         if history != NONE {
-            let past = entries.histories_mut().get_mut(history);
+            let past = cx.entries.histories_mut().get_mut(history);
             deliveries = past.deliveries;
-            out.extend(past.overlay.take().map(Effect::Overlay));
+            cx.out.extend(past.overlay.take().map(Effect::Overlay));
         }
-        out.push(deliver(deliveries));
-        entries.transition_or_panic(level, place, Event::Acknowledge, turn);
+        cx.out.push(deliver(deliveries));
+        cx.transition(level, place, Event::Acknowledge);
         return false;
     }
     if history == NONE {
-        history = entries.histories_mut().add(level, sequence);
-        entries.slot_mut(level, place).packed.history = history;
+        history = cx.entries.histories_mut().add(level, sequence);
+        cx.entries.slot_mut(level, place).packed.history = history;
     }
-    let past = entries.histories_mut().get_mut(history);
-    (past.epoch, past.acquired_ms) = (epoch, turn.broker_ms);
-    out.push(deliver(planted::hide_redelivery(past.deliveries)));
-    let (consumers, histories) = entries.split_consumers();
+    let past = cx.entries.histories_mut().get_mut(history);
+    (past.epoch, past.acquired_ms) = (epoch, cx.turn.broker_ms);
+    cx.out.push(deliver(planted::hide_redelivery(past.deliveries)));
+    let (consumers, histories) = cx.entries.split_consumers();
     consumers.attach(histories, index, history);
     true
 }

@@ -15,6 +15,7 @@ extern crate std;
 
 mod browse;
 mod consumers;
+mod context;
 mod counts;
 #[cfg(feature = "coverage")]
 pub mod coverage;

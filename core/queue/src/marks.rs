@@ -12,7 +12,7 @@ use crate::footprint::{Empty, Lazy};
 use crate::history::NONE;
 use crate::indexed::IndexedEntries;
 use crate::input::Turn;
-use crate::list::{List, Place};
+use crate::list::List;
 use crate::relocate::Relocations;
 use crate::slot::Slot;
 use alloc::boxed::Box;
@@ -228,20 +228,12 @@ impl Marks {
     /// Returns whether an operator or an overflow may remove a ready entry now. A crash can undo the removal after later
     /// entries were delivered, so the entry needs a mark like a delivered one. If it has none, marks its range, and further
     /// ones for the entries that will follow `soon`.
-    pub(crate) fn may_leave(
-        &mut self,
-        entries: &IndexedEntries,
-        level: u8,
-        place: Place,
-        soon: u64,
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        let slot @ &Slot { sequence, .. } = entries.slot(level, place);
+    pub(crate) fn may_leave(&mut self, entries: &IndexedEntries, slot: &Slot, soon: u64, turn: &mut Turn<'_>) -> bool {
         let was_delivered = entries.history_of(slot).is_some_and(|history| history.deliveries > 0);
-        if was_delivered || !slot.packed.persistent() || self.ranges.cover(sequence) {
+        if was_delivered || !slot.packed.persistent() || self.ranges.cover(slot.sequence) {
             return true;
         }
-        if self.mark_many(entries, sequence, soon, turn) {
+        if self.mark_many(entries, slot.sequence, soon, turn) {
             turn.batch.require_flush();
         }
         false
@@ -278,7 +270,7 @@ impl Marks {
         let mut is_marked = true;
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = entries.find_live(sequence) {
-                is_marked &= self.may_leave(entries, level, place, 0, turn);
+                is_marked &= self.may_leave(entries, entries.slot(level, place), 0, turn);
             }
         }
         is_marked

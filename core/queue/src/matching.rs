@@ -16,7 +16,6 @@ mod scan;
 mod searches;
 mod sets;
 
-pub(crate) use dispatch::MatchedDispatch;
 pub(crate) use last_value::supersede;
 pub(crate) use peers::Merge;
 pub use scan::{Contents, Inspected};

@@ -17,12 +17,7 @@ pub(crate) fn hide_redelivery(deliveries: u32) -> u32 {
 
 /// The entry to hand out, or its neighbor, if that may go to anyone and somebody is there for both.
 #[inline]
-pub(crate) fn swap_messages(
-    entries: &IndexedEntries,
-    level: u8,
-    sequence: Sequence,
-    place: Place,
-) -> (Sequence, Place) {
+pub(crate) fn swap_messages(entries: &IndexedEntries, level: u8, sequence: Sequence, place: Place) -> Place {
     if planted(Planted::SwapMessages)
         && entries.consumers().credit() > 1
         && let Some(next) = entries.list(level).after(sequence)
@@ -30,9 +25,9 @@ pub(crate) fn swap_messages(
         && !next.packed.has(Flag::Restricted)
         && let Some(place) = entries.find(level, next.sequence)
     {
-        return (next.sequence, place);
+        return place;
     }
-    (sequence, place)
+    place
 }
 
 /// The last delivery once more, if its consumer has credit for it: how often.

@@ -4,6 +4,7 @@
 
 use crate::browse::{Browsers, Browsing};
 use crate::consumers::{ConsumerId, Leaving};
+use crate::context::Context;
 use crate::counts::Stats;
 use crate::discard::DiscardReason;
 use crate::dispatch::{Dispatcher, Progress};
@@ -21,7 +22,7 @@ use crate::lanes::{
 use crate::limits::OpenWork;
 use crate::list::List;
 use crate::marks::Marks;
-use crate::matching::{Contents, MatchedDispatch, Merge, NoContents, supersede};
+use crate::matching::{Contents, Merge, NoContents, supersede};
 use crate::operator::{Commands, MoveKind};
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
@@ -228,18 +229,17 @@ impl Queue {
         self.lanes.recover_lane(&mut self.entries, lane, turn);
     }
 
-    fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>) {
+    fn on_recovered(&mut self, mut entry: RecoveredEntry, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
         let letter = entry.overlay.as_mut().filter(|overlay| overlay.leaves()).and_then(|o| o.dead_letter.take());
         let blame = entry.suspect;
-        let Slot { sequence, packed } = self.entries.recover_entry(entry);
-        let level = packed.level();
+        let slot = self.entries.recover_entry(entry);
         if let Some(blame) = blame {
-            self.suspects.recover(&mut self.entries, level, sequence, packed.history, blame);
+            self.suspects.recover(&mut self.entries, &slot, blame);
         }
         if let Some(letter) = letter {
-            self.relocations.resume_dead_letter(&mut self.entries, level, sequence, *letter, turn);
-        } else if packed.is_timed() {
-            self.entries.start_timers(level, sequence, turn);
+            self.relocations.resume_dead_letter(&mut Context::new(&mut self.entries, turn, out), &slot, *letter);
+        } else if slot.packed.is_timed() {
+            self.entries.start_timers(slot.packed.level(), slot.sequence, turn);
         }
     }
 
@@ -252,7 +252,7 @@ impl Queue {
             Input::Durable { up_to } => {
                 self.on_durable(up_to, turn);
                 if self.transactions.awaits().is_some() {
-                    self.parts().parts_durable(up_to, turn, out);
+                    self.parts(turn, out).parts_durable(up_to);
                 }
             }
             Input::Subscribe { consumer, pre_settled } => self.entries.subscribe(consumer, pre_settled),
@@ -272,19 +272,19 @@ impl Queue {
                 }
             }
             Input::Settle { key, outcome } => {
-                return Answer::Settled(self.settlement().settle(key, outcome, turn, out));
+                return Answer::Settled(self.settlement(turn, out).settle(key, outcome));
             }
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
-            Input::Redelivered { key } => self.settlement().count_redelivery(key, turn),
-            Input::Expire { key } => self.settlement().expire_delivery(key, turn, out),
-            Input::Unreadable { key } => return Answer::Settled(self.settlement().unreadable(key, turn, out)),
+            Input::Redelivered { key } => self.settlement(turn, out).count_redelivery(key),
+            Input::Expire { key } => self.settlement(turn, out).expire_delivery(key),
+            Input::Unreadable { key } => return Answer::Settled(self.settlement(turn, out).unreadable(key)),
             Input::Loaded { buffer, loaded } => {
                 let skip = |sequence| {
                     self.browsers.allocated().into_iter().for_each(|all| all.skip(loaded.load.level, sequence))
                 };
                 self.entries.on_loaded(buffer, loaded, skip, turn, out);
             }
-            Input::Recovered(entry) => self.on_recovered(*entry, turn),
+            Input::Recovered(entry) => self.on_recovered(*entry, turn, out),
             Input::Reserve { head, content, stored, deliveries, overlay } => {
                 return Answer::Entered(self.entries.reserve(head, content, stored, deliveries, Some(overlay), turn));
             }
@@ -298,14 +298,14 @@ impl Queue {
             Input::Arrived { level, sequence } => self.entries.end_reservation(level, sequence, Event::Durable, turn),
             Input::Abandon { level, sequence } => self.entries.end_reservation(level, sequence, Event::Abandon, turn),
             Input::Relocate { key, to, stored } => {
-                let cause = self.relocations.relocate(&mut self.entries, key, to, stored, turn);
+                let cause = self.relocations.relocate(&mut Context::new(&mut self.entries, turn, out), key, to, stored);
                 if let Some(Cause::Move { token, .. }) = cause {
                     self.commands.move_answered(token, true);
                 }
                 return Answer::Settled(cause.is_some());
             }
             Input::RelocateFailed { key } => {
-                if let Some(token) = self.relocations.postpone(&mut self.entries, key, turn) {
+                if let Some(token) = self.relocations.postpone(&mut Context::new(&mut self.entries, turn, out), key) {
                     self.commands.move_answered(token, false);
                 }
             }
@@ -318,26 +318,26 @@ impl Queue {
                 self.has_pending_work = true;
             }
             Input::StageEnqueue { txn, head, content, identity } => {
-                return Answer::Settled(self.parts().stage_enqueue(txn, head, content, identity, turn, out));
+                return Answer::Settled(self.parts(turn, out).stage_add(txn, head, content, identity));
             }
             Input::StageSettle { txn, key, outcome } => {
-                return Answer::Settled(self.parts().stage_settle(txn, key, outcome, turn, out));
+                return Answer::Settled(self.parts(turn, out).stage_settle(txn, key, outcome));
             }
             Input::StageAccept { txn, keys } => {
-                return Answer::Settled(self.parts().stage_accept(txn, keys, turn, out));
+                return Answer::Settled(self.parts(turn, out).stage_accept(txn, keys));
             }
-            Input::ReturnUnstaged { key } => self.parts().return_unstaged(key, turn, out),
-            Input::StageRefused { txn } => self.parts().stage_refused(txn, turn, out),
+            Input::ReturnUnstaged { key } => self.parts(turn, out).return_unstaged(key),
+            Input::StageRefused { txn } => self.parts(turn, out).stage_refused(txn),
             Input::StageDuplicate { txn, identity, bytes } => {
-                self.parts().stage_duplicate(txn, &identity, bytes, turn, out)
+                self.parts(turn, out).stage_duplicate(txn, &identity, bytes)
             }
-            Input::Gather { txn, operations, purpose } => self.parts().gather(txn, operations, purpose, turn, out),
+            Input::Gather { txn, operations, purpose } => self.parts(turn, out).gather(txn, operations, purpose),
             Input::Apply { txn, operations, resolution, buffers } => {
-                self.parts().apply(txn, operations, resolution, buffers, turn);
+                self.parts(turn, out).apply(txn, operations, resolution, buffers);
                 self.has_pending_work |= self.transactions.has_decided();
             }
             Input::DropRefused { txn, operations } => {
-                let rolled_back = self.parts().drop_refused(txn, operations, turn);
+                let rolled_back = self.parts(turn, out).drop_refused(txn, operations);
                 self.has_pending_work |= self.transactions.has_decided();
                 return Answer::Settled(rolled_back);
             }
@@ -357,7 +357,7 @@ impl Queue {
             }
             Input::RecoveredId(id, at_ms) => self.duplicates.ids.take(id, at_ms),
             Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
-            Input::RecoveredOp(op) => self.parts().recovered_op(*op, turn),
+            Input::RecoveredOp(op) => self.parts(turn, out).recovered_op(*op),
             Input::Delete => {
                 self.transactions.discard_files(out);
                 self.entries.timers().delete_backoffs(&self.entries, turn);
@@ -448,12 +448,12 @@ impl Queue {
             self.on_durable(Ticket(turn.ticket.0 - 1), turn);
         }
         if self.suspects.any() {
-            self.suspects.before_dispatch(&mut self.entries, &mut self.relocations, turn, out);
+            self.suspects.before_dispatch(&mut Context::new(&mut self.entries, turn, out), &mut self.relocations);
         }
         if let Some(relocations) = self.relocations.allocated() {
-            relocations.retry_dead_letters(&self.entries, turn, out);
+            relocations.retry_dead_letters(&mut Context::new(&mut self.entries, turn, out));
         }
-        if self.entries.consumers().leaving().is_some() && !self.settlement().return_abandoned(&mut work, turn, out) {
+        if self.entries.consumers().leaving().is_some() && !self.settlement(turn, out).return_abandoned(&mut work) {
             return true;
         }
         let mut more = false;
@@ -473,13 +473,13 @@ impl Queue {
         if self.entries.matching().has_matcher() {
             let is_matching = self.entries.is_matching();
             let is_paused = self.paused;
-            more |= MatchedDispatch(self.dispatcher()).run(work, is_paused, contents, turn, out);
+            more |= self.dispatcher(turn, out).run_searches(work, is_paused, contents);
             if is_matching {
                 // The last grouped message may have gone, which leaves the rest to plain dispatch.
                 return more || !self.entries.is_matching();
             }
         }
-        !self.paused && self.dispatcher().take_turns(work, turn, out) || more
+        !self.paused && self.dispatcher(turn, out).take_turns(work) || more
     }
 
     /// Runs, in this order: decided transactions, timers, last values, operators' commands, overflow and browsers.
@@ -491,34 +491,34 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> PendingWork {
-        if self.transactions.has_decided() && !self.parts().end_parts(work, turn, out)
-            || !self.run_timers(work, turn, out)
-        {
+        if self.transactions.has_decided() && !self.parts(turn, out).end_parts(work) {
             return PendingWork::First;
         }
-        match supersede(&mut self.entries, contents, turn, out) {
+        let Queue { entries, marks, relocations, commands, .. } = self;
+        let cx = &mut Context::new(entries, turn, out);
+        if !run_timers(cx, relocations, work) {
+            return PendingWork::First;
+        }
+        match supersede(cx, contents) {
             Progress::OutOfBudget => return PendingWork::First,
             Progress::Blocked => return PendingWork::Blocked { more: false },
             Progress::Done | Progress::Yielded => {}
         }
-        let Queue { entries, marks, relocations, commands, .. } = self;
         let progress = commands.allocated().map_or(Progress::Done, |commands| {
-            match commands.run_purges(entries, marks, relocations, work, turn, out) {
-                Progress::Done => commands.run_moves(entries, marks, relocations, work, turn, out),
+            match commands.run_purges(cx, marks, relocations, work) {
+                Progress::Done => commands.run_moves(cx, marks, relocations, work),
                 unfinished => unfinished,
             }
         });
         if progress == Progress::OutOfBudget
-            || relocations.may_drop(entries) && !relocations.drop_overflow(entries, marks, work, turn, out)
+            || relocations.may_drop(cx.entries) && !relocations.drop_overflow(cx, marks, work)
         {
             return PendingWork::First;
         }
         self.has_pending_work = self.compute_pending_work();
-        let Queue { browsers, entries, relocations, transactions, .. } = self;
-        let more = browsers.allocated().is_some_and(|browsers| {
-            Browsing { browsers, entries, relocations, first_drawn: transactions.first_drawn() }
-                .show_all(contents, turn, out)
-        });
+        let (cx, first_drawn) = (Context::new(&mut self.entries, turn, out), self.transactions.first_drawn());
+        let mut browsing = Browsing { cx, contents, relocations: &self.relocations, first_drawn };
+        let more = self.browsers.allocated().is_some_and(|browsers| browsing.show_all(browsers));
         if self.commands.move_is_open() {
             PendingWork::Blocked { more }
         } else if more || progress == Progress::Yielded {
@@ -526,24 +526,6 @@ impl Queue {
         } else {
             PendingWork::Done
         }
-    }
-
-    /// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
-    fn run_timers(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        self.entries.set_timer_clock(turn);
-        while self.entries.timers().is_due(turn) {
-            if *work == 0 {
-                return false;
-            }
-            *work -= 1;
-            if let Some((level, sequence)) = self.entries.run_next_timer(turn) {
-                self.relocations.expire(&mut self.entries, level, sequence, turn);
-            }
-        }
-        if let Some(relocations) = self.relocations.allocated() {
-            relocations.offer_expired(&mut self.entries, turn, out);
-        }
-        true
     }
 
     /// Returns whether a dispatch has work other than deliveries and timers.
@@ -620,7 +602,7 @@ impl Queue {
     /// A message that comes home while its entry is still moving proves that the peer stored it, which ends that handover.
     pub fn arrive(&mut self, arrival: Arrival, turn: &mut Turn<'_>) -> Arrived {
         let Queue { lanes, entries, marks, transactions, .. } = self;
-        Arrivals { lanes, entries, marks, first_drawn: transactions.first_drawn() }.arrive(arrival, turn)
+        Arrivals { lanes, entries, marks, turn, first_drawn: transactions.first_drawn() }.arrive(arrival)
     }
 
     /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes [`packhorse_store::LaneOp::Leave`].
@@ -636,7 +618,7 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Backlog {
-        self.departures(turn).leave(departure, cursor, eligible, departed, turn, out)
+        self.departures(turn, out).leave(departure, cursor, eligible, departed)
     }
 
     /// As [`Queue::leave`], within the [demand](IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
@@ -655,8 +637,7 @@ impl Queue {
         } else if let Some(mut merge) =
             Merge::begin(&mut self.entries, departure.lane.peer, cursor, eligible, contents, turn)
         {
-            self.departures(turn)
-                .leave_each(departure, &mut departed, turn, out, |entries, _, out| merge.next(entries, out));
+            self.departures(turn, out).leave_each(departure, &mut departed, |entries, _, out| merge.next(entries, out));
         }
         departed
     }
@@ -702,7 +683,8 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Vec<Sequence> {
-        self.lanes.reclaim(&mut self.entries, &mut self.relocations, (lane, epoch, numbers), how, turn, out)
+        let cx = &mut Context::new(&mut self.entries, turn, out);
+        self.lanes.reclaim(cx, &mut self.relocations, (lane, epoch, numbers), how)
     }
 
     /// The unanswered handovers of a lane with their epochs, ascending.
@@ -767,10 +749,11 @@ impl Queue {
     ) {
         self.commands.begin_listed_move(token, kind);
         self.has_pending_work = true;
+        let cx = &mut Context::new(&mut self.entries, turn, out);
         for &sequence in sequences {
-            if let Some((level, place, State::Available)) = self.entries.find_live(sequence) {
+            if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
                 self.commands.on_offered(token);
-                self.relocations.divert(&mut self.entries, level, place, Cause::Move { token, kind }, turn, out);
+                self.relocations.divert(cx, level, place, Cause::Move { token, kind });
             }
         }
     }
@@ -1053,22 +1036,24 @@ impl Queue {
     // Borrowed views.
 
     #[inline]
-    fn dispatcher(&mut self) -> Dispatcher<'_> {
-        Dispatcher { entries: &mut self.entries, marks: &mut self.marks, suspects: &mut self.suspects }
+    fn dispatcher<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Dispatcher<'a, 't> {
+        let Queue { entries, marks, suspects, .. } = self;
+        Dispatcher { cx: Context { entries, turn, out }, marks, suspects }
     }
 
     #[inline]
-    fn settlement(&mut self) -> Settlement<'_> {
-        Settlement { entries: &mut self.entries, suspects: &mut self.suspects, relocations: &mut self.relocations }
+    fn settlement<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Settlement<'a, 't> {
+        let Queue { entries, suspects, relocations, .. } = self;
+        Settlement { cx: Context { entries, turn, out }, suspects, relocations }
     }
 
     #[inline]
-    fn parts(&mut self) -> Parts<'_> {
+    fn parts<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Parts<'a, 't> {
         let Queue { transactions, entries, duplicates, suspects, relocations, .. } = self;
-        Parts { transactions, entries, duplicates, suspects, relocations }
+        Parts { cx: Context { entries, turn, out }, transactions, duplicates, suspects, relocations }
     }
 
-    fn departures(&mut self, turn: &Turn<'_>) -> Departures<'_> {
+    fn departures<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Departures<'a, 't> {
         // Entries that are about to become ready again must not be overtaken, and expired ones must stay.
         let is_blocked = self.paused
             || self.entries.consumers().leaving().is_some()
@@ -1076,6 +1061,24 @@ impl Queue {
             || self.commands.move_is_open()
             || self.entries.matching().may_supersede()
             || self.entries.timers().is_due(turn);
-        Departures { lanes: &mut self.lanes, entries: &mut self.entries, is_blocked }
+        Departures { lanes: &mut self.lanes, cx: Context::new(&mut self.entries, turn, out), is_blocked }
     }
+}
+
+/// Handles the timers that have run out, as far as `work` goes. Returns whether none is left.
+fn run_timers(cx: &mut Context<'_, '_>, relocations: &mut Lazy<Relocations>, work: &mut u32) -> bool {
+    cx.entries.set_timer_clock(cx.turn);
+    while cx.entries.timers().is_due(cx.turn) {
+        if *work == 0 {
+            return false;
+        }
+        *work -= 1;
+        if let Some((level, sequence)) = cx.entries.run_next_timer(cx.turn) {
+            relocations.expire(cx, level, sequence);
+        }
+    }
+    if let Some(relocations) = relocations.allocated() {
+        relocations.offer_expired(cx);
+    }
+    true
 }

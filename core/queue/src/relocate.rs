@@ -11,6 +11,7 @@ mod retries;
 
 pub(crate) use retries::Target;
 
+use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::entry::{Event, State};
@@ -25,7 +26,6 @@ use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
-use alloc::vec::Vec;
 use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, planted};
 use packhorse_store::Op;
 
@@ -69,66 +69,37 @@ impl Empty for Relocations {
 
 impl Relocations {
     /// Sends a ready entry on its way to another queue.
-    pub(crate) fn divert(
-        &mut self,
-        entries: &mut IndexedEntries,
-        level: u8,
-        place: Place,
-        cause: Cause,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        entries.transition_or_panic(level, place, Event::Divert, turn);
-        let key = DeliveryKey { sequence: entries.slot(level, place).sequence, epoch: entries.next_epoch(), level };
-        self.begin_relocation(entries, key, place, cause, out);
+    pub(crate) fn divert(&mut self, cx: &mut Context<'_, '_>, level: u8, place: Place, cause: Cause) {
+        cx.transition(level, place, Event::Divert);
+        let key =
+            DeliveryKey { sequence: cx.entries.slot(level, place).sequence, epoch: cx.entries.next_epoch(), level };
+        self.begin_relocation(cx, key, place, cause);
     }
 
     /// A start found an entry that was on its way to the dead-letter queue: the way begins again with the first dispatch.
     #[cold]
-    pub(crate) fn resume_dead_letter(
-        &mut self,
-        entries: &mut IndexedEntries,
-        level: u8,
-        sequence: Sequence,
-        letter: DeadLetter,
-        turn: &mut Turn<'_>,
-    ) {
-        let place = entries.find(level, sequence).expect("it was just put in");
-        entries.slot_mut(level, place).packed.set_delayed(false);
-        self.divert_later(entries, level, place, letter.reason, letter.detail, turn);
-        self.dead_letters.schedule((sequence, level), turn.now.mono_us);
+    pub(crate) fn resume_dead_letter(&mut self, cx: &mut Context<'_, '_>, slot: &Slot, letter: DeadLetter) {
+        let (level, sequence) = (slot.packed.level(), slot.sequence);
+        let place = cx.entries.find(level, sequence).expect("it was just put in");
+        cx.entries.slot_mut(level, place).packed.set_delayed(false);
+        self.divert_later(cx, level, place, Cause::Letter { reason: letter.reason, detail: letter.detail });
+        self.dead_letters.schedule((sequence, level), cx.turn.now.mono_us);
     }
 
     /// As [`Relocations::divert`], but the caller schedules the offer.
-    fn divert_later(
-        &mut self,
-        entries: &mut IndexedEntries,
-        level: u8,
-        place: Place,
-        reason: Reason,
-        detail: String,
-        turn: &mut Turn<'_>,
-    ) {
-        entries.transition_or_panic(level, place, Event::Divert, turn);
-        let sequence = entries.slot(level, place).sequence;
-        let pending = PendingRelocation { epoch: entries.next_epoch(), cause: Cause::Letter { reason, detail } };
-        self.bytes += entries.slot(level, place).packed.length();
-        self.pending.insert((level, sequence), pending);
+    fn divert_later(&mut self, cx: &mut Context<'_, '_>, level: u8, place: Place, cause: Cause) {
+        cx.transition(level, place, Event::Divert);
+        let Slot { sequence, packed } = *cx.entries.slot(level, place);
+        self.bytes += packed.length();
+        self.pending.insert((level, sequence), PendingRelocation { epoch: cx.entries.next_epoch(), cause });
     }
 
     /// Begins the way to another queue of an entry that nobody holds.
-    pub(crate) fn begin_relocation(
-        &mut self,
-        entries: &Entries,
-        key: DeliveryKey,
-        place: Place,
-        cause: Cause,
-        out: &mut Vec<Effect>,
-    ) {
-        let relocation = relocation(entries, key, place, &cause);
+    pub(crate) fn begin_relocation(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey, place: Place, cause: Cause) {
+        let relocation = relocation(cx.entries, key, place, &cause);
         self.pending.insert((key.level, key.sequence), PendingRelocation { epoch: key.epoch, cause });
         self.bytes += relocation.content.length();
-        out.push(Effect::Relocate(Box::new(relocation)));
+        cx.out.push(Effect::Relocate(Box::new(relocation)));
     }
 
     /// Forgets that an entry is on its way, if it is.
@@ -141,31 +112,27 @@ impl Relocations {
     }
 
     fn pending_place(&self, entries: &Entries, key: DeliveryKey) -> Option<Place> {
-        let pending = self.pending.get(&(key.level, key.sequence))?;
-        if pending.epoch != key.epoch {
-            return None;
-        }
+        self.pending.get(&(key.level, key.sequence)).filter(|pending| pending.epoch == key.epoch)?;
         entries.find(key.level, key.sequence)
     }
 
     /// Handles [`crate::Input::Relocate`]. Returns why the entry has left, or `None` if it was not on its way.
     pub(crate) fn relocate(
         &mut self,
-        entries: &mut IndexedEntries,
+        cx: &mut Context<'_, '_>,
         key: DeliveryKey,
         to: EntryKey,
         stored: bool,
-        turn: &mut Turn<'_>,
     ) -> Option<Cause> {
-        let place = self.pending_place(entries, key)?;
-        let cause = self.end_relocation(entries, key.level, key.sequence, place).expect("it was just found");
-        let relocation = relocation(entries, key, place, &cause);
+        let place = self.pending_place(cx.entries, key)?;
+        let cause = self.end_relocation(cx.entries, key.level, key.sequence, place).expect("it was just found");
+        let relocation = relocation(cx.entries, key, place, &cause);
         if relocation.stored && (!stored || planted(Planted::ForgetDeadLetterHalf)) {
             // It was spilled while it was under way, and its body went along without the store: the copy there is of no use.
-            turn.batch.acknowledge(entries.id(), key.sequence);
+            cx.turn.batch.acknowledge(cx.entries.id(), key.sequence);
         } else if relocation.stored {
-            turn.batch.push(Op::Relocate {
-                from: EntryKey { queue: entries.id(), sequence: key.sequence },
+            cx.turn.batch.push(Op::Relocate {
+                from: EntryKey { queue: cx.entries.id(), sequence: key.sequence },
                 to,
                 head: relocation.head,
                 deliveries: relocation.deliveries,
@@ -176,54 +143,49 @@ impl Relocations {
         match cause {
             Cause::Letter { reason: Reason::Expired, .. } => {
                 self.expired.is_full = false;
-                entries.transition_or_panic(key.level, place, Event::Expire, turn);
+                cx.transition(key.level, place, Event::Expire);
             }
             Cause::Letter { .. } => {
                 self.dead_letters.is_full = false;
-                let held = entries.slot(key.level, place).packed.state() == State::Acquired;
+                let held = cx.entries.slot(key.level, place).packed.state() == State::Acquired;
                 let event = if held && planted(Planted::KeepSource) { Event::ReturnSeen } else { Event::DeadLetter };
-                entries.transition_or_panic(key.level, place, event, turn);
+                cx.transition(key.level, place, event);
             }
-            Cause::Move { .. } => entries.transition_or_panic(key.level, place, Event::Move, turn),
+            Cause::Move { .. } => cx.transition(key.level, place, Event::Move),
         }
         Some(cause)
     }
 
     /// Handles [`crate::Input::RelocateFailed`]. Returns the token of the move that fails with it, if there is one.
-    pub(crate) fn postpone(
-        &mut self,
-        entries: &mut IndexedEntries,
-        key: DeliveryKey,
-        turn: &mut Turn<'_>,
-    ) -> Option<u64> {
-        let place = self.pending_place(entries, key)?;
+    pub(crate) fn postpone(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey) -> Option<u64> {
+        let place = self.pending_place(cx.entries, key)?;
         if let Cause::Move { token, .. } = self.pending[&(key.level, key.sequence)].cause {
-            self.end_relocation(entries, key.level, key.sequence, place);
-            entries.transition_or_panic(key.level, place, Event::Stay, turn);
+            self.end_relocation(cx.entries, key.level, key.sequence, place);
+            cx.transition(key.level, place, Event::Stay);
             return Some(token);
         }
-        if entries.slot(key.level, place).packed.state() == State::Acquired {
-            entries.transition_or_panic(key.level, place, Event::Postpone, turn);
+        if cx.entries.slot(key.level, place).packed.state() == State::Acquired {
+            cx.transition(key.level, place, Event::Postpone);
         }
         let is_expired = self.reason(key.level, key.sequence) == Some(Reason::Expired);
         let target = if is_expired { &mut self.expired } else { &mut self.dead_letters };
-        target.schedule((key.sequence, key.level), turn.now.mono_us + RETRY_US);
+        target.schedule((key.sequence, key.level), cx.turn.now.mono_us + RETRY_US);
         target.is_full = true;
         None
     }
 
     /// Offers the dead letters again whose retry time has come.
-    pub(crate) fn retry_dead_letters(&mut self, entries: &Entries, turn: &Turn<'_>, out: &mut Vec<Effect>) {
-        while let Some((sequence, level)) = self.dead_letters.pop_due(turn.now.mono_us) {
-            self.offer_relocation(entries, level, sequence, out);
+    pub(crate) fn retry_dead_letters(&mut self, cx: &mut Context<'_, '_>) {
+        while let Some((sequence, level)) = self.dead_letters.pop_due(cx.turn.now.mono_us) {
+            self.offer_relocation(cx, level, sequence);
         }
     }
 
-    fn offer_relocation(&self, entries: &Entries, level: u8, sequence: Sequence, out: &mut Vec<Effect>) {
+    fn offer_relocation(&self, cx: &mut Context<'_, '_>, level: u8, sequence: Sequence) {
         let pending = &self.pending[&(level, sequence)];
         let key = DeliveryKey { sequence, epoch: pending.epoch, level };
-        let place = entries.find(level, sequence).expect("a postponed entry is in its list");
-        out.push(Effect::Relocate(Box::new(relocation(entries, key, place, &pending.cause))));
+        let place = cx.entries.find(level, sequence).expect("a postponed entry is in its list");
+        cx.out.push(Effect::Relocate(Box::new(relocation(cx.entries, key, place, &pending.cause))));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -291,17 +253,10 @@ impl Relocations {
     }
 
     /// Drops the oldest ready entries while the queue holds too much, as far as `work` goes; false: there is more.
-    pub(crate) fn drop_overflow(
-        &mut self,
-        entries: &mut IndexedEntries,
-        marks: &mut Marks,
-        work: &mut u32,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        while self.may_drop(entries) {
-            let Some((level, _, place)) = entries.oldest_ready() else { break };
-            if !marks.may_leave(entries, level, place, 0, turn) {
+    pub(crate) fn drop_overflow(&mut self, cx: &mut Context<'_, '_>, marks: &mut Marks, work: &mut u32) -> bool {
+        while self.may_drop(cx.entries) {
+            let Some((level, _, place)) = cx.entries.oldest_ready() else { break };
+            if !marks.may_leave(cx.entries, cx.entries.slot(level, place), 0, cx.turn) {
                 break;
             }
             if *work == 0 {
@@ -309,7 +264,7 @@ impl Relocations {
             }
             *work -= 1;
             let cause = Cause::Letter { reason: Reason::Overflow, detail: String::new() };
-            self.divert(entries, level, place, cause, turn, out);
+            self.divert(cx, level, place, cause);
         }
         true
     }

@@ -6,11 +6,11 @@ mod retain;
 
 pub use retain::Past;
 
+use crate::context::Context;
 use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::history::{NOBODY, NONE};
-use crate::indexed::IndexedEntries;
-use crate::input::{DeliveryKey, Effect, Turn};
+use crate::input::DeliveryKey;
 use crate::list::Place;
 use crate::relocate::{Cause, Relocations};
 use crate::slot::Flag;
@@ -18,7 +18,6 @@ use crate::suspects::Suspects;
 use crate::transactions::{Destination, OnCommit};
 use alloc::boxed::Box;
 use alloc::string::String;
-use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{Outcome, Overlay, Reason};
 
@@ -46,32 +45,26 @@ enum Verdict {
 }
 
 /// Ends deliveries. An entry that returns may end a probation, or go on to the dead-letter queue.
-pub(crate) struct Settlement<'a> {
-    pub(crate) entries: &'a mut IndexedEntries,
+pub(crate) struct Settlement<'a, 't> {
+    pub(crate) cx: Context<'a, 't>,
     pub(crate) suspects: &'a mut Lazy<Suspects>,
     pub(crate) relocations: &'a mut Lazy<Relocations>,
 }
 
-impl Settlement<'_> {
+impl Settlement<'_, '_> {
     #[inline]
-    pub(crate) fn settle(
-        &mut self,
-        key: DeliveryKey,
-        outcome: Outcome,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(crate) fn settle(&mut self, key: DeliveryKey, outcome: Outcome) -> bool {
         let Some(place) = self.delivery(key) else { return false };
         match self.verdict(outcome) {
             Verdict::Acknowledged => {
                 self.release_delivery(key.level, place);
-                self.entries.transition_or_panic(key.level, place, Event::Acknowledge, turn);
+                self.cx.transition(key.level, place, Event::Acknowledge);
             }
-            Verdict::Back(back) => self.return_delivery(key, place, back, turn, out),
+            Verdict::Back(back) => self.return_delivery(key, place, back),
             Verdict::Rejected(detail) => {
                 self.release_delivery(key.level, place);
                 let cause = Cause::Letter { reason: Reason::Rejected, detail };
-                self.relocations.begin_relocation(self.entries, key, place, cause, out);
+                self.relocations.begin_relocation(&mut self.cx, key, place, cause);
             }
         }
         true
@@ -92,13 +85,13 @@ impl Settlement<'_> {
                 Return { undeliverable_here, annotations, ..Return::plain(event) }
             }
             Outcome::Fail { detail, is_charged }
-                if self.entries.policy().redelivery_delay_ms > 0 && !self.entries.dead_letters() =>
+                if self.cx.entries.policy().redelivery_delay_ms > 0 && !self.cx.entries.dead_letters() =>
             {
                 Return { detail, ..Return::plain(if is_charged { Event::ReturnUnseen } else { Event::ReturnSeen }) }
             }
             // There is nowhere further to go. It stays, and this consumer does not get it again, or it would be given to it
             // and rejected for ever.
-            Outcome::Reject { .. } | Outcome::Fail { .. } if self.entries.dead_letters() => {
+            Outcome::Reject { .. } | Outcome::Fail { .. } if self.cx.entries.dead_letters() => {
                 Return { undeliverable_here: true, ..Return::plain(Event::ReturnSeen) }
             }
             Outcome::Reject { detail } | Outcome::Fail { detail, .. } => return Verdict::Rejected(detail),
@@ -107,8 +100,8 @@ impl Settlement<'_> {
 
     /// What the commit of a transaction makes of a delivery that has ended in it; `None`: it is acknowledged, and gone.
     pub(crate) fn on_commit(&self, key: DeliveryKey, place: Place, outcome: Outcome) -> Option<Box<OnCommit>> {
-        let index = self.entries.slot(key.level, place).packed.history;
-        let history = self.entries.histories().get(index);
+        let index = self.cx.entries.slot(key.level, place).packed.history;
+        let history = self.cx.entries.histories().get(index);
         let letter = |reason, detail, overlay| OnCommit {
             destination: Destination::Letter { reason, detail },
             overlay,
@@ -129,143 +122,131 @@ impl Settlement<'_> {
                     }
                     _ => Event::CommitSeen,
                 };
-                let refused_by = undeliverable_here.then(|| self.entries.consumers().get(history.consumer).id);
+                let refused_by = undeliverable_here.then(|| self.cx.entries.consumers().get(history.consumer).id);
                 OnCommit { destination: Destination::Back(event), overlay, refused_by }
             }
         }))
     }
 
     /// A transaction is committed in which this delivery ended otherwise than acknowledged.
-    pub(crate) fn commit_outcome(
-        &mut self,
-        level: u8,
-        place: Place,
-        on_commit: OnCommit,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(crate) fn commit_outcome(&mut self, level: u8, place: Place, on_commit: OnCommit) {
         let OnCommit { destination, overlay, refused_by } = on_commit;
-        let index = self.entries.slot(level, place).packed.history;
+        let index = self.cx.entries.slot(level, place).packed.history;
         if overlay.is_some() {
-            self.entries.histories_mut().get_mut(index).overlay = overlay;
-            self.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
+            self.cx.entries.histories_mut().get_mut(index).overlay = overlay;
+            self.cx.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
         }
         let event = match destination {
             Destination::Letter { reason, detail } => {
-                self.relocations.divert(self.entries, level, place, Cause::Letter { reason, detail }, turn, out);
+                self.relocations.divert(&mut self.cx, level, place, Cause::Letter { reason, detail });
                 return;
             }
             Destination::Back(event) => event,
         };
         // A consumer that has left does not come again.
-        if let Some(consumer) = refused_by.and_then(|id| self.entries.consumers().index(id)) {
-            self.entries.exclude(consumer, level, place);
+        if let Some(consumer) = refused_by.and_then(|id| self.cx.entries.consumers().index(id)) {
+            self.cx.entries.exclude(consumer, level, place);
         }
-        self.entries.transition_or_panic(level, place, event, turn);
-        if !self.entries.histories().get(index).matters() {
-            self.entries.drop_history(level, place);
+        self.cx.transition(level, place, event);
+        if !self.cx.entries.histories().get(index).matters() {
+            self.cx.entries.drop_history(level, place);
         }
     }
 
     /// Sets an entry aside whose consumer could not be sent all of it.
-    pub(crate) fn unreadable(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+    pub(crate) fn unreadable(&mut self, key: DeliveryKey) -> bool {
         let Some(place) = self.delivery(key) else { return false };
         self.release_delivery(key.level, place);
-        self.entries.set_aside(key.level, place, turn, out);
+        self.cx.entries.set_aside(key.level, place, self.cx.turn, self.cx.out);
         true
     }
 
     /// The place of the entry that a consumer holds under this key.
     #[inline]
     pub(crate) fn delivery(&self, key: DeliveryKey) -> Option<Place> {
-        let place = self.entries.find(key.level, key.sequence)?;
-        let slot = self.entries.slot(key.level, place);
+        let place = self.cx.entries.find(key.level, key.sequence)?;
+        let slot = self.cx.entries.slot(key.level, place);
         if slot.packed.state() != State::Acquired {
             return None;
         }
-        let history = self.entries.histories().get(slot.packed.history);
+        let history = self.cx.entries.histories().get(slot.packed.history);
         (history.epoch == key.epoch && history.consumer != NOBODY).then_some(place)
     }
 
     /// Takes an entry out of its consumer's hands.
     #[inline]
     pub(crate) fn release_delivery(&mut self, level: u8, place: Place) {
-        let slot = self.entries.slot(level, place);
+        let slot = self.cx.entries.slot(level, place);
         let (index, sequence) = (slot.packed.history, slot.sequence);
-        let (consumers, histories) = self.entries.split_consumers();
+        let (consumers, histories) = self.cx.entries.split_consumers();
         consumers.detach(histories, index);
         if self.suspects.wait() {
             self.suspects.back(level, sequence);
         }
     }
 
-    fn return_delivery(
-        &mut self,
-        key: DeliveryKey,
-        place: Place,
-        back: Return,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
+    fn return_delivery(&mut self, key: DeliveryKey, place: Place, back: Return) {
         let level = key.level;
-        let index = self.entries.slot(level, place).packed.history;
-        let consumer = self.entries.histories().get(index).consumer;
+        let index = self.cx.entries.slot(level, place).packed.history;
+        let consumer = self.cx.entries.histories().get(index).consumer;
         self.release_delivery(level, place);
         let changed = !back.annotations.is_empty();
         if changed {
-            let overlay = self.entries.histories_mut().get_mut(index).overlay.get_or_insert_default();
+            let overlay = self.cx.entries.histories_mut().get_mut(index).overlay.get_or_insert_default();
             overlay.annotations = back.annotations;
         }
         if back.event == Event::ReturnSeen && self.is_exhausted(index) || self.is_spent(consumer, index) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: back.detail };
-            self.relocations.begin_relocation(self.entries, key, place, cause, out);
+            self.relocations.begin_relocation(&mut self.cx, key, place, cause);
             return;
         }
         if back.undeliverable_here {
-            self.entries.exclude(consumer, level, place);
+            self.cx.entries.exclude(consumer, level, place);
         }
-        let matters = back.event != Event::ReturnUnseen || self.entries.histories().get(index).matters();
+        let matters = back.event != Event::ReturnUnseen || self.cx.entries.histories().get(index).matters();
         // That a suspect came back must be known after a crash, or it would be blamed.
         let event = match back.event {
-            Event::ReturnUnseen if self.suspects.is_suspect(self.entries, key.sequence, index) => Event::ReturnModified,
+            Event::ReturnUnseen if self.suspects.is_suspect(self.cx.entries, key.sequence, index) => {
+                Event::ReturnModified
+            }
             event => event,
         };
         if changed {
-            self.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
+            self.cx.entries.slot_mut(level, place).packed.set(Flag::Overlay, true);
         }
         if !matters {
-            self.entries.drop_history(level, place);
+            self.cx.entries.drop_history(level, place);
         }
-        self.entries.transition_or_panic(level, place, event, turn);
+        self.cx.transition(level, place, event);
     }
 
     /// Whether one more attempt is one too many.
     pub(crate) fn is_exhausted(&self, history: u32) -> bool {
-        let limit = self.entries.settings().delivery_limit;
+        let limit = self.cx.entries.settings().delivery_limit;
         limit > 0
-            && self.entries.histories().get(history).attempts.saturating_add(1) >= limit
-            && !self.entries.dead_letters()
+            && self.cx.entries.histories().get(history).attempts.saturating_add(1) >= limit
+            && !self.cx.entries.dead_letters()
     }
 
     /// Takes back what consumers that left still hold, oldest first, as far as `work` goes; true when nothing is left. The
     /// oldest delivery of a lost consumer is the one its application was working on.
-    pub(crate) fn return_abandoned(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
-        while let Some(index) = self.entries.consumers().leaving() {
+    pub(crate) fn return_abandoned(&mut self, work: &mut u32) -> bool {
+        while let Some(index) = self.cx.entries.consumers().leaving() {
             loop {
-                let consumer = self.entries.consumers().get(index);
+                let consumer = self.cx.entries.consumers().get(index);
                 let (id, leaving) = (consumer.id, consumer.leaving.expect("it is leaving"));
                 if *work == 0 {
                     return false;
                 }
                 if consumer.chain.first == NONE {
-                    if !self.entries.forget_exclusion(id) {
+                    if !self.cx.entries.forget_exclusion(id) {
                         break;
                     }
                     *work -= 1;
                     continue;
                 }
                 *work -= 1;
-                let history = self.entries.histories().get(consumer.chain.first);
+                let history = self.cx.entries.histories().get(consumer.chain.first);
                 let key = DeliveryKey { sequence: history.sequence, epoch: history.epoch, level: history.level };
                 let event = match (leaving.lost, leaving.oldest_is_back) {
                     (false, _) => Event::ReturnUnseen,
@@ -273,10 +254,10 @@ impl Settlement<'_> {
                     (true, true) => Event::ReturnLost,
                 };
                 let place = self.delivery(key).expect("what a consumer holds is acquired");
-                self.return_delivery(key, place, Return::plain(event), turn, out);
-                self.entries.consumers_mut().on_oldest_returned(index);
+                self.return_delivery(key, place, Return::plain(event));
+                self.cx.entries.consumers_mut().on_oldest_returned(index);
             }
-            self.entries.consumers_mut().left();
+            self.cx.entries.consumers_mut().left();
         }
         true
     }

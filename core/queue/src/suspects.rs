@@ -6,17 +6,18 @@
 //! probation while all others wait, and one that was blamed twice goes alone; so the next crash is blamed on few, and the one after
 //! that on one.
 
+use crate::context::Context;
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::footprint::{Empty, Lazy};
 use crate::history::NONE;
 use crate::indexed::IndexedEntries;
-use crate::input::{Effect, Turn};
+use crate::input::Turn;
 use crate::list::Place;
 use crate::relocate::{CRASH_DETAIL, Cause, Relocations};
 use crate::slot::{Flag, Packed, Slot};
 use alloc::vec::Vec;
-use packhorse_model::{Reason, Sequence};
+use packhorse_model::{QueueId, Reason, Sequence};
 use packhorse_store::{Blame, Op, PASSED};
 
 /// Crashes in a row after which an entry goes to the dead-letter queue.
@@ -93,8 +94,8 @@ impl Suspects {
     }
 
     /// Whether this one does not wait: it belongs to those on probation.
-    fn belongs(&self, level: u8, sequence: Sequence) -> bool {
-        self.group.contains(&(level, sequence))
+    fn belongs(&self, slot: &Slot) -> bool {
+        self.group.contains(&(slot.packed.level(), slot.sequence))
     }
 
     /// When that ends at the latest, µs.
@@ -113,52 +114,40 @@ impl Suspects {
     }
 
     /// A suspect is there again.
-    pub(crate) fn recover(
-        &mut self,
-        entries: &mut IndexedEntries,
-        level: u8,
-        sequence: Sequence,
-        history: u32,
-        blame: Blame,
-    ) {
-        let h = entries.histories_mut().get_mut(history);
+    pub(crate) fn recover(&mut self, entries: &mut Entries, &Slot { sequence, packed }: &Slot, blame: Blame) {
+        let h = entries.histories_mut().get_mut(packed.history);
         h.doubt = Doubt::Suspect;
         h.crashes = blame.crashes().min(u32::from(u8::MAX)) as u8;
         h.passed = blame.passed().min(u32::from(u8::MAX)) as u8;
         self.below = self.below.max(sequence + 1);
         if blame.crashes() >= CRASHES {
-            self.to_quarantine.push((level, sequence));
+            self.to_quarantine.push((packed.level(), sequence));
         }
     }
 
-    /// What comes before each dispatch of a queue that has or had suspects.
+    /// Precedes each dispatch of a queue that has or had suspects. Dead-letters those that have killed the process too
+    /// often. In a dead-letter queue they stay: there is nowhere further to go, and its consumers know what it holds.
     #[cold]
-    pub(crate) fn before_dispatch(
-        &mut self,
-        entries: &mut IndexedEntries,
-        relocations: &mut Lazy<Relocations>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.over = self.until_us <= turn.now.mono_us;
-        self.quarantine(entries, relocations, turn, out);
+    pub(crate) fn before_dispatch(&mut self, cx: &mut Context<'_, '_>, relocations: &mut Lazy<Relocations>) {
+        self.over = self.until_us <= cx.turn.now.mono_us;
+        for (level, sequence) in core::mem::take(&mut self.to_quarantine) {
+            let Some(place) = cx.entries.find(level, sequence) else { continue };
+            if cx.entries.dead_letters() || cx.entries.slot(level, place).packed.state() != State::Available {
+                continue;
+            }
+            let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };
+            relocations.divert(cx, level, place, cause);
+        }
     }
 
     /// Whether one that is next must wait because others are on probation. If their time is over, they pass now.
     #[cold]
-    pub(crate) fn waits_for_probation(
-        &mut self,
-        entries: &IndexedEntries,
-        level: u8,
-        sequence: Sequence,
-        suspect: bool,
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        if suspect && self.belongs(level, sequence) {
+    pub(crate) fn waits_for_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot, suspect: bool) -> bool {
+        if suspect && self.belongs(slot) {
             return false;
         }
         if self.over {
-            self.pass(entries, turn);
+            self.pass(cx.entries, cx.turn);
         }
         self.wait()
     }
@@ -173,30 +162,23 @@ impl Suspects {
             let history = entries.slot(*level, place).packed.history;
             u32::from(entries.histories().get(history).passed) < PASSES
         });
-        self.push_marks(entries, out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)), PASSED, turn);
+        push_marks(entries.id(), out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)), PASSED, turn);
     }
 
     /// Whether a suspect that is next may go now. If not, it and all suspects that present credit could take are being marked.
     #[cold]
-    pub(crate) fn try_release_suspect(
-        &mut self,
-        entries: &mut IndexedEntries,
-        level: u8,
-        sequence: Sequence,
-        history: u32,
-        turn: &mut Turn<'_>,
-    ) -> bool {
-        let h = entries.histories().get(history);
-        let fresh = h.doubt == Doubt::Marked && seconds(turn).wrapping_sub(h.marked_s) <= FRESH_S;
-        if fresh && (h.crashes == 0 || self.belongs(level, sequence)) {
+    pub(crate) fn try_release_suspect(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) -> bool {
+        let h = cx.entries.histories().get(slot.packed.history);
+        let fresh = h.doubt == Doubt::Marked && seconds(cx.turn).wrapping_sub(h.marked_s) <= FRESH_S;
+        if fresh && (h.crashes == 0 || self.belongs(slot)) {
             return true;
         }
-        if self.wait() || (h.crashes > 0 && self.marking_group(entries)) {
+        if self.wait() || (h.crashes > 0 && self.marking_group(cx.entries)) {
             // Its mark is too old by now, and those that were marked with it are out; or others come first.
             return false;
         }
-        self.mark_suspects(entries, level, sequence, turn);
-        turn.batch.require_flush();
+        self.mark_suspects(cx.entries, slot.packed.level(), slot.sequence, cx.turn);
+        cx.turn.batch.require_flush();
         false
     }
 
@@ -243,32 +225,7 @@ impl Suspects {
             entries.histories_mut().get_mut(*history).doubt = Doubt::Marked;
             entries.hold(level, *sequence, turn);
         }
-        self.push_marks(entries, chosen.into_iter().map(|(sequence, _)| (sequence, at_ms)), 0, turn);
-    }
-
-    /// Writes that these suspects, in ascending order with the broker time of their dispatch, are marked or have passed: one operation
-    /// for each run of numbers.
-    fn push_marks(
-        &self,
-        entries: &IndexedEntries,
-        suspects: impl Iterator<Item = (Sequence, u64)>,
-        passed: u64,
-        turn: &mut Turn<'_>,
-    ) {
-        let mut run: Option<(Sequence, Sequence, u64)> = None;
-        let mut push = |(first, last, at_ms): (Sequence, Sequence, u64)| {
-            turn.batch.push(Op::ExactMark { queue: entries.id(), first, last, at_ms: at_ms | passed });
-        };
-        for (sequence, at_ms) in suspects {
-            run = match run {
-                Some((first, last, latest)) if last + 1 == sequence => Some((first, sequence, latest.max(at_ms))),
-                before => {
-                    before.into_iter().for_each(&mut push);
-                    Some((sequence, sequence, at_ms))
-                }
-            };
-        }
-        run.into_iter().for_each(push);
+        push_marks(entries.id(), chosen.into_iter().map(|(sequence, _)| (sequence, at_ms)), 0, turn);
     }
 
     /// What held a suspect back is durable: from now on its mark is fresh, for a while.
@@ -282,42 +239,35 @@ impl Suspects {
 
     /// A suspect was given to a consumer that has to settle it.
     #[cold]
-    pub(crate) fn begin_probation(
-        &mut self,
-        entries: &IndexedEntries,
-        level: u8,
-        sequence: Sequence,
-        history: u32,
-        turn: &Turn<'_>,
-    ) {
-        let h = entries.histories().get(history);
+    pub(crate) fn begin_probation(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) {
+        let h = cx.entries.histories().get(slot.packed.history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
-            let share_us = ROUND_US / (1 + entries.consumers().others(h.consumer) as u64);
-            self.out.push((level, sequence, turn.broker_ms));
-            self.until_us = turn.now.mono_us + probation_us.min(share_us);
+            let share_us = ROUND_US / (1 + cx.entries.consumers().others(h.consumer) as u64);
+            self.out.push((slot.packed.level(), slot.sequence, cx.turn.broker_ms));
+            self.until_us = cx.turn.now.mono_us + probation_us.min(share_us);
             self.over = false;
         }
     }
+}
 
-    /// Sends on what has killed the process too often. In a dead-letter queue it stays: there is nowhere further to go, and who
-    /// reads that queue does it knowingly.
-    fn quarantine(
-        &mut self,
-        entries: &mut IndexedEntries,
-        relocations: &mut Lazy<Relocations>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        for (level, sequence) in core::mem::take(&mut self.to_quarantine) {
-            let Some(place) = entries.find(level, sequence) else { continue };
-            if entries.dead_letters() || entries.slot(level, place).packed.state() != State::Available {
-                continue;
+/// Writes that these suspects, in ascending order with the broker time of their dispatch, are marked or have passed: one operation
+/// for each run of numbers.
+fn push_marks(queue: QueueId, suspects: impl Iterator<Item = (Sequence, u64)>, passed: u64, turn: &mut Turn<'_>) {
+    let mut run: Option<(Sequence, Sequence, u64)> = None;
+    let mut push = |(first, last, at_ms): (Sequence, Sequence, u64)| {
+        turn.batch.push(Op::ExactMark { queue, first, last, at_ms: at_ms | passed });
+    };
+    for (sequence, at_ms) in suspects {
+        run = match run {
+            Some((first, last, latest)) if last + 1 == sequence => Some((first, sequence, latest.max(at_ms))),
+            before => {
+                before.into_iter().for_each(&mut push);
+                Some((sequence, sequence, at_ms))
             }
-            let cause = Cause::Letter { reason: Reason::BrokerCrash, detail: CRASH_DETAIL.into() };
-            relocations.divert(entries, level, place, cause, turn, out);
-        }
+        };
     }
+    run.into_iter().for_each(push);
 }
 
 #[cold]

@@ -8,12 +8,12 @@ mod part;
 
 pub(crate) use part::{Destination, OnCommit};
 
+use crate::context::Context;
 use crate::duplicates::Duplicates;
 use crate::entries::Entries;
 use crate::entry::{Event, State};
 use crate::footprint::{Empty, Lazy};
-use crate::indexed::IndexedEntries;
-use crate::input::{DeliveryKey, Effect, Gathered, Turn};
+use crate::input::{DeliveryKey, Effect, Gathered};
 use crate::limits::{Capacity, OpenWork};
 use crate::relocate::Relocations;
 use crate::settle::Settlement;
@@ -253,109 +253,89 @@ impl Transactions {
 }
 
 /// Stages the operations of transactions, answers for their parts, and carries out what was decided.
-pub(crate) struct Parts<'a> {
+pub(crate) struct Parts<'a, 't> {
     pub(crate) transactions: &'a mut Transactions,
-    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) cx: Context<'a, 't>,
     pub(crate) duplicates: &'a mut Lazy<Duplicates>,
     pub(crate) suspects: &'a mut Lazy<Suspects>,
     pub(crate) relocations: &'a mut Lazy<Relocations>,
 }
 
-impl Parts<'_> {
+impl<'t> Parts<'_, 't> {
     #[inline]
-    fn settlement(&mut self) -> Settlement<'_> {
-        Settlement { entries: self.entries, suspects: self.suspects, relocations: self.relocations }
+    fn settlement(&mut self) -> Settlement<'_, 't> {
+        let cx = Context::new(self.cx.entries, self.cx.turn, self.cx.out);
+        Settlement { cx, suspects: self.suspects, relocations: self.relocations }
     }
 
-    pub(crate) fn stage_enqueue(
-        &mut self,
-        txn: TxnId,
-        head: Head,
-        content: Content,
-        identity: Option<&Identity>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(crate) fn stage_add(&mut self, txn: TxnId, head: Head, content: Content, identity: Option<&Identity>) -> bool {
         let Some(part) = self.transactions.open(txn, 1) else {
             if let Content::Large { id, .. } = content {
-                out.push(Effect::Discard(id));
+                self.cx.out.push(Effect::Discard(id));
             }
             return false;
         };
         part.add(head, content);
-        let due = part.is_due(turn.short);
-        self.entries.counts_mut().born(State::birth(true), content.length());
+        let due = part.is_due(self.cx.turn.short);
+        self.cx.entries.counts_mut().born(State::birth(true), content.length());
         if let Some(identity) = identity {
-            let identity = self.duplicates.claim(self.entries.id(), *identity, txn, turn);
+            let identity = self.duplicates.claim(self.cx.entries.id(), *identity, txn, self.cx.turn);
             self.transactions.part_of(txn).identify(identity, head.persistent());
         }
         if due || identity.is_some() {
-            self.advance_part(txn, turn, out);
+            self.advance_part(txn);
         }
         true
     }
 
-    pub(crate) fn stage_settle(
-        &mut self,
-        txn: TxnId,
-        key: DeliveryKey,
-        outcome: Outcome,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(crate) fn stage_settle(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome) -> bool {
         if self.transactions.open(txn, 1).is_none() {
             return false;
         }
-        let was_held = self.stage_delivery(txn, key, outcome, turn);
-        self.advance_if_due(txn, turn, out);
+        let was_held = self.stage_delivery(txn, key, outcome);
+        self.advance_if_due(txn);
         was_held
     }
 
     /// The same of many that are acknowledged. False: one of them at least was not held.
-    pub(crate) fn stage_accept(
-        &mut self,
-        txn: TxnId,
-        keys: &[DeliveryKey],
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
+    pub(crate) fn stage_accept(&mut self, txn: TxnId, keys: &[DeliveryKey]) -> bool {
         if self.transactions.open(txn, keys.len() as u64).is_none() {
             return false;
         }
         let mut held = true;
         for key in keys {
-            held &= self.stage_delivery(txn, *key, Outcome::Acknowledge, turn);
+            held &= self.stage_delivery(txn, *key, Outcome::Acknowledge);
         }
-        self.advance_if_due(txn, turn, out);
+        self.advance_if_due(txn);
         held
     }
 
     #[cold]
-    pub(crate) fn return_unstaged(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    pub(crate) fn return_unstaged(&mut self, key: DeliveryKey) {
         let Some(place) = self.settlement().delivery(key) else { return };
-        let history = self.entries.histories().get(self.entries.slot(key.level, place).packed.history);
-        if !self.entries.consumers().get(history.consumer).retains {
+        let history = self.cx.entries.histories().get(self.cx.entries.slot(key.level, place).packed.history);
+        if !self.cx.entries.consumers().get(history.consumer).retains {
             let outcome = Outcome::ReturnLost { attempted: !self.transactions.is_stopping };
-            self.settlement().settle(key, outcome, turn, out);
+            self.settlement().settle(key, outcome);
         }
     }
 
     /// A delivery ends in an open part; false: there is none such.
     #[inline]
-    fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome, turn: &mut Turn<'_>) -> bool {
+    fn stage_delivery(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome) -> bool {
         let Some(place) = self.settlement().delivery(key) else { return false };
         let DeliveryKey { sequence, level, .. } = key;
-        let packed = self.entries.slot(level, place).packed;
+        let packed = self.cx.entries.slot(level, place).packed;
         let on_commit = self.settlement().on_commit(key, place, outcome);
-        let consumer = self.entries.consumers().get(self.entries.histories().get(packed.history).consumer);
+        let consumer = self.cx.entries.consumers().get(self.cx.entries.histories().get(packed.history).consumer);
         let holder = consumer.retains.then_some(consumer.id);
         self.settlement().release_delivery(level, place);
-        self.entries.transition_or_panic(level, place, Event::Remove, turn);
-        let history = self.entries.histories().get(packed.history);
+        self.cx.transition(level, place, Event::Remove);
+        let history = self.cx.entries.histories().get(packed.history);
         // The transaction's record may be in another shard's batch, and must not overtake the last `Redeliver`.
         if holder.is_some()
             && history.deliveries > 0
-            && let Some(ticket) = self.entries.last_hold()
+            && let Some(ticket) = self.cx.entries.last_hold()
         {
             self.transactions.wait(txn, ticket);
         }
@@ -363,7 +343,7 @@ impl Parts<'_> {
             sequence,
             deliveries: history.deliveries.saturating_add(1),
             attempts: history.attempts.saturating_add(1),
-            redelivery: on_commit.as_ref().map(|it| Arc::new(it.to_record(self.entries.name(), history))),
+            redelivery: on_commit.as_ref().map(|it| Arc::new(it.to_record(self.cx.entries.name(), history))),
         });
         let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
         part.remove(Remove { level, sequence, on_commit, holder }, op);
@@ -371,71 +351,57 @@ impl Parts<'_> {
     }
 
     #[inline]
-    fn advance_if_due(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        if self.transactions.parts.get_mut(&txn).is_some_and(|part| part.is_due(turn.short)) {
-            self.advance_part(txn, turn, out);
+    fn advance_if_due(&mut self, txn: TxnId) {
+        if self.transactions.parts.get_mut(&txn).is_some_and(|part| part.is_due(self.cx.turn.short)) {
+            self.advance_part(txn);
         }
     }
 
     #[cold]
-    pub(crate) fn stage_refused(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    pub(crate) fn stage_refused(&mut self, txn: TxnId) {
         if self.transactions.open(txn, 1).is_some() {
-            self.advance_part(txn, turn, out);
+            self.advance_part(txn);
         }
     }
 
     #[cold]
-    pub(crate) fn stage_duplicate(
-        &mut self,
-        txn: TxnId,
-        identity: &Identity,
-        bytes: u64,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(crate) fn stage_duplicate(&mut self, txn: TxnId, identity: &Identity, bytes: u64) {
         let Some(part) = self.transactions.open(txn, 1) else { return };
         part.duplicates.adds += 1;
         part.duplicates.bytes += bytes;
         // Its record is in another shard's batch, and says that the message is there.
         let safe = self.duplicates.safe_after(identity);
-        if safe > self.entries.durable() {
+        if safe > self.cx.entries.durable() {
             self.transactions.wait(txn, safe);
         }
-        self.advance_part(txn, turn, out);
+        self.advance_part(txn);
     }
 
     /// An operation has come, and the part is due: perhaps some go ahead, perhaps it was the last.
     #[cold]
-    fn advance_part(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    fn advance_part(&mut self, txn: TxnId) {
         let part = self.transactions.parts.get_mut(&txn).expect("it was opened");
-        if let Some(ahead) = part.take_ahead(txn, self.entries.id(), turn.short) {
-            out.push(Effect::Ahead(ahead));
-            self.transactions.wait(txn, turn.ticket);
+        if let Some(ahead) = part.take_ahead(txn, self.cx.entries.id(), self.cx.turn.short) {
+            self.cx.out.push(Effect::Ahead(ahead));
+            self.transactions.wait(txn, self.cx.turn.ticket);
         }
-        self.answer(txn, turn, out);
+        self.answer(txn);
     }
 
     #[cold]
-    pub(crate) fn gather(
-        &mut self,
-        txn: TxnId,
-        operations: u64,
-        purpose: Purpose,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(crate) fn gather(&mut self, txn: TxnId, operations: u64, purpose: Purpose) {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {
             // Nothing of it survived.
             let part = Part::default().take_record(purpose);
-            out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
+            self.cx.out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent: false, volatile: 0 })));
             return;
         }
         self.transactions.part_of(txn).question = Some(Question { operations, purpose });
-        self.answer(txn, turn, out);
+        self.answer(txn);
     }
 
     /// Answers the question for a part, if there is one, and all has come, and what it rests on is durable.
-    fn answer(&mut self, txn: TxnId, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    fn answer(&mut self, txn: TxnId) {
         let Some(part) = self.transactions.parts.get_mut(&txn) else { return };
         let Some(Question { operations, purpose }) = part.question else { return };
         if !part.closed && part.received < operations {
@@ -444,7 +410,7 @@ impl Parts<'_> {
         part.closed = true;
         let count = part.numbers_needed();
         if purpose != Purpose::Prepare && part.numbers.is_none() && count > 0 {
-            let (first, reservation) = self.entries.draw(u64::from(count), turn);
+            let (first, reservation) = self.cx.entries.draw(u64::from(count), self.cx.turn);
             self.transactions.drawn.insert(first);
             if let Some(part) = self.transactions.parts.get_mut(&txn) {
                 part.numbers = Some(Numbers { first, count });
@@ -458,12 +424,12 @@ impl Parts<'_> {
         part.question = None;
         let (persistent, volatile) = (part.persistent, part.volatile);
         let part = part.take_record(purpose);
-        out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent, volatile })));
+        self.cx.out.push(Effect::Gathered(Box::new(Gathered { txn, part, persistent, volatile })));
     }
 
     /// What parts waited for is durable.
     #[cold]
-    pub(crate) fn parts_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    pub(crate) fn parts_durable(&mut self, up_to: Ticket) {
         while let Some(&(ticket, txn)) = self.transactions.waits.first()
             && ticket <= up_to
         {
@@ -471,19 +437,12 @@ impl Parts<'_> {
             if let Some(part) = self.transactions.parts.get_mut(&txn) {
                 part.until = None;
             }
-            self.answer(txn, turn, out);
+            self.answer(txn);
         }
     }
 
     #[cold]
-    pub(crate) fn apply(
-        &mut self,
-        txn: TxnId,
-        operations: u64,
-        resolution: Resolution,
-        buffers: &[u64],
-        turn: &mut Turn<'_>,
-    ) {
+    pub(crate) fn apply(&mut self, txn: TxnId, operations: u64, resolution: Resolution, buffers: &[u64]) {
         let transactions = &mut self.transactions;
         if resolution == Resolution::Prepared {
             if let Some(part) = transactions.parts.get_mut(&txn) {
@@ -507,15 +466,15 @@ impl Parts<'_> {
         transactions.usual = (part.adds.len(), part.removes.len());
         let commit = resolution == Resolution::Commit;
         if commit {
-            self.entries.counts_mut().duplicates += part.duplicates.adds;
+            self.cx.entries.counts_mut().duplicates += part.duplicates.adds;
         } else {
-            self.restore_retained(&mut part, turn);
+            self.restore_retained(&mut part);
         }
         for identity in core::mem::take(&mut part.identities) {
-            self.duplicates.end_claim(&identity, commit, turn.broker_ms);
+            self.duplicates.end_claim(&identity, commit, self.cx.turn.broker_ms);
         }
         if !commit && part.leaves_ahead() {
-            turn.batch.push(Op::TxDrop { txn, queue: self.entries.id() });
+            self.cx.turn.batch.push(Op::TxDrop { txn, queue: self.cx.entries.id() });
         }
         if let Some(ticket) = part.until {
             self.transactions.waits.remove(&(ticket, txn));
@@ -528,26 +487,26 @@ impl Parts<'_> {
 
     /// Whether a part was rolled back.
     #[cold]
-    pub(crate) fn drop_refused(&mut self, txn: TxnId, operations: u64, turn: &mut Turn<'_>) -> bool {
+    pub(crate) fn drop_refused(&mut self, txn: TxnId, operations: u64) -> bool {
         if self.transactions.parts.get(&txn).is_some_and(|part| part.closed) {
             self.transactions.expect_drops(txn, operations as i64);
             return false;
         }
         let was_there = self.transactions.parts.contains_key(&txn);
-        self.apply(txn, operations, Resolution::Rollback, &[], turn);
+        self.apply(txn, operations, Resolution::Rollback, &[]);
         was_there
     }
 
     /// Something of a branch in doubt from before this start.
     #[cold]
-    pub(crate) fn recovered_op(&mut self, recovered: RecoveredOp, turn: &mut Turn<'_>) {
+    pub(crate) fn recovered_op(&mut self, recovered: RecoveredOp) {
         let RecoveredOp { txn, op, .. } = recovered;
         let part = self.transactions.part_of(txn);
         part.set_recovered();
         match op {
             RecoveredWork::Enqueue { index, head, content } => {
                 part.recovered_add(index, head, content);
-                self.entries.counts_mut().born(State::birth(true), content.length());
+                self.cx.entries.counts_mut().born(State::birth(true), content.length());
             }
             RecoveredWork::Number { producer, number, floor } => {
                 let identity = Identity::Number(Numbered { producer, number, lowest: floor, fresh: false });
@@ -559,16 +518,16 @@ impl Parts<'_> {
                 part.identities.push(Identity::Id(id));
             }
             RecoveredWork::Acknowledge { sequence, deliveries, attempts, redelivery } => {
-                self.entries.end_delay(sequence, turn);
+                self.cx.entries.end_delay(sequence, self.cx.turn);
                 // One that is not there did not survive, and the branch has nothing to do with it.
-                let Some((level, place, State::Available)) = self.entries.find_live(sequence) else { return };
+                let Some((level, place, State::Available)) = self.cx.entries.find_live(sequence) else { return };
                 let before = deliveries.saturating_sub(1);
                 let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
                 self.transactions.part_of(txn).removes.push(Remove { level, sequence, on_commit, holder: None });
                 // They rise again when it comes back.
-                let history = self.entries.ensure_history(level, place);
+                let history = self.cx.entries.ensure_history(level, place);
                 (history.deliveries, history.attempts) = (before, attempts.saturating_sub(1));
-                self.entries.transition_or_panic(level, place, Event::Remove, turn);
+                self.cx.transition(level, place, Event::Remove);
             }
         }
     }

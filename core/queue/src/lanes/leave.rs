@@ -2,10 +2,11 @@
 
 use super::Lanes;
 use super::cursor::{Backlog, LaneCursor, SKIP_BUDGET};
+use crate::context::Context;
 use crate::entry::Event;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
-use crate::input::{Effect, Turn};
+use crate::input::Effect;
 use crate::list::Place;
 use crate::slot::Slot;
 use alloc::boxed::Box;
@@ -51,25 +52,23 @@ pub struct Departed {
 }
 
 /// Takes entries out of the queue for a lane.
-pub(crate) struct Departures<'a> {
+pub(crate) struct Departures<'a, 't> {
     pub(crate) lanes: &'a mut Lazy<Lanes>,
-    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) cx: Context<'a, 't>,
     /// No entry may leave before the next dispatch.
     pub(crate) is_blocked: bool,
 }
 
-impl Departures<'_> {
+impl Departures<'_, '_> {
     pub(crate) fn leave(
         &mut self,
         departure: Departure,
         cursor: &mut LaneCursor,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
         departed: &mut Vec<Departed>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
     ) -> Backlog {
         let mut budget = SKIP_BUDGET;
-        self.leave_each(departure, departed, turn, out, |entries, previous, _| {
+        self.leave_each(departure, departed, |entries, previous, _| {
             if let Some((level, sequence)) = previous {
                 cursor.advance(level, sequence);
             }
@@ -82,29 +81,27 @@ impl Departures<'_> {
         &mut self,
         departure: Departure,
         departed: &mut Vec<Departed>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
         mut next: impl FnMut(&mut IndexedEntries, Option<(u8, Sequence)>, &mut Vec<Effect>) -> Result<(u8, Place), Backlog>,
     ) -> Backlog {
         let Departure { lane, epoch, first_number, max_count, max_bytes } = departure;
         let (mut number, mut bytes, mut previous) = (first_number, 0, None);
         let (mut persistent, mut volatile) = (Vec::new(), Vec::new());
         let backlog = loop {
-            let (level, place) = match next(self.entries, previous, out) {
+            let (level, place) = match next(self.cx.entries, previous, self.cx.out) {
                 Ok(_) if self.is_blocked || number - first_number >= max_count || bytes >= max_bytes => {
                     break Backlog::Ready;
                 }
                 Ok(found) => found,
                 Err(backlog) => break backlog,
             };
-            let slot = *self.entries.slot(level, place);
-            if !slot.packed.resident(turn.oldest_resident) {
-                self.entries.load(level, slot.sequence, out);
+            let slot = *self.cx.entries.slot(level, place);
+            if !slot.packed.resident(self.cx.turn.oldest_resident) {
+                self.cx.entries.load(level, slot.sequence, self.cx.out);
                 break Backlog::Ready;
             }
-            self.entries.transition_or_panic(level, place, Event::Leave, turn);
+            self.cx.transition(level, place, Event::Leave);
             previous = Some((level, slot.sequence));
-            self.entries.load_ahead(level, slot.sequence, turn.oldest_resident, out);
+            self.cx.entries.load_ahead(level, slot.sequence, self.cx.turn.oldest_resident, self.cx.out);
             departed.push(self.departed(number, &slot));
             let runs = if slot.packed.persistent() { &mut persistent } else { &mut volatile };
             Run::single(number, slot.sequence, Handover::Moving).append_to(runs);
@@ -113,13 +110,13 @@ impl Departures<'_> {
         };
         if number > first_number {
             persistent.iter().cloned().chain(volatile).for_each(|run| self.lanes.add_handover(lane, epoch, run));
-            turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: number, handovers: persistent }));
+            self.cx.turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: number, handovers: persistent }));
         }
         backlog
     }
 
     fn departed(&self, number: u64, slot: &Slot) -> Departed {
-        let history = self.entries.history_of(slot);
+        let history = self.cx.entries.history_of(slot);
         Departed {
             number,
             sequence: slot.sequence,
@@ -128,7 +125,7 @@ impl Departures<'_> {
             deliveries: history.map_or(0, |history| history.deliveries),
             attempts: history.map_or(0, |history| history.attempts),
             overlay: history.and_then(|history| history.overlay.clone()),
-            origin: self.entries.reader().origin(slot.sequence),
+            origin: self.cx.entries.reader().origin(slot.sequence),
         }
     }
 }

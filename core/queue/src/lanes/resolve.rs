@@ -4,11 +4,12 @@
 //! again. Numbers without a handover are ignored, so every call can be repeated.
 
 use super::Lanes;
+use crate::context::Context;
 use crate::entries::Entries;
 use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
-use crate::input::{Effect, Turn};
+use crate::input::Turn;
 use crate::list::Place;
 use crate::relocate::{Cause, Relocations};
 use alloc::vec::Vec;
@@ -76,32 +77,45 @@ impl Lanes {
 
     pub(crate) fn reclaim(
         &mut self,
-        entries: &mut IndexedEntries,
+        cx: &mut Context<'_, '_>,
         relocations: &mut Lazy<Relocations>,
         (lane, epoch, numbers): (LaneId, u64, Range<u64>),
         how: Reclaim<'_>,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
     ) -> Vec<Sequence> {
         let (mut reclaimed, mut in_doubt) = (Vec::new(), Vec::new());
-        for run in self.release(lane, epoch, numbers, turn) {
-            turn.batch.require_flush();
+        for run in self.release(lane, epoch, numbers, cx.turn) {
+            cx.turn.batch.require_flush();
             if run.tag == Handover::InDoubt {
                 in_doubt.push(run);
                 continue;
             }
             for (number, sequence) in run.keys().map(|number| (number, run.value_of(number))) {
-                let (level, place) = find_moving(entries, sequence);
-                if entries.slot(level, place).packed.persistent() {
+                let (level, place) = find_moving(cx.entries, sequence);
+                if cx.entries.slot(level, place).packed.persistent() {
                     Run::single(number, sequence, Handover::InDoubt).append_to(&mut in_doubt);
                 }
-                reclaim_entry(entries, relocations, level, place, how, turn, out);
+                if how == Reclaim::InDoubt {
+                    cx.entries.ensure_history(level, place);
+                }
+                let event = if how == Reclaim::InDoubt { Event::ReclaimInDoubt } else { Event::Reclaim };
+                cx.transition(level, place, event);
+                match how {
+                    Reclaim::InDoubt => {}
+                    Reclaim::Refused(detail) if !cx.entries.dead_letters() => {
+                        let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
+                        relocations.divert(cx, level, place, cause);
+                    }
+                    Reclaim::Unreadable => cx.entries.set_aside(level, place, cx.turn, cx.out),
+                    _ if cx.entries.id().is_transient() => {}
+                    // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
+                    _ => cx.entries.hold(level, sequence, cx.turn),
+                }
                 reclaimed.push(sequence);
             }
         }
         if how == Reclaim::InDoubt && !in_doubt.is_empty() {
             in_doubt.iter().for_each(|run| self.add_handover(lane, epoch, run.clone()));
-            turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: 0, handovers: in_doubt }));
+            cx.turn.batch.push(Op::lane(lane, LaneOp::Leave { epoch, floor: 0, handovers: in_doubt }));
         }
         reclaimed
     }
@@ -123,34 +137,6 @@ impl Lanes {
             turn.batch.push(Op::lane(lane, LaneOp::Release { epoch, numbers }));
         }
         released
-    }
-}
-
-fn reclaim_entry(
-    entries: &mut IndexedEntries,
-    relocations: &mut Lazy<Relocations>,
-    level: u8,
-    place: Place,
-    how: Reclaim<'_>,
-    turn: &mut Turn<'_>,
-    out: &mut Vec<Effect>,
-) {
-    let slot = *entries.slot(level, place);
-    if how == Reclaim::InDoubt {
-        entries.ensure_history(level, place);
-        entries.transition_or_panic(level, place, Event::ReclaimInDoubt, turn);
-        return;
-    }
-    entries.transition_or_panic(level, place, Event::Reclaim, turn);
-    match how {
-        Reclaim::Refused(detail) if !entries.dead_letters() => {
-            let cause = Cause::Letter { reason: Reason::Refused, detail: detail.into() };
-            relocations.divert(entries, level, place, cause, turn, out);
-        }
-        Reclaim::Unreadable => entries.set_aside(level, place, turn, out),
-        _ if entries.id().is_transient() => {}
-        // Until the release is durable, a crash would restore the entry as moving, without a redelivered flag.
-        _ => entries.hold(level, slot.sequence, turn),
     }
 }
 

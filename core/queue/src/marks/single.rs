@@ -4,8 +4,8 @@
 //! such mark needs a flush before its dispatch, so their rate is limited, and a faster flow marks ranges.
 
 use super::Marks;
-use crate::indexed::IndexedEntries;
-use crate::input::Turn;
+use crate::context::Context;
+use crate::slot::Slot;
 use packhorse_model::Sequence;
 use packhorse_store::Op;
 
@@ -26,31 +26,23 @@ impl Marks {
     /// Takes an entry that is not held and that no range covers. Returns whether it may go to the consumer now, or `None`
     /// if its range must be marked.
     #[cold]
-    pub(crate) fn mark_single(
-        &mut self,
-        entries: &mut IndexedEntries,
-        consumer: u32,
-        level: u8,
-        sequence: Sequence,
-        is_resident: bool,
-        turn: &mut Turn<'_>,
-    ) -> Option<bool> {
-        let consumer = entries.consumers().get(consumer);
+    pub(crate) fn mark_single(&mut self, cx: &mut Context<'_, '_>, consumer: u32, slot: &Slot) -> Option<bool> {
+        let consumer = cx.entries.consumers().get(consumer);
         if !consumer.retains || consumer.credit() != 1 {
             return None;
         }
-        let marks = self.single.get_or_insert_default();
+        let (marks, sequence) = (self.single.get_or_insert_default(), slot.sequence);
         if marks.marked == Some(sequence) {
-            return Some(marks.marked.take_if(|_| is_resident).is_some());
+            return Some(marks.marked.take_if(|_| slot.packed.resident(cx.turn.oldest_resident)).is_some());
         }
-        let rested_at_us = marks.rested_at_us.max(turn.now.mono_us) + INTERVAL_US;
-        if rested_at_us > turn.now.mono_us + BURST * INTERVAL_US {
+        let rested_at_us = marks.rested_at_us.max(cx.turn.now.mono_us) + INTERVAL_US;
+        if rested_at_us > cx.turn.now.mono_us + BURST * INTERVAL_US {
             return None;
         }
         **marks = SingleMarks { marked: Some(sequence), rested_at_us };
-        turn.batch.push(Op::DispatchMark { queue: entries.id(), first: sequence, count: 1 });
-        turn.batch.require_flush();
-        entries.hold(level, sequence, turn);
+        cx.turn.batch.push(Op::DispatchMark { queue: cx.entries.id(), first: sequence, count: 1 });
+        cx.turn.batch.require_flush();
+        cx.entries.hold(slot.packed.level(), sequence, cx.turn);
         Some(false)
     }
 }

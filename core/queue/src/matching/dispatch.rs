@@ -10,7 +10,7 @@ use crate::consumers::{ConsumerId, Consumers};
 use crate::dispatch::{Dispatcher, Offer};
 use crate::entries::Entries;
 use crate::entry::State;
-use crate::input::{Effect, Turn};
+use crate::input::Effect;
 use crate::slot::Slot;
 use alloc::vec::Vec;
 use packhorse_model::HeadFlags;
@@ -26,6 +26,9 @@ pub(super) struct Found {
     pub(super) position: Position,
     pub(super) membership: Option<Membership>,
 }
+
+/// A consumer, its index among the queue's consumers, and its search.
+type Taker = (ConsumerId, u32, SearchId);
 
 /// How a consumer's turn ended.
 enum Served {
@@ -157,8 +160,8 @@ impl Matching {
         });
     }
 
-    /// Returns the next consumer that can take a message, with its index and its search.
-    fn next_member(&mut self, consumers: &Consumers) -> Option<(ConsumerId, u32, SearchId)> {
+    /// Returns the next consumer that can take a message.
+    fn next_member(&mut self, consumers: &Consumers) -> Option<Taker> {
         let Matcher { members, searches, groups, .. } = self.matcher.as_deref_mut()?;
         while !groups.is_releasing() {
             let (id, &Member { index, search, further, .. }) = members.next(searches.is_indexing())?;
@@ -190,69 +193,53 @@ impl Matching {
 }
 
 /// Dispatch by searches, for a queue whose consumers cannot all get every message.
-pub(crate) struct MatchedDispatch<'a>(pub(crate) Dispatcher<'a>);
-
-impl MatchedDispatch<'_> {
+impl Dispatcher<'_, '_> {
     /// Makes up to `work` deliveries if the queue [is matching](crate::IndexedEntries::is_matching). Returns whether more can be done.
     #[inline(never)]
-    pub(crate) fn run(
-        &mut self,
-        mut work: u32,
-        is_paused: bool,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let is_matching = self.0.entries.is_matching();
-        let (matching, entries, _) = self.0.entries.split_matching();
-        matching.drop_unused_matcher(entries, is_matching, turn.now.mono_ms());
-        let (mut steps, depth) = (SCAN_STEPS, self.0.entries.counts().live().0);
-        let (Some(matcher), mut scan) = self.0.entries.scan(contents, turn.oldest_resident, &mut steps) else {
+    pub(crate) fn run_searches(&mut self, mut work: u32, is_paused: bool, contents: &mut dyn Contents) -> bool {
+        let is_matching = self.cx.entries.is_matching();
+        let (matching, entries, _) = self.cx.entries.split_matching();
+        matching.drop_unused_matcher(entries, is_matching, self.cx.turn.now.mono_ms());
+        let (mut steps, depth) = (SCAN_STEPS, self.cx.entries.counts().live().0);
+        let (Some(matcher), mut scan) = self.cx.entries.scan(contents, self.cx.turn.oldest_resident, &mut steps) else {
             return false;
         };
-        let has_more = matcher.prepare(depth, &mut scan, out);
+        let has_more = matcher.prepare(depth, &mut scan, self.cx.out);
         steps = SCAN_STEPS;
-        while self.0.entries.counts().of(State::Available) > 0
+        while self.cx.entries.counts().of(State::Available) > 0
             && !is_paused
-            && self.0.entries.is_matching()
-            && let (matching, _, consumers) = self.0.entries.split_matching()
-            && let Some((id, index, search)) = matching.next_member(consumers)
+            && self.cx.entries.is_matching()
+            && let (matching, _, consumers) = self.cx.entries.split_matching()
+            && let Some(taker) = matching.next_member(consumers)
         {
             if work == 0 {
                 return true;
             }
-            match self.serve((id, index, search), contents, &mut steps, turn, out) {
+            match self.serve(taker, contents, &mut steps) {
                 Served::Delivered => work -= 1,
                 Served::Passed => {}
                 Served::Yielded => return true,
                 Served::Blocked => break,
             }
         }
-        has_more || self.0.entries.matching_mut().active().groups.is_releasing()
+        has_more || self.cx.entries.matching_mut().active().groups.is_releasing()
     }
 
-    fn serve(
-        &mut self,
-        (id, index, search): (ConsumerId, u32, SearchId),
-        contents: &mut dyn Contents,
-        steps: &mut u32,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Served {
-        let (Some(matcher), mut scan) = self.0.entries.scan(contents, turn.oldest_resident, steps) else {
+    fn serve(&mut self, (id, index, search): Taker, contents: &mut dyn Contents, steps: &mut u32) -> Served {
+        let (Some(matcher), mut scan) = self.cx.entries.scan(contents, self.cx.turn.oldest_resident, steps) else {
             return Served::Blocked;
         };
         let exclusions = scan.exclusions;
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
-            Ok(Some(found)) => return self.deliver_found(found, (id, index, search), turn, out),
+            Ok(Some(found)) => return self.deliver_found(found, (id, index, search)),
             Ok(None) => matcher.members.sleep(index),
             Err(Pause::Shared) => matcher.members.rotate(index, matcher.searches.unshare(search).unwrap_or(search)),
             Err(Pause::Index) => matcher.members.defer(index),
             Err(Pause::Prefix) => matcher.members.stall(index),
             Err(Pause::Body(position)) => {
                 matcher.members.stall(index);
-                self.0.entries.load(position.level(), position.sequence(), out);
+                self.cx.entries.load(position.level(), position.sequence(), self.cx.out);
             }
             Err(Pause::Yield) => {
                 matcher.members.rotate(index, search);
@@ -262,19 +249,11 @@ impl MatchedDispatch<'_> {
         Served::Passed
     }
 
-    fn deliver_found(
-        &mut self,
-        found: Found,
-        (id, index, search): (ConsumerId, u32, SearchId),
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> Served {
-        let (level, sequence, place) =
-            (found.position.level(), found.position.sequence(), found.position.place_in(self.0.entries));
-        if self.0.offer_entry(index, level, sequence, place, turn, out) == Offer::Nothing {
+    fn deliver_found(&mut self, found: Found, (id, index, search): Taker) -> Served {
+        if self.offer_entry(index, found.position.level(), found.position.place_in(self.cx.entries)) == Offer::Nothing {
             return Served::Blocked;
         }
-        let (matching, entries, _) = self.0.entries.split_matching();
+        let (matching, entries, _) = self.cx.entries.split_matching();
         matching.claim_group(entries, found, Owner::Consumer(id));
         matching.active().members.rotate(index, search);
         Served::Delivered

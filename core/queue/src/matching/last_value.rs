@@ -5,13 +5,11 @@ use super::index::Index;
 use super::scan::{Contents, Pause, SCAN_STEPS};
 use super::{Digest, Matcher, Matching};
 use crate::consumers::Consumers;
+use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
 use crate::entries::Entries;
-use crate::indexed::IndexedEntries;
-use crate::input::{Effect, Turn};
 use alloc::string::String;
-use alloc::vec::Vec;
 use packhorse_model::{QueueKind, Seed};
 use packhorse_selector::{Field, Value};
 
@@ -62,18 +60,13 @@ impl Matching {
 /// Removes superseded messages. Nothing may be delivered before that is complete.
 ///
 /// The removal needs no flush: if a crash undoes it, the newer message is back as well and supersedes again.
-pub(crate) fn supersede(
-    entries: &mut IndexedEntries,
-    contents: &mut dyn Contents,
-    turn: &mut Turn<'_>,
-    out: &mut Vec<Effect>,
-) -> Progress {
-    let (mut steps, seed) = (SCAN_STEPS, entries.matching().seed());
+pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
+    let (mut steps, seed) = (SCAN_STEPS, cx.entries.matching().seed());
     while let (Some(Matcher { last_values: Some(LastValues { key, index }), log, .. }), mut scan) =
-        entries.scan(contents, turn.oldest_resident, &mut steps)
+        cx.entries.scan(contents, cx.turn.oldest_resident, &mut steps)
     {
         let field = Field::header(key).unwrap_or(Field::Property(key));
-        let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, out) {
+        let (value, added) = match index.advance(|fields| digest(seed, fields.get(field)), log, &mut scan, cx.out) {
             Ok(Some(added)) => added,
             Ok(None) => break,
             Err(Pause::Yield) => return Progress::OutOfBudget,
@@ -81,8 +74,8 @@ pub(crate) fn supersede(
         };
         let Some(other) = index.entries(value, Position::FIRST).find(|other| *other != added) else { continue };
         let older = if other.sequence() < added.sequence() { other } else { added };
-        entries.discard(older.level(), older.place_in(entries), DiscardReason::Superseded, turn);
-        entries.counts_mut().superseded += 1;
+        cx.entries.discard(older.level(), older.place_in(cx.entries), DiscardReason::Superseded, cx.turn);
+        cx.entries.counts_mut().superseded += 1;
     }
     Progress::Done
 }

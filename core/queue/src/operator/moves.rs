@@ -5,15 +5,14 @@
 //! between one window and the next.
 
 use super::Commands;
+use crate::context::Context;
 use crate::dispatch::Progress;
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::footprint::Lazy;
-use crate::indexed::IndexedEntries;
-use crate::input::{Effect, Turn};
+use crate::input::Effect;
 use crate::marks::Marks;
 use crate::relocate::{Cause, Relocations};
-use alloc::vec::Vec;
 use packhorse_model::Sequence;
 
 /// Most entries of one move that are offered at once.
@@ -69,18 +68,16 @@ impl Commands {
     /// Goes on with moves as far as `work` goes.
     pub(crate) fn run_moves(
         &mut self,
-        entries: &mut IndexedEntries,
+        cx: &mut Context<'_, '_>,
         marks: &mut Marks,
         relocations: &mut Lazy<Relocations>,
         work: &mut u32,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
     ) -> Progress {
         while let Some(mover) = self.moves.front_mut() {
             let Mover { token, below, left, window, under_way, moved, kind } = *mover;
-            let oldest = entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
+            let oldest = cx.entries.oldest_ready().filter(|(_, sequence, _)| left > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
-                if left > 0 && entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
+                if left > 0 && cx.entries.first_barrier().is_some_and(|(barrier, _)| barrier < below) {
                     return Progress::Blocked;
                 }
                 if under_way > 0 {
@@ -88,7 +85,7 @@ impl Commands {
                     return Progress::Blocked;
                 }
                 self.moves.pop_front();
-                out.push(Effect::Moved { token, count: moved });
+                cx.out.push(Effect::Moved { token, count: moved });
                 continue;
             };
             if window == 0 {
@@ -98,7 +95,7 @@ impl Commands {
                 mover.window = left.min(WINDOW);
                 return Progress::Yielded;
             }
-            if !marks.may_leave(entries, level, place, left.min(below - sequence), turn) {
+            if !marks.may_leave(cx.entries, cx.entries.slot(level, place), left.min(below - sequence), cx.turn) {
                 return Progress::Blocked;
             }
             if *work == 0 {
@@ -106,7 +103,7 @@ impl Commands {
             }
             *work -= 1;
             (mover.left, mover.window, mover.under_way) = (left - 1, window - 1, under_way + 1);
-            relocations.divert(entries, level, place, Cause::Move { token, kind }, turn, out);
+            relocations.divert(cx, level, place, Cause::Move { token, kind });
         }
         Progress::Done
     }

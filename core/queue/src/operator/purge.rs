@@ -3,17 +3,17 @@
 //! Must not know: who asked. Entries that come after the question stay.
 
 use super::Commands;
+use crate::context::Context;
 use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
-use crate::input::{Effect, Turn};
+use crate::input::Effect;
 use crate::marks::Marks;
 use crate::relocate::Relocations;
 use crate::timers::Timer;
-use alloc::vec::Vec;
 use packhorse_model::Sequence;
 
 /// A purge in progress.
@@ -48,31 +48,30 @@ impl Commands {
     /// Goes on with purges as far as `work` goes.
     pub(crate) fn run_purges(
         &mut self,
-        entries: &mut IndexedEntries,
+        cx: &mut Context<'_, '_>,
         marks: &mut Marks,
         relocations: &mut Lazy<Relocations>,
         work: &mut u32,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
     ) -> Progress {
         while let Some(purge) = self.purges.front_mut() {
-            while let Some((level, sequence)) = purge.next(entries, relocations) {
-                let place = entries.find(level, sequence).expect("what is ready or set aside is in its list");
-                let ready = entries.slot(level, place).packed.state() == State::Available;
-                if ready && !marks.may_leave(entries, level, place, purge.below - sequence, turn) {
+            while let Some((level, sequence)) = purge.next(cx.entries, relocations) {
+                let place = cx.entries.find(level, sequence).expect("what is ready or set aside is in its list");
+                let slot = cx.entries.slot(level, place);
+                let ready = slot.packed.state() == State::Available;
+                if ready && !marks.may_leave(cx.entries, slot, purge.below - sequence, cx.turn) {
                     return Progress::Blocked;
                 }
                 if *work == 0 {
                     return Progress::OutOfBudget;
                 }
                 *work -= 1;
-                relocations.discard(entries, level, place, DiscardReason::Purged, turn);
+                relocations.discard(cx.entries, level, place, DiscardReason::Purged, cx.turn);
                 purge.count += 1;
             }
-            if entries.want_page_below(purge.below) {
+            if cx.entries.want_page_below(purge.below) {
                 return Progress::Blocked;
             }
-            out.push(Effect::Purged { token: purge.token, count: purge.count });
+            cx.out.push(Effect::Purged { token: purge.token, count: purge.count });
             self.purges.pop_front();
         }
         Progress::Done

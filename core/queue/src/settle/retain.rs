@@ -5,9 +5,8 @@
 
 use super::Settlement;
 use crate::entry::{Event, State};
-use crate::input::{DeliveryKey, Effect, Turn};
+use crate::input::DeliveryKey;
 use alloc::string::String;
-use alloc::vec::Vec;
 use packhorse_model::Outcome;
 
 /// What is behind the delivery count of a redelivered entry, for clients that judge messages by it.
@@ -21,34 +20,35 @@ pub struct Past {
     pub delay_ms: u32,
 }
 
-impl Settlement<'_> {
+impl Settlement<'_, '_> {
     #[cold]
-    pub(crate) fn count_redelivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>) {
+    pub(crate) fn count_redelivery(&mut self, key: DeliveryKey) {
         if let Some(place) = self.delivery(key) {
-            self.entries.transition_or_panic(key.level, place, Event::Retain, turn);
+            self.cx.transition(key.level, place, Event::Retain);
         }
     }
 
     /// Returns whether a delivery has used up its attempts while its consumer retained it.
     pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
-        self.entries.consumers().get(consumer).retains
-            && (1..=self.entries.histories().get(history).attempts).contains(&self.entries.settings().delivery_limit)
-            && !self.entries.dead_letters()
+        self.cx.entries.consumers().get(consumer).retains
+            && (1..=self.cx.entries.histories().get(history).attempts)
+                .contains(&self.cx.entries.settings().delivery_limit)
+            && !self.cx.entries.dead_letters()
     }
 
     /// Expires a delivery whatever the broker's clock says, because its client would only discard it again.
     #[cold]
-    pub(crate) fn expire_delivery(&mut self, key: DeliveryKey, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    pub(crate) fn expire_delivery(&mut self, key: DeliveryKey) {
         let Some(place) = self.delivery(key) else { return };
-        if self.entries.dead_letters() || self.entries.policy().expiry.is_none() {
-            self.settle(key, Outcome::Reject { detail: String::from("the consumer found it expired") }, turn, out);
+        if self.cx.entries.dead_letters() || self.cx.entries.policy().expiry.is_none() {
+            self.settle(key, Outcome::Reject { detail: String::from("the consumer found it expired") });
             return;
         }
-        let history = self.entries.slot(key.level, place).packed.history;
-        self.entries.histories_mut().get_mut(history).owes_backoff = false;
-        self.settle(key, Outcome::ReturnUnseen, turn, out);
-        if self.entries.slot(key.level, place).packed.state() == State::Available {
-            self.relocations.expire(self.entries, key.level, key.sequence, turn);
+        let history = self.cx.entries.slot(key.level, place).packed.history;
+        self.cx.entries.histories_mut().get_mut(history).owes_backoff = false;
+        self.settle(key, Outcome::ReturnUnseen);
+        if self.cx.entries.slot(key.level, place).packed.state() == State::Available {
+            self.relocations.expire(&mut self.cx, key.level, key.sequence);
         }
     }
 }

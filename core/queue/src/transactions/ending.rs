@@ -6,11 +6,10 @@ use super::part::{Add, Part, Remove};
 use super::{Parts, Transactions};
 use crate::entries::Entries;
 use crate::entry::Event;
-use crate::input::{Effect, Turn};
+use crate::input::Effect;
 use crate::relocate::Cause;
 use crate::slot::{Flag, Slot};
 use alloc::string::String;
-use alloc::vec::Vec;
 use packhorse_model::{Content, Head, LargeId, Planted, Reason, Resident, Sequence, planted};
 use packhorse_store::Stored;
 
@@ -86,11 +85,11 @@ impl Transactions {
     }
 }
 
-impl Parts<'_> {
+impl Parts<'_, '_> {
     /// Goes on with the ends of transactions as far as `work` goes; false: there is more to be done at once.
-    pub(crate) fn end_parts(&mut self, work: &mut u32, turn: &mut Turn<'_>, out: &mut Vec<Effect>) -> bool {
+    pub(crate) fn end_parts(&mut self, work: &mut u32) -> bool {
         while let Some(mut ending) = self.transactions.ending.pop_front() {
-            if ending.must_wait(self.entries) {
+            if ending.must_wait(self.cx.entries) {
                 self.transactions.ending.push_front(ending);
                 return true;
             }
@@ -100,7 +99,7 @@ impl Parts<'_> {
                     return false;
                 }
                 *work -= 1;
-                self.end_one(&ending, turn, out);
+                self.end_one(&ending);
                 ending.done += 1;
             }
             if let Some(numbers) = ending.part.numbers {
@@ -110,28 +109,28 @@ impl Parts<'_> {
         true
     }
 
-    fn end_one(&mut self, ending: &Ending, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+    fn end_one(&mut self, ending: &Ending) {
         let part = &ending.part;
         let (adds, prepared) = (part.adds.len(), part.prepared);
         match part.adds.get(ending.done) {
             Some(add) if ending.commit && !(adds > 1 && planted(Planted::HalveCommit)) => {
-                self.commit_add(add, ending.number(add), part, turn)
+                self.commit_add(add, ending.number(add), part)
             }
             Some(add) => {
                 let mut slot = Slot { sequence: 0, packed: add.packed };
                 let gone = slot.apply(Event::Rollback).expect("what is added is staged");
-                self.entries.counts_mut().changed(&gone, slot.packed.length(), 0);
-                out.extend(part.unknown_file(add).map(Effect::Discard));
+                self.cx.entries.counts_mut().changed(&gone, slot.packed.length(), 0);
+                self.cx.out.extend(part.unknown_file(add).map(Effect::Discard));
             }
             None => {
                 let remove = &part.removes[ending.done - adds];
-                self.end_remove(remove, ending.commit, prepared, turn, out);
+                self.end_remove(remove, ending.commit, prepared);
             }
         }
     }
 
     /// A message that was added is in the queue from now on.
-    fn commit_add(&mut self, add: &Add, sequence: Sequence, part: &Part, turn: &mut Turn<'_>) {
+    fn commit_add(&mut self, add: &Add, sequence: Sequence, part: &Part) {
         let mut packed = add.packed;
         match packed.content() {
             Content::Body(body) => {
@@ -141,40 +140,33 @@ impl Parts<'_> {
             // The record has those that are persistent. A file must be somebody's, to be dropped with its entry or after a crash.
             Content::Large { id, length } if !packed.persistent() => {
                 packed.set(Flag::Stored, true);
-                self.entries.store(sequence, packed.head(), Stored::Large { id, length }, turn);
+                self.cx.entries.store(sequence, packed.head(), Stored::Large { id, length }, self.cx.turn);
             }
             Content::Large { .. } => {}
         }
         // It changes its state before it is in the list, where nobody has seen it as staged.
         let mut slot = Slot { sequence, packed };
         let come = slot.apply(Event::Commit).expect("what is added is staged");
-        self.entries.counts_mut().changed(&come, packed.length(), 0);
-        self.entries.ensure_list(packed.level()).insert(slot);
-        self.entries.index_new(&slot, turn);
+        self.cx.entries.counts_mut().changed(&come, packed.length(), 0);
+        self.cx.entries.ensure_list(packed.level()).insert(slot);
+        self.cx.entries.index_new(&slot, self.cx.turn);
     }
 
-    fn end_remove(
-        &mut self,
-        remove: &Remove,
-        commit: bool,
-        prepared: bool,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
+    fn end_remove(&mut self, remove: &Remove, commit: bool, prepared: bool) {
         let (level, sequence) = (remove.level, remove.sequence);
-        let place = self.entries.find(level, sequence).expect("what is being removed is in its list");
-        let history = self.entries.slot(level, place).packed.history;
+        let place = self.cx.entries.find(level, sequence).expect("what is being removed is in its list");
+        let history = self.cx.entries.slot(level, place).packed.history;
         if !commit && !prepared && self.transactions.is_stopping {
-            self.entries.transition_or_panic(level, place, Event::ReturnLost, turn);
+            self.cx.transition(level, place, Event::ReturnLost);
             return;
         }
         if !commit && self.settlement().is_exhausted(history) {
             let cause = Cause::Letter { reason: Reason::DeliveryLimit, detail: String::new() };
-            self.relocations.divert(self.entries, level, place, cause, turn, out);
+            self.relocations.divert(&mut self.cx, level, place, cause);
             return;
         }
         if let Some(on_commit) = remove.on_commit.as_deref().filter(|_| commit) {
-            self.settlement().commit_outcome(level, place, on_commit.clone(), turn, out);
+            self.settlement().commit_outcome(level, place, on_commit.clone());
             return;
         }
         let event = match (commit, prepared) {
@@ -182,21 +174,21 @@ impl Parts<'_> {
             (false, true) => Event::DecideRollback,
             (false, false) => Event::Rollback,
         };
-        self.entries.transition_or_panic(level, place, event, turn);
+        self.cx.transition(level, place, event);
     }
 
     /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
     ///
     /// This is not sliced, because the client may settle the entries again as soon as the rollback is answered.
     #[cold]
-    pub(super) fn restore_retained(&mut self, part: &mut Part, turn: &mut Turn<'_>) {
+    pub(super) fn restore_retained(&mut self, part: &mut Part) {
         let event = if part.prepared { Event::DecideRetain } else { Event::Retain };
         part.removes.retain(|&Remove { level, sequence, holder, .. }| {
-            let Some(consumer) = holder.and_then(|id| self.entries.consumers().index(id)) else { return true };
-            let place = self.entries.find(level, sequence).expect("an entry that is being removed is in its list");
-            let history = self.entries.slot(level, place).packed.history;
-            self.entries.transition_or_panic(level, place, event, turn);
-            let (consumers, histories) = self.entries.split_consumers();
+            let Some(consumer) = holder.and_then(|id| self.cx.entries.consumers().index(id)) else { return true };
+            let place = self.cx.entries.find(level, sequence).expect("an entry that is being removed is in its list");
+            let history = self.cx.entries.slot(level, place).packed.history;
+            self.cx.transition(level, place, event);
+            let (consumers, histories) = self.cx.entries.split_consumers();
             consumers.attach(histories, consumer, history);
             false
         });

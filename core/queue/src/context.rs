@@ -1,0 +1,27 @@
+//! What every owner borrows when it changes entries and asks for effects.
+
+use crate::entry::Event;
+use crate::indexed::IndexedEntries;
+use crate::input::{Effect, Turn};
+use crate::list::Place;
+use alloc::vec::Vec;
+
+/// The entries of a queue, the current turn and its effects.
+pub(crate) struct Context<'a, 't> {
+    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) turn: &'a mut Turn<'t>,
+    pub(crate) out: &'a mut Vec<Effect>,
+}
+
+impl<'a, 't> Context<'a, 't> {
+    #[inline(always)]
+    pub(crate) fn new(entries: &'a mut IndexedEntries, turn: &'a mut Turn<'t>, out: &'a mut Vec<Effect>) -> Self {
+        Context { entries, turn, out }
+    }
+
+    /// Shorthand for [`IndexedEntries::transition_or_panic`].
+    #[inline(always)]
+    pub(crate) fn transition(&mut self, level: u8, place: Place, event: Event) {
+        self.entries.transition_or_panic(level, place, event, self.turn);
+    }
+}
