@@ -14,15 +14,14 @@ use crate::history::Histories;
 use crate::input::{Effect, Turn};
 use crate::inspect::EntryView;
 use crate::list::{List, Place};
-use crate::matching::{Contents, Matcher, Matching, MatchingStats, Scan};
+use crate::matching::{Contents, Matcher, Matching, Scan};
 use crate::options::ConsumerOptions;
 use crate::paging::{Pager, Paging};
 use crate::slot::{Flag, Slot};
 use crate::timers::{Backoff, Timer, TimerKind, Timers};
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::{Deref, DerefMut};
-use packhorse_model::{BrokerId, Content, Head, Seed, Sequence};
+use packhorse_model::{Content, Head, Sequence};
 use packhorse_store::{Load, Loaded, RecoveredEntry, RecoveredPage, Ticket};
 
 /// Most entries of one load.
@@ -143,73 +142,15 @@ impl IndexedEntries {
         self.paging().recover_page(page, turn);
     }
 
-    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
-    pub fn set_seed(&mut self, seed: Seed) {
-        self.matching.set_seed(seed)
-    }
-
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used. Consumers with a
-    /// lower priority wait for it.
-    #[inline]
-    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
-        self.matching.expect_credit(id, further)
-    }
-
-    /// Returns the consumer that all others wait for.
-    pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
-        self.matching.exclusive_consumer()
-    }
-
-    /// Returns the consumer that gets the messages of a group.
-    pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
-        self.matching.group_owner(group)
-    }
-
-    /// Returns the broker that a group has moved to.
-    pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
-        self.matching.group_peer(group)
-    }
-
     /// Returns whether a group has an owner or a ready message.
     pub fn has_groups(&self) -> bool {
         self.matching.has_groups()
-    }
-
-    /// Returns the statistics of selectors, groups and last values.
-    pub fn matching_stats(&self) -> MatchingStats {
-        self.matching.matching_stats(&self.entries)
     }
 
     /// Returns whether consumers are matched with messages, rather than taking turns for the first one.
     #[inline]
     pub fn is_matching(&self) -> bool {
         self.matching.is_matching(&self.exclusions)
-    }
-
-    /// Returns the peers that were given to [`IndexedEntries::set_peer_demand`] and not yet removed.
-    pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
-        self.matching.peers()
-    }
-
-    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
-    pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
-        self.matching.orphaned_groups_ms(id)
-    }
-
-    /// Releases those groups, and removes the peer if it has no demand.
-    pub fn release_orphaned_groups(&mut self, id: BrokerId) {
-        self.matching.release_orphaned_groups(id)
-    }
-
-    /// Returns true once after a call for a peer has left work for [`crate::Queue::dispatch_with`].
-    pub fn take_dispatch_request(&mut self) -> bool {
-        self.matching.take_dispatch_request()
-    }
-
-    /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
-    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
-    pub fn set_peer_demand(&mut self, id: BrokerId, demand: &[(String, u64)], is_confirmed: bool, now_ms: u64) {
-        self.matching.set_peer_demand(&self.entries, &self.consumers, id, demand, is_confirmed, now_ms)
     }
 
     /// Returns the resident entries of all priorities in sequence order, beginning at `from`.

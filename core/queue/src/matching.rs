@@ -24,6 +24,7 @@ pub(crate) use scan::{NoContents, Scan};
 use crate::consumers::{ConsumerId, Consumers};
 use crate::entries::Entries;
 use crate::exclusions::Exclusions;
+use crate::indexed::IndexedEntries;
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
 use alloc::boxed::Box;
@@ -161,41 +162,8 @@ impl Matching {
         self.matcher.as_ref().is_none_or(|matcher| matcher.is_quiet_for(id))
     }
 
-    pub(crate) fn set_seed(&mut self, seed: Seed) {
-        self.seed = seed;
-    }
-
-    #[inline]
-    pub(crate) fn expect_credit(&mut self, id: ConsumerId, further: u32) {
-        if let Some(matcher) = &mut self.matcher {
-            matcher.members.on_credit(id, further);
-        }
-    }
-
-    pub(crate) fn exclusive_consumer(&self) -> Option<ConsumerId> {
-        self.matcher.as_ref()?.members.exclusive()
-    }
-
-    pub(crate) fn group_owner(&self, group: &str) -> Option<ConsumerId> {
-        self.matcher.as_ref()?.groups.owner(self.seed.digest(group))?.consumer()
-    }
-
-    pub(crate) fn group_peer(&self, group: &str) -> Option<BrokerId> {
-        self.matcher.as_ref()?.groups.owner(self.seed.digest(group))?.peer()
-    }
-
     pub(crate) fn has_groups(&self) -> bool {
         self.matcher.as_ref().is_some_and(|matcher| matcher.grouped > 0 || matcher.groups.len() > 0)
-    }
-
-    pub(crate) fn matching_stats(&self, entries: &Entries) -> MatchingStats {
-        let counts = entries.counts().with_totals();
-        MatchingStats {
-            selector_consumers: self.matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
-            groups: self.matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
-            examined_total: counts.examined,
-            superseded_total: counts.superseded,
-        }
     }
 
     #[inline]
@@ -284,5 +252,48 @@ impl Matching {
             }
             matcher
         })
+    }
+}
+
+/// Selectors, groups and exclusive consumers.
+impl IndexedEntries {
+    /// Sets the seed under which group ids and property values are hashed. Call it before the first dispatch.
+    pub fn set_seed(&mut self, seed: Seed) {
+        self.matching_mut().seed = seed;
+    }
+
+    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is used. Consumers with a
+    /// lower priority wait for it.
+    #[inline]
+    pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
+        if let Some(matcher) = &mut self.matching_mut().matcher {
+            matcher.members.on_credit(id, further);
+        }
+    }
+
+    /// Returns the consumer that all others wait for.
+    pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
+        self.matching().matcher.as_ref()?.members.exclusive()
+    }
+
+    /// Returns the consumer that gets the messages of a group.
+    pub fn group_owner(&self, group: &str) -> Option<ConsumerId> {
+        self.matching().matcher.as_ref()?.groups.owner(self.matching().seed.digest(group))?.consumer()
+    }
+
+    /// Returns the broker that a group has moved to.
+    pub fn group_peer(&self, group: &str) -> Option<BrokerId> {
+        self.matching().matcher.as_ref()?.groups.owner(self.matching().seed.digest(group))?.peer()
+    }
+
+    /// Returns the statistics of selectors, groups and last values.
+    pub fn matching_stats(&self) -> MatchingStats {
+        let counts = self.counts().with_totals();
+        MatchingStats {
+            selector_consumers: self.matching().matcher.as_ref().map_or(0, |matcher| matcher.members.with_selector()),
+            groups: self.matching().matcher.as_ref().map_or(0, |matcher| matcher.groups.len() as u64),
+            examined_total: counts.examined,
+            superseded_total: counts.superseded,
+        }
     }
 }

@@ -705,8 +705,7 @@ impl Queue {
     /// Returns the credit of the consumers by selector, where the empty selector matches all. `None` means that any
     /// message can use any credit. With `prefetches`, a selector that no ready message matches has at least one.
     pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
-        self.has_selector_demand()
-            .then(|| self.entries.matching().selector_demand(&self.entries, self.entries.consumers(), prefetches))?
+        self.has_selector_demand().then(|| self.entries.matching().selector_demand(&self.entries, prefetches))?
     }
 
     /// Returns whether [`Queue::selector_demand`] has an answer.

@@ -6,7 +6,6 @@ use super::groups::Owner;
 use super::scan::{Contents, Pause, SCAN_STEPS, Scan};
 use super::searches::{SearchId, text};
 use super::{Digest, Matcher, Matching};
-use crate::consumers::Consumers;
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::indexed::IndexedEntries;
@@ -164,20 +163,58 @@ impl Matcher {
 }
 
 impl Matching {
-    pub(crate) fn peers(&self) -> impl Iterator<Item = BrokerId> {
-        self.matcher.iter().flat_map(|matcher| matcher.peers.keys().copied())
+    pub(crate) fn selector_demand(&self, entries: &IndexedEntries, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
+        let Matcher { members, searches, .. } = self.matcher.as_deref()?;
+        let mut demand = BTreeMap::new();
+        for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
+            let credit = entries.consumers().get(member.index).credit() + u64::from(member.further);
+            let least =
+                prefetches && (entries.counts().of(State::Available) == 0 || searches.is_complete(member.search));
+            *demand.entry(text(member.options.selector.as_ref())).or_default() += credit.max(least.into());
+        }
+        Some(demand)
     }
 
-    pub(crate) fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
-        self.matcher.as_ref()?.peers.get(&id)?.orphaned_ms
+    pub(crate) fn has_selector_demand(&self) -> bool {
+        self.matcher.as_ref().is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
     }
 
-    pub(crate) fn release_orphaned_groups(&mut self, id: BrokerId) {
-        let Some(matcher) = self.matcher.as_deref_mut() else { return };
+    fn claim_for_peer(&mut self, entries: &Entries, found: Found, id: BrokerId, search: SearchId) {
+        let Some(matcher) = self.matcher.as_deref_mut().filter(|_| found.membership.is_some()) else { return };
+        let peer = matcher.peers.entry(id).or_default();
+        let selector =
+            text(matcher.searches.get_mut(search).selector.as_ref().filter(|_| !peer.searches.contains_key("")));
+        if !peer.claims.contains(selector) {
+            peer.claims.insert(selector.into());
+        }
+        let owner = Owner::Peer(id, self.seed.digest(selector));
+        self.claim_group(entries, found, owner);
+    }
+
+    pub(crate) fn restricts(&self, peer: BrokerId) -> bool {
+        self.matcher.as_ref().and_then(|matcher| matcher.peers.get(&peer)).is_some_and(|peer| !peer.demand.is_empty())
+    }
+}
+
+/// Consumers at other brokers.
+impl IndexedEntries {
+    /// Returns the peers that were given to [`IndexedEntries::set_peer_demand`] and not yet removed.
+    pub fn peers(&self) -> impl Iterator<Item = BrokerId> {
+        self.matching().matcher.iter().flat_map(|matcher| matcher.peers.keys().copied())
+    }
+
+    /// Returns since when a peer has owned groups whose consumers have left, in monotonic milliseconds.
+    pub fn orphaned_groups_ms(&self, id: BrokerId) -> Option<u64> {
+        self.matching().matcher.as_ref()?.peers.get(&id)?.orphaned_ms
+    }
+
+    /// Releases those groups, and removes the peer if it has no demand.
+    pub fn release_orphaned_groups(&mut self, id: BrokerId) {
+        let Matching { matcher: Some(matcher), seed } = self.matching_mut() else { return };
         let Some(peer) = matcher.peers.get_mut(&id) else { return };
         if peer.orphaned_ms.take().is_some() {
             for text in Vec::from_iter(peer.orphans().cloned()) {
-                matcher.groups.disown(Owner::Peer(id, self.seed.digest(&text)));
+                matcher.groups.disown(Owner::Peer(id, seed.digest(&text)));
                 peer.claims.remove(&text);
             }
             matcher.wants_dispatch = true;
@@ -187,20 +224,16 @@ impl Matching {
         }
     }
 
-    pub(crate) fn take_dispatch_request(&mut self) -> bool {
-        self.matcher.as_mut().is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
+    /// Returns true once after a call for a peer has left work for [`crate::Queue::dispatch_with`].
+    pub fn take_dispatch_request(&mut self) -> bool {
+        self.matching_mut().matcher.as_mut().is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
     }
 
-    pub(crate) fn set_peer_demand(
-        &mut self,
-        entries: &Entries,
-        consumers: &Consumers,
-        id: BrokerId,
-        demand: &[(String, u64)],
-        is_confirmed: bool,
-        now_ms: u64,
-    ) {
-        let (seed, matcher) = (self.seed, self.require_matcher(entries, consumers));
+    /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to its credit, and to groups that
+    /// nobody else owns. An empty list lifts that. `is_confirmed` says that nothing is on its way to the peer.
+    pub fn set_peer_demand(&mut self, id: BrokerId, demand: &[(String, u64)], is_confirmed: bool, now_ms: u64) {
+        let (matching, entries, consumers) = self.split_matching();
+        let (seed, matcher) = (matching.seed, matching.require_matcher(entries, consumers));
         let peer = matcher.peers.entry(id).or_default();
         if is_confirmed {
             peer.sent.clear();
@@ -227,42 +260,5 @@ impl Matching {
         }
         let has_orphans = peer.orphans().next().is_some();
         peer.orphaned_ms = has_orphans.then(|| peer.orphaned_ms.unwrap_or(now_ms));
-    }
-
-    pub(crate) fn selector_demand(
-        &self,
-        entries: &Entries,
-        consumers: &Consumers,
-        prefetches: bool,
-    ) -> Option<BTreeMap<&str, u64>> {
-        let Matcher { members, searches, .. } = self.matcher.as_deref()?;
-        let mut demand = BTreeMap::new();
-        for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
-            let credit = consumers.get(member.index).credit() + u64::from(member.further);
-            let least =
-                prefetches && (entries.counts().of(State::Available) == 0 || searches.is_complete(member.search));
-            *demand.entry(text(member.options.selector.as_ref())).or_default() += credit.max(least.into());
-        }
-        Some(demand)
-    }
-
-    pub(crate) fn has_selector_demand(&self) -> bool {
-        self.matcher.as_ref().is_some_and(|m| m.members.with_selector() > 0 || m.members.exclusive().is_some())
-    }
-
-    fn claim_for_peer(&mut self, entries: &Entries, found: Found, id: BrokerId, search: SearchId) {
-        let Some(matcher) = self.matcher.as_deref_mut().filter(|_| found.membership.is_some()) else { return };
-        let peer = matcher.peers.entry(id).or_default();
-        let selector =
-            text(matcher.searches.get_mut(search).selector.as_ref().filter(|_| !peer.searches.contains_key("")));
-        if !peer.claims.contains(selector) {
-            peer.claims.insert(selector.into());
-        }
-        let owner = Owner::Peer(id, self.seed.digest(selector));
-        self.claim_group(entries, found, owner);
-    }
-
-    pub(crate) fn restricts(&self, peer: BrokerId) -> bool {
-        self.matcher.as_ref().and_then(|matcher| matcher.peers.get(&peer)).is_some_and(|peer| !peer.demand.is_empty())
     }
 }
