@@ -162,7 +162,8 @@ impl Suspects {
             let history = entries.slot(*level, place).packed.history;
             u32::from(entries.histories().get(history).passed) < PASSES
         });
-        push_marks(entries.id(), out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)), PASSED, turn);
+        let passed = Vec::from_iter(out.into_iter().map(|(_, sequence, given_ms)| (sequence, given_ms)));
+        push_marks(entries.id(), &passed, PASSED, turn);
     }
 
     /// Whether a suspect that is next may go now. If not, it and all suspects that present credit could take are being marked.
@@ -197,7 +198,7 @@ impl Suspects {
     /// were blamed once, or one that was blamed more often.
     fn mark_suspects(&mut self, entries: &mut IndexedEntries, level: u8, from: Sequence, turn: &mut Turn<'_>) {
         let window = entries.consumers().credit().clamp(1, WINDOW) as usize;
-        let mut chosen: Vec<(Sequence, u32)> = Vec::new();
+        let mut chosen = Vec::new();
         let mut alike = None;
         let ready = entries.list(level).from(from).filter(|s| s.packed.state() == State::Available);
         for slot in ready.take(window) {
@@ -214,18 +215,18 @@ impl Suspects {
             if *alike.get_or_insert(kind) != kind || chosen.len() == most {
                 break;
             }
-            chosen.push((slot.sequence, slot.packed.history));
+            chosen.push((slot.sequence, turn.broker_ms));
         }
         if alike.is_some_and(|(crashes, _)| crashes > 0) {
             self.group.clear();
             self.group.extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
         }
-        let at_ms = turn.broker_ms;
-        for (sequence, history) in &chosen {
-            entries.histories_mut().get_mut(*history).doubt = Doubt::Marked;
-            entries.hold(level, *sequence, turn);
+        for &(sequence, _) in &chosen {
+            let history = entries.slot_at(level, sequence).expect("a ready entry is in its list").packed.history;
+            entries.histories_mut().get_mut(history).doubt = Doubt::Marked;
+            entries.hold(level, sequence, turn);
         }
-        push_marks(entries.id(), chosen.into_iter().map(|(sequence, _)| (sequence, at_ms)), 0, turn);
+        push_marks(entries.id(), &chosen, 0, turn);
     }
 
     /// What held a suspect back is durable: from now on its mark is fresh, for a while.
@@ -253,21 +254,11 @@ impl Suspects {
 
 /// Writes that these suspects, in ascending order with the broker time of their dispatch, are marked or have passed: one operation
 /// for each run of numbers.
-fn push_marks(queue: QueueId, suspects: impl Iterator<Item = (Sequence, u64)>, passed: u64, turn: &mut Turn<'_>) {
-    let mut run: Option<(Sequence, Sequence, u64)> = None;
-    let mut push = |(first, last, at_ms): (Sequence, Sequence, u64)| {
-        turn.batch.push(Op::ExactMark { queue, first, last, at_ms: at_ms | passed });
-    };
-    for (sequence, at_ms) in suspects {
-        run = match run {
-            Some((first, last, latest)) if last + 1 == sequence => Some((first, sequence, latest.max(at_ms))),
-            before => {
-                before.into_iter().for_each(&mut push);
-                Some((sequence, sequence, at_ms))
-            }
-        };
+fn push_marks(queue: QueueId, suspects: &[(Sequence, u64)], passed: u64, turn: &mut Turn<'_>) {
+    for run in suspects.chunk_by(|(before, _), (next, _)| before + 1 == *next) {
+        let at_ms = run.iter().fold(0, |latest, (_, at_ms)| latest.max(*at_ms)) | passed;
+        turn.batch.push(Op::ExactMark { queue, first: run[0].0, last: run[run.len() - 1].0, at_ms });
     }
-    run.into_iter().for_each(push);
 }
 
 #[cold]
