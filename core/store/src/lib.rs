@@ -19,9 +19,11 @@ mod blame;
 #[cfg(feature = "contract")]
 pub mod contract;
 mod event;
+#[cfg(feature = "memory")]
 mod image;
 mod import;
 mod lane;
+#[cfg(feature = "memory")]
 mod memory;
 mod meta;
 mod migration;
@@ -39,6 +41,7 @@ pub use event::{
 };
 pub use import::{ImportTarget, Importer};
 pub use lane::{Handover, HandoverRun, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
+#[cfg(feature = "memory")]
 pub use memory::{Memory, MemoryStore};
 pub use meta::{Meta, MetaKind};
 pub use migration::{Migration, Phase, Predecessor};

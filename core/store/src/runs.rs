@@ -140,7 +140,7 @@ impl<T: Clone + PartialEq> Extend<Run<T>> for Runs<T> {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "memory"))]
 mod tests {
     use super::*;
     use crate::memory::mix;
