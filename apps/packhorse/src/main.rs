@@ -130,10 +130,10 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Queue(Queue::Update(update)) => address::queue_update(&update),
         Verb::Address(verb) => address::run(&verb),
         Verb::Queue(Queue::Delete { name, force, reason, who, online }) => {
-            online::queue_delete(&name, force, reason.as_deref(), who, &online)
+            online::queue_delete(&name, &online::forced(force, reason.as_deref(), who), &online)
         }
         Verb::Queue(Queue::Purge { name, force, reason, who, online }) => {
-            online::queue_purge(&name, force, reason.as_deref(), who, &online)
+            online::queue_purge(&name, &online::forced(force, reason.as_deref(), who), &online)
         }
         Verb::Queue(Queue::Messages(verb)) => messages::run_queue(verb),
         Verb::Message(verb) => messages::run(verb),

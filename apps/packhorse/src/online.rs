@@ -95,28 +95,17 @@ fn show(queue: Answer<Queue>) {
     table.print();
 }
 
-pub(crate) fn queue_delete(
-    name: &str,
-    force: bool,
-    reason: Option<&str>,
-    who: Option<String>,
-    online: &Online,
-) -> CommandResult {
-    let path = queue_path(name) + &forced(force, reason, who);
+/// `audit` is the query from [`forced`].
+pub(crate) fn queue_delete(name: &str, audit: &str, online: &Online) -> CommandResult {
+    let path = queue_path(name) + audit;
     request(online, Method::DELETE, &path, "", |answer: Answer<Removed>| {
         let name = escape(&answer.name);
         outln!("queue {name} deleted with {}", count(answer.messages));
     })
 }
 
-pub(crate) fn queue_purge(
-    name: &str,
-    force: bool,
-    reason: Option<&str>,
-    who: Option<String>,
-    online: &Online,
-) -> CommandResult {
-    let path = queue_path(name) + "/messages" + &forced(force, reason, who);
+pub(crate) fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
+    let path = queue_path(name) + "/messages" + audit;
     let reply = operation::begin(online, Method::DELETE, &path, "")?;
     let answer: Answer<Removed> = if reply.status == 202 {
         let done = operation::complete(online, &reply.decode::<Operation>()?.id)?;
@@ -134,7 +123,7 @@ pub(crate) fn queue_purge(
 }
 
 /// A query: whether it is forced, why, and by whom.
-fn forced(force: bool, reason: Option<&str>, who: Option<String>) -> String {
+pub(crate) fn forced(force: bool, reason: Option<&str>, who: Option<String>) -> String {
     let who = reason.and(who.or_else(operator));
     query(&[("force", force.then_some("true")), ("reason", reason), ("who", who.as_deref())])
 }
