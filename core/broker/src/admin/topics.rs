@@ -181,9 +181,9 @@ impl Executor<'_> {
             self.subscription_report(queue, self.topology.subscriptions().by_id(queue).map_or(&wanted, Arc::as_ref));
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
         if self.cx.must_propagate(queue) {
-            self.cx.when_propagated(queue, None, self.reply_from_owner(queue, id, reply));
+            self.cx.when_propagated(queue, None, self.reply_via_owner(queue, id, reply));
         } else {
-            self.cx.when_durable(self.reply_from_owner(queue, id, reply));
+            self.cx.when_durable(self.reply_via_owner(queue, id, reply));
         }
         Ok(None)
     }
@@ -203,7 +203,7 @@ impl Executor<'_> {
             return Err(conflict("subscription-in-use", detail));
         }
         self.queues.subscriptions().end_subscription(self.cx, self.topology, queue, DiscardReason::Unsubscribed);
-        self.cx.when_durable(self.reply_from_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
+        self.cx.when_durable(self.reply_via_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
         Ok(None)
     }
 
@@ -244,9 +244,11 @@ impl Executor<'_> {
         }
     }
 
-    /// The shard of a subscription replies, so that its queue has come or gone by then.
-    fn reply_from_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
-        Due::mail(self.cx.outbox.owner(queue), Body::Admin(AdminMail::Reply { id, reply }))
+    /// Sends a reply through the shard of a subscription and back, so that its queue has come or gone by then. The reply
+    /// follows that shard's announcement of a new queue, so the next command finds the queue by name.
+    fn reply_via_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
+        let reply = Box::new(Body::Admin(AdminMail::Reply { id, reply }));
+        Due::mail(self.cx.outbox.owner(queue), TargetMail::Forward(REGISTRY, reply).into())
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::{DURABLE, GLOBAL, PLAIN, Sub, TOPIC, unsubscribe};
 use crate::permissions::{connect, state, users};
-use crate::world::{World, each, each_with};
+use crate::world::{World, each, each_with, four_shards};
 use packhorse_access::Principal;
-use packhorse_broker::{Command, Reply, SubscriptionDefinition, TopicCommand};
+use packhorse_broker::{Command, Reply, SubscriptionDefinition, TopicCommand, TopicReply};
 
 fn run(world: &mut World, user: Option<&str>, command: TopicCommand) -> &'static str {
     let user = user.map_or(Principal::System, |name| Principal::User { name: name.into(), id: 0 });
@@ -18,6 +18,20 @@ fn put(topic: &str, selector: &str) -> TopicCommand {
     let mut definition = SubscriptionDefinition::default();
     (definition.topic, definition.name, definition.selector) = (topic.into(), Some("s".into()), Some(selector.into()));
     TopicCommand::SubscriptionPut(definition)
+}
+
+#[test]
+fn the_queue_of_a_subscription_is_found_as_soon_as_its_creation_is_answered() {
+    four_shards(|world| {
+        for topic in ["a", "b", "c", "d", "e.*", "f.*", "g.*", "h.*"] {
+            let mut definition = SubscriptionDefinition::default();
+            (definition.topic, definition.name) = (topic.into(), Some(format!("s{}", &topic[..1])));
+            let reply = world.ask_ahead_of_mail(Command::Topics(TopicCommand::SubscriptionPut(definition)));
+            let Reply::Topics(TopicReply::Subscription(report, true)) = reply else { panic!("{reply:?}") };
+            let reply = world.ask_ahead_of_mail(Command::QueueGet { name: report.queue });
+            assert!(matches!(reply, Reply::Queue(_)), "{reply:?}");
+        }
+    });
 }
 
 #[test]

@@ -616,6 +616,17 @@ impl World {
         id
     }
 
+    /// Gives a command to shard 0 ahead of its waiting mail, and returns in the turn of the reply.
+    pub(crate) fn ask_ahead_of_mail(&mut self, command: Command) -> Reply {
+        let id = self.command(0, command);
+        self.feeds[0].rotate_right(1);
+        let reply = (0..1_000).find_map(|_| {
+            self.turn();
+            self.reply(id)
+        });
+        reply.expect("a command is answered")
+    }
+
     pub(crate) fn reply(&mut self, id: u64) -> Option<Reply> {
         self.replies.remove(&id)
     }
