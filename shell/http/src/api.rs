@@ -7,12 +7,11 @@ use crate::monitoring::survey;
 use crate::problem::Problem;
 use crate::request::Parameters;
 use crate::transactions::forward::include_other_nodes;
-use crate::{Gateway, Node, Phase, network, render};
+use crate::{Gateway, Node, Phase, network, render, routes};
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use axum::{Json, Router};
 use packhorse_api::config::Config;
 use packhorse_api::status::{AlarmLine, BrokerState, Health, Status};
@@ -55,29 +54,13 @@ pub(crate) fn created_if<T>(new: bool, body: T) -> StatusAnswer<T> {
 
 /// The whole API. A request has `patience`, from its head to its answer.
 pub(crate) fn router(app: Arc<App>, patience: Duration) -> Router {
-    let v1 = Router::new()
-        .route("/status", get(erase(status)))
-        .route("/config", get(erase(config)))
-        .route("/config/reload", axum::routing::post(erase(crate::reload::reload)))
-        .route("/backup", axum::routing::post(erase(crate::backup::backup)))
-        .route("/openapi.json", get(erase(openapi)))
-        .merge(network::routes())
-        .merge(crate::queues::routes())
-        .merge(crate::settings::routes())
-        .merge(crate::users::routes().with_state(()))
-        .merge(crate::messages::routes())
-        .merge(crate::operations::routes())
-        .merge(crate::clients::routes())
-        .merge(crate::definitions::routes())
-        .merge(crate::topics::routes())
-        .merge(crate::transactions::routes().route_layer(from_fn_with_state(Arc::clone(&app), include_other_nodes)));
+    let v1 = routes::broker()
+        .merge(routes::users().with_state(()))
+        .merge(routes::transactions().route_layer(from_fn_with_state(Arc::clone(&app), include_other_nodes)));
     #[cfg(feature = "failpoints")]
     let v1 = v1.merge(crate::failpoints::routes());
-    Router::new()
+    routes::monitoring()
         .nest("/api/v1", v1)
-        .route("/healthz", get(erase(healthz)))
-        .route("/readyz", get(erase(readyz)))
-        .route("/metrics", get(erase(metrics)))
         .fallback(erase(no_route))
         .method_not_allowed_fallback(erase(no_method))
         .layer(DefaultBodyLimit::max(BODY_BYTES))

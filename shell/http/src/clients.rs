@@ -7,48 +7,21 @@ pub(crate) use blocked::blocked_producers;
 
 use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::audit_record;
-use crate::erased::erase;
 use crate::problem::Problem;
 use crate::queues::resolve;
 use crate::request::{ApiRequest, invalid_parameter};
+use axum::Json;
 use axum::extract::State;
-use axum::routing::get;
-use axum::{Json, Router};
 use blocked::BlockedLinks;
 use packhorse_access::{Principal, Role};
 use packhorse_api::clients::{BlockedState, Connection, ConnectionPage, Link, LinkPage, Session, SessionPage};
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, Command, Reply};
-use std::sync::Arc;
-use utoipa::{IntoParams, OpenApi};
+use utoipa::IntoParams;
 
 /// A report, and whether its producers are blocked.
 type Found = (BlockedState, ClientReport);
 type Request = (Shared, ApiRequest);
-
-#[derive(OpenApi)]
-#[openapi(paths(
-    list_connections,
-    get_connection,
-    close_connection,
-    list_sessions,
-    get_session,
-    close_session,
-    list_links,
-    get_link,
-    close_link,
-))]
-pub(crate) struct Api;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/connections", get(erase(list_connections)))
-        .route("/connections/{id}", get(erase(get_connection)).delete(erase(close_connection)))
-        .route("/sessions", get(erase(list_sessions)))
-        .route("/sessions/{id}", get(erase(get_session)).delete(erase(close_session)))
-        .route("/links", get(erase(list_links)))
-        .route("/links/{id}", get(erase(get_link)).delete(erase(close_link)))
-}
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -158,7 +131,7 @@ async fn ask_one(
     params(ListQuery),
     responses((status = 200, body = ConnectionPage, description = "One page of connections"))
 )]
-async fn list_connections(request: Request) -> Answer<ConnectionPage> {
+pub(crate) async fn list_connections(request: Request) -> Answer<ConnectionPage> {
     let (found, next) = list(ClientKind::Connection, request).await?;
     Ok(Json(ConnectionPage { connections: found.into_iter().map(shapes::connection).collect(), next }))
 }
@@ -169,7 +142,7 @@ async fn list_connections(request: Request) -> Answer<ConnectionPage> {
     params(("id" = String, Path, description = "ID of the connection")),
     responses((status = 200, body = Connection, description = "The connection"))
 )]
-async fn get_connection(request: Request) -> Answer<Connection> {
+pub(crate) async fn get_connection(request: Request) -> Answer<Connection> {
     show(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
 }
 
@@ -182,7 +155,7 @@ async fn get_connection(request: Request) -> Answer<Connection> {
     ),
     responses((status = 200, body = Connection, description = "What was closed. Its unsettled messages are requeued"))
 )]
-async fn close_connection(request: Request) -> Answer<Connection> {
+pub(crate) async fn close_connection(request: Request) -> Answer<Connection> {
     close(ClientKind::Connection, request).await.map(shapes::connection).map(Json)
 }
 
@@ -192,7 +165,7 @@ async fn close_connection(request: Request) -> Answer<Connection> {
     params(ListQuery),
     responses((status = 200, body = SessionPage, description = "One page of sessions"))
 )]
-async fn list_sessions(request: Request) -> Answer<SessionPage> {
+pub(crate) async fn list_sessions(request: Request) -> Answer<SessionPage> {
     let (found, next) = list(ClientKind::Session, request).await?;
     Ok(Json(SessionPage { sessions: found.into_iter().map(shapes::session).collect(), next }))
 }
@@ -203,7 +176,7 @@ async fn list_sessions(request: Request) -> Answer<SessionPage> {
     params(("id" = String, Path, description = "ID of the session")),
     responses((status = 200, body = Session, description = "The session"))
 )]
-async fn get_session(request: Request) -> Answer<Session> {
+pub(crate) async fn get_session(request: Request) -> Answer<Session> {
     show(ClientKind::Session, request).await.map(shapes::session).map(Json)
 }
 
@@ -216,7 +189,7 @@ async fn get_session(request: Request) -> Answer<Session> {
     ),
     responses((status = 200, body = Session, description = "What was closed. Its unsettled messages are requeued"))
 )]
-async fn close_session(request: Request) -> Answer<Session> {
+pub(crate) async fn close_session(request: Request) -> Answer<Session> {
     close(ClientKind::Session, request).await.map(shapes::session).map(Json)
 }
 
@@ -226,7 +199,7 @@ async fn close_session(request: Request) -> Answer<Session> {
     params(ListQuery, ("queue" = Option<String>, Query, description = "Only links of this queue")),
     responses((status = 200, body = LinkPage, description = "One page of links"))
 )]
-async fn list_links(request: Request) -> Answer<LinkPage> {
+pub(crate) async fn list_links(request: Request) -> Answer<LinkPage> {
     let (found, next) = list(ClientKind::Link, request).await?;
     Ok(Json(LinkPage { links: found.into_iter().map(shapes::link).collect(), next }))
 }
@@ -237,7 +210,7 @@ async fn list_links(request: Request) -> Answer<LinkPage> {
     params(("id" = String, Path, description = "ID of the link")),
     responses((status = 200, body = Link, description = "The link"))
 )]
-async fn get_link(request: Request) -> Answer<Link> {
+pub(crate) async fn get_link(request: Request) -> Answer<Link> {
     show(ClientKind::Link, request).await.map(shapes::link).map(Json)
 }
 
@@ -250,6 +223,6 @@ async fn get_link(request: Request) -> Answer<Link> {
     ),
     responses((status = 200, body = Link, description = "What was closed. Its unsettled messages are requeued"))
 )]
-async fn close_link(request: Request) -> Answer<Link> {
+pub(crate) async fn close_link(request: Request) -> Answer<Link> {
     close(ClientKind::Link, request).await.map(shapes::link).map(Json)
 }

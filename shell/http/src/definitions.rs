@@ -5,36 +5,25 @@ mod import;
 mod parse;
 
 use crate::api::{App, Shared, StatusAnswer, ready};
-use crate::erased::{blocking, erase};
+use crate::erased::blocking;
 use crate::messages::QueueHandle;
 use crate::operations::{self, Progress, Wait};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::upload;
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use axum::routing::get;
-use axum::{Json, Router};
 use packhorse_api::definitions::Imported;
 use packhorse_api::operations::OperationKind;
 use packhorse_broker::{Bridge, Command, Reply, SubscriptionDefinition};
 use packhorse_model::{PolicyPatch, ShardId};
-use std::sync::Arc;
-use utoipa::OpenApi;
 
 const MAX_BYTES: usize = 16 << 20;
 /// Commands in flight. They share flushes.
 const CONCURRENT: usize = 256;
-
-#[derive(OpenApi)]
-#[openapi(paths(export_definitions, import_definitions))]
-pub(crate) struct Api;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new().route("/definitions", get(erase(export_definitions)).post(erase(import_definitions)))
-}
 
 /// One table of the document.
 #[derive(PartialEq)]
@@ -81,7 +70,7 @@ async fn ask(app: &App, command: Command) -> Result<Reply, Problem> {
     get, path = "/api/v1/definitions",
     responses((status = 200, body = String, content_type = "application/toml", description = "The definitions"))
 )]
-async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<impl IntoResponse, Problem> {
+pub(crate) async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<impl IntoResponse, Problem> {
     request.query.allow(&[])?;
     ready(&app)?;
     let tables: Vec<_> = export::current(&app).await?.into_iter().map(export::table).collect();
@@ -103,7 +92,11 @@ async fn export_definitions(State(app): Shared, request: ApiRequest) -> Result<i
         (status = 202, body = Imported, description = "The import continues as `operation`"),
     )
 )]
-async fn import_definitions(State(app): Shared, mut request: ApiRequest, body: Body) -> StatusAnswer<Imported> {
+pub(crate) async fn import_definitions(
+    State(app): Shared,
+    mut request: ApiRequest,
+    body: Body,
+) -> StatusAnswer<Imported> {
     let wait = Wait::take(&mut request.query)?;
     request.query.allow(&["dry_run"])?;
     let (dry_run, caller) = (request.query.flag("dry_run")?, request.caller);

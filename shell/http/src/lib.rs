@@ -31,6 +31,7 @@ mod queues;
 mod reload;
 mod render;
 mod request;
+mod routes;
 mod server;
 mod settings;
 mod slots;

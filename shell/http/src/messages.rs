@@ -1,8 +1,8 @@
-//! `/api/v1/queues/{name}/messages`: browsing and sending, and the routes of the submodules.
+//! `/api/v1/queues/{name}/messages`: browsing and sending, and what the submodules share.
 
-mod bulk;
-mod dead_letters;
-mod explain;
+pub(crate) mod bulk;
+pub(crate) mod dead_letters;
+pub(crate) mod explain;
 mod filter;
 mod handle;
 mod json;
@@ -11,32 +11,29 @@ mod rates;
 mod readable;
 mod sentences;
 mod shapes;
-mod single;
-mod transfer;
+pub(crate) mod single;
+pub(crate) mod transfer;
 
 pub(crate) use handle::QueueHandle;
 pub use json::{message_json, print, value_json};
 pub use readable::message_date;
 pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 
-use crate::api::{Answer, App, Shared, StatusAnswer};
+use crate::api::{Answer, Shared, StatusAnswer};
 use crate::clients::Links;
-use crate::erased::erase;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
 use crate::upload;
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use filter::Conditions;
 use packhorse_api::messages::{Enqueued, MessageFields, MessagePage};
 use packhorse_broker::MessageCommand;
 use packhorse_model::Sequence;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
-use utoipa::{IntoParams, OpenApi};
+use utoipa::IntoParams;
 
 /// How much of a large message is read to show it. This covers all that can precede a body.
 const PREFIX_BYTES: u64 = 1 << 20;
@@ -47,48 +44,6 @@ pub(crate) const DEEP_SCANS: usize = 8;
 /// A page ends early when its scan has taken this long, or when its messages have this much content.
 const PAGE_TIME: Duration = Duration::from_secs(2);
 const PAGE_BYTES: usize = 32 << 20;
-
-#[derive(OpenApi)]
-#[openapi(paths(
-    browse,
-    send,
-    single::get_message,
-    single::delete_message,
-    single::retry_message,
-    bulk::move_messages,
-    bulk::retry_messages,
-    bulk::delete_messages,
-    transfer::export,
-    transfer::import,
-    explain::explain_queue,
-    explain::explain_message,
-    dead_letters::list_queues,
-    dead_letters::count,
-    pause::pause,
-    pause::resume,
-))]
-pub(crate) struct Api;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/dead-letters", get(erase(dead_letters::list_queues)))
-        .route("/queues/{name}/dead-letters", get(erase(dead_letters::count)))
-        .route("/queues/{name}/explain", get(erase(explain::explain_queue)))
-        .route("/queues/{name}/pause", post(erase(pause::pause)))
-        .route("/queues/{name}/resume", post(erase(pause::resume)))
-        .route("/queues/{name}/messages", get(erase(browse)).post(erase(send)))
-        .route("/queues/{name}/messages/move", post(erase(bulk::move_messages)))
-        .route("/queues/{name}/messages/retry", post(erase(bulk::retry_messages)))
-        .route("/queues/{name}/messages/delete", post(erase(bulk::delete_messages)))
-        .route("/queues/{name}/messages/export", get(erase(transfer::export)))
-        .route("/queues/{name}/messages/import", post(erase(transfer::import)))
-        .route(
-            "/queues/{name}/messages/{sequence}",
-            get(erase(single::get_message)).delete(erase(single::delete_message)),
-        )
-        .route("/queues/{name}/messages/{sequence}/explain", get(erase(explain::explain_message)))
-        .route("/queues/{name}/messages/{sequence}/retry", post(erase(single::retry_message)))
-}
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -120,7 +75,7 @@ fn page_start(query: &Parameters) -> Result<Sequence, Problem> {
     ),
     responses((status = 200, body = MessagePage, description = "One page of messages"))
 )]
-async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
+pub(crate) async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
     let (queue, limit, started) = (open(app, &request)?, request.query.limit()?, Instant::now());
     let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
     (scan.from, scan.content_bytes) = (page_start(&request.query)?, scan.content_bytes.max(PREFIX_BYTES));
@@ -153,7 +108,7 @@ async fn browse(app: Shared, request: ApiRequest) -> Answer<MessagePage> {
     request_body = MessageFields,
     responses((status = 201, body = Enqueued, description = "The message is stored"))
 )]
-async fn send(app: Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
+pub(crate) async fn send(app: Shared, request: ApiRequest, body: Body) -> StatusAnswer<Enqueued> {
     let queue = open(app, &request)?;
     request.query.allow(&[])?;
     let message = json::parse(upload::object(&queue.app, body).await?).map_err(invalid_message)?;

@@ -10,34 +10,18 @@ pub use url::{PeerUrl, has_credentials};
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Arguments, Body};
-use crate::erased::{blocking, erase};
+use crate::erased::blocking;
 use crate::problem::Problem;
 use crate::queues;
 use crate::request::ApiRequest;
+use axum::Json;
 use axum::extract::State;
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use packhorse_api::network::{
     AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane, LanePage, RemovedBridge,
 };
 use packhorse_broker::{
     BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply, Reply,
 };
-use std::sync::Arc;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/bridges", get(erase(list_bridges)))
-        .route("/bridges/{bridge}", get(erase(get_bridge)).put(erase(put_bridge)).delete(erase(delete_bridge)))
-        .route("/bridges/{bridge}/start", post(erase(start_bridge)))
-        .route("/bridges/{bridge}/stop", post(erase(stop_bridge)))
-        .route("/lanes", get(erase(list_lanes)))
-        .route("/lanes/{id}", get(erase(get_lane)))
-        .route("/cluster", get(erase(get_cluster)))
-        .route("/cluster/drain", post(erase(drain)).delete(erase(cancel_drain)))
-        .route("/cluster/abandon-peer", post(erase(abandon_peer)))
-        .route("/cluster/discard-stranded", post(erase(discard_stranded)))
-}
 
 /// Refuses a misplaced URL, whose password would be shown wherever the name is.
 fn not_a_url(name: String) -> Result<String, Problem> {

@@ -5,39 +5,27 @@
 
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer};
-use crate::erased::erase;
 use crate::messages::QueueHandle;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
+use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::get;
-use axum::{Json, Router};
 use futures_util::future::BoxFuture;
 use packhorse_access::{Principal, Role};
 use packhorse_api::operations::{Operation, OperationKind, OperationList, OperationState};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use utoipa::{IntoParams, OpenApi};
+use utoipa::IntoParams;
 
 const MAX_RUNNING: usize = 16;
 /// Beyond this many operations, the oldest finished one is forgotten.
 const MAX_LISTED: usize = 256;
 /// The longest wait for an operation, which is within the time limit of a request.
 const MAX_WAIT_MS: u64 = 20_000;
-
-#[derive(OpenApi)]
-#[openapi(paths(list_operations, get_operation, cancel_operation))]
-pub(crate) struct Api;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/operations", get(erase(list_operations)))
-        .route("/operations/{id}", get(erase(get_operation)).delete(erase(cancel_operation)))
-}
 
 struct Record {
     operation: Operation,
@@ -226,7 +214,7 @@ fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
     get, path = "/api/v1/operations",
     responses((status = 200, body = OperationList, description = "The last 256 operations since the broker started"))
 )]
-async fn list_operations(State(app): Shared, request: ApiRequest) -> Json<OperationList> {
+pub(crate) async fn list_operations(State(app): Shared, request: ApiRequest) -> Json<OperationList> {
     let all = app.node.operations.lock();
     let visible = all.values().rev().filter(|progress| progress.is_visible(&app, &request.caller));
     Json(OperationList { operations: visible.map(Progress::report).collect() })
@@ -238,7 +226,7 @@ async fn list_operations(State(app): Shared, request: ApiRequest) -> Json<Operat
     params(("id" = String, Path, description = "ID of the operation"), Wait),
     responses((status = 200, body = Operation, description = "The operation"))
 )]
-async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
+pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
     Ok(Json(find(&app, &request)?.report_at_end(Wait::parse(&request.query)?.or(0)).await))
 }
 
@@ -250,7 +238,7 @@ async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operat
     params(("id" = String, Path, description = "ID of the operation"), Wait),
     responses((status = 200, body = Operation, description = "The operation"))
 )]
-async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
+pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
     let (progress, wait) = (find(&app, &request)?, Wait::parse(&request.query)?);
     progress.0.send_modify(|record| record.cancel_requested = true);
     Ok(Json(progress.report_at_end(wait.or(MAX_WAIT_MS)).await))

@@ -2,27 +2,17 @@
 
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Body, audit_record};
-use crate::erased::erase;
 use crate::problem::Problem;
 use crate::render;
 use crate::request::ApiRequest;
 use crate::settings::{add_configured, declaration};
+use axum::Json;
 use axum::extract::State;
-use axum::routing::{delete, get};
-use axum::{Json, Router};
 use packhorse_api::queues::{Queue, QueuePage, Removed};
 use packhorse_api::settings::Settings;
 use packhorse_api::transactions::DecisionArguments;
 use packhorse_broker::{By, Command, QueueReport, Reply};
 use packhorse_model::{Address, ShardId};
-use std::sync::Arc;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/queues", get(erase(list_queues)))
-        .route("/queues/{name}", get(erase(get_queue)).put(erase(put_queue)).delete(erase(delete_queue)))
-        .route("/queues/{name}/messages", delete(erase(crate::purge::purge_queue)))
-}
 
 /// Returns the name of the queue that `address` refers to, or `address` itself if there is no such queue.
 pub(crate) async fn resolve(app: &App, address: &str) -> Result<String, Problem> {

@@ -2,26 +2,16 @@
 
 use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::{Arguments, Body, QueueArguments};
-use crate::erased::erase;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::values::{find_address_setting, parse_setting_value, text_of};
+use axum::Json;
 use axum::extract::State;
-use axum::routing::{get, patch};
-use axum::{Json, Router};
 use packhorse_api::queues::Queue;
 use packhorse_api::settings::{AddressPattern, AddressPatterns, AddressSettings, Settings, json_value, settings_json};
 use packhorse_broker::{Command, Reply, SettingsCommand};
 use packhorse_model::{AddressRule, Policy, PolicyPatch, PolicySetting, QueueSettings, ShardId};
 use serde_json::{Map, Value};
-use std::sync::Arc;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/addresses", get(erase(list_rules)))
-        .route("/addresses/{name}", get(erase(get_address)))
-        .route("/queues/{name}", patch(erase(update_queue)))
-}
 
 fn of_policy(policy: &Policy, is_wanted: impl Fn(&str) -> bool) -> Settings {
     let value = |setting: &PolicySetting| json_value(setting, &setting.get(policy).unwrap_or_default());

@@ -7,25 +7,14 @@ pub(crate) use shapes::subscription_definition;
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
-use crate::erased::erase;
 use crate::problem::Problem;
 use crate::queues::forced;
 use crate::request::ApiRequest;
+use axum::Json;
 use axum::extract::State;
-use axum::routing::get;
-use axum::{Json, Router};
 use packhorse_api::queues::Removed;
 use packhorse_api::topics::{Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
-use std::sync::Arc;
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/topics", get(erase(list_topics)))
-        .route("/topics/{name}", get(erase(get_topic)).put(erase(put_topic)).delete(erase(delete_topic)))
-        .route("/subscriptions", get(erase(list_subscriptions)).post(erase(create_subscription)))
-        .route("/subscriptions/{name}", get(erase(get_subscription)).delete(erase(delete_subscription)))
-}
 
 async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicReply, Problem> {
     match app.ask(caller.command(Command::Topics(command))).await? {

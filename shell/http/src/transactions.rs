@@ -6,20 +6,17 @@ mod shapes;
 
 use crate::api::{Answer, App, Shared, refusal};
 use crate::arguments::{Arguments, Body, audit_record};
-use crate::erased::erase;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, invalid_parameter};
+use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use packhorse_api::transactions::{
     Contents, Decided, DecisionArguments, ForgetArguments, Shown, TransactionKind, TransactionPage,
 };
 use packhorse_broker::{By, Command, Reply, TxAct, TxPage, TxReport, TxState};
 use packhorse_model::{QueueId, Xid};
 pub(crate) use shapes::figures;
-use std::sync::Arc;
 use utoipa::IntoParams;
 
 #[derive(IntoParams)]
@@ -32,15 +29,6 @@ pub(crate) struct XidPath {
 
 /// The parts of a request that commit, rollback and forget all read.
 type DecisionRequest = (Shared, ApiRequest, HeaderMap);
-
-pub(crate) fn routes() -> Router<Arc<App>> {
-    Router::new()
-        .route("/transactions", get(erase(list_transactions)))
-        .route("/transactions/{xid}", get(erase(get_transaction)))
-        .route("/transactions/{xid}/commit", post(erase(commit)))
-        .route("/transactions/{xid}/rollback", post(erase(rollback)))
-        .route("/transactions/{xid}/forget", post(erase(forget)))
-}
 
 /// List XA branches in XID order, or open local transactions
 ///

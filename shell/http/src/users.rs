@@ -12,7 +12,6 @@ use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::routing::{delete, get, put};
 use axum::{Json, Router};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -22,26 +21,14 @@ use packhorse_auth::{Accounts, hash_password, new_user_id};
 use std::io;
 use std::sync::Arc;
 
-pub(crate) fn routes() -> Router {
-    Router::new()
-        .route("/users", get(erase(list_users)))
-        .route("/users/{user}", get(erase(get_user)).put(erase(put_user)).delete(erase(delete_user)))
-        .route("/users/{user}/password", put(erase(set_password)))
-        .route("/users/{user}/tokens", get(erase(tokens::list_tokens)).post(erase(tokens::create_token)))
-        .route("/users/{user}/tokens/{token}", delete(erase(tokens::revoke_token)))
-        .route("/permissions", get(erase(permissions::list_permissions)))
-        .route("/permissions/{user}", get(erase(permissions::get_permissions)))
-        .route("/permissions/{user}/{pattern}", put(erase(permissions::grant)).delete(erase(permissions::revoke)))
-}
-
 /// Answers one request about users, permissions or tokens without a server or a login. Returns the status and body.
 pub fn offline_request(accounts: Accounts, method: &str, path: &str, body: &str) -> io::Result<(u16, Vec<u8>)> {
     let request = Request::builder().method(method).uri(path).body(body.to_string()).map_err(io::Error::other)?;
     let (mut head, body) = request.into_parts();
     let caller = Caller::new(Principal::System, Some(Arc::new(accounts)), &Channel::default(), &head);
     head.extensions.insert(caller);
-    let router: Router =
-        Router::new().nest("/api/v1", routes()).fallback(erase(no_route)).method_not_allowed_fallback(erase(no_method));
+    let router = Router::new().nest("/api/v1", crate::routes::users());
+    let router = router.fallback(erase(no_route)).method_not_allowed_fallback(erase(no_method));
     tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
         let Ok(response) = TowerToHyperService::new(router).call(Request::from_parts(head, body)).await;
         let (head, body) = response.into_parts();

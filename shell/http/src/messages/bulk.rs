@@ -59,7 +59,7 @@ fn invalid(detail: impl Into<String>) -> Problem {
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn move_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
+pub(crate) async fn move_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
     start(OperationKind::Move, app, request, body).await
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn move_messages(app: Shared, request: ApiRequest, body: Body) 
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn retry_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
+pub(crate) async fn retry_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
     start(OperationKind::Retry, app, request, body).await
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn retry_messages(app: Shared, request: ApiRequest, body: Body)
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn delete_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
+pub(crate) async fn delete_messages(app: Shared, request: ApiRequest, body: Body) -> Started {
     start(OperationKind::Delete, app, request, body).await
 }
 

@@ -21,7 +21,7 @@ const PAGE_GROUPS: usize = 10_000;
     get, path = "/api/v1/dead-letters",
     responses((status = 200, body = DeadLetterQueues, description = "Their names, in order"))
 )]
-pub(super) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<DeadLetterQueues> {
+pub(crate) async fn list_queues(State(app): Shared, request: ApiRequest) -> Answer<DeadLetterQueues> {
     Ok(Json(DeadLetterQueues { queues: queues(&app, request.caller.principal()).await? }))
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
     params(QueuePath, ("after" = Option<String>, Query, description = "The `next` value of the previous page")),
     responses((status = 200, body = DeadLetterGroups, description = "The groups"))
 )]
-pub(super) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
+pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetterGroups> {
     request.query.allow(&["after"])?;
     let (queue, started, mut scan, mut groups) =
         (open(app, &request)?, Instant::now(), Scan::default(), BTreeMap::new());

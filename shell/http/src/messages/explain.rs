@@ -22,7 +22,7 @@ use packhorse_model::{Pattern, Sequence, ShardId};
     params(QueuePath),
     responses((status = 200, body = Explanation, description = "The cause, and what would move the queue"))
 )]
-pub(super) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Explanation> {
+pub(crate) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Explanation> {
     explain(&open(app, &request)?, None).await.map(Json)
 }
 
@@ -34,7 +34,7 @@ pub(super) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Ex
     params(MessagePath),
     responses((status = 200, body = Explanation, description = "Where the message is, and what would move it"))
 )]
-pub(super) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<Explanation> {
+pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<Explanation> {
     let mut subject = Subject::new(app, &request)?;
     loop {
         if let Some((_, message)) = subject.find(0).await? {

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
     params(QueuePath),
     responses((status = 200, body = Paused, description = "The change is durable"))
 )]
-pub(super) async fn pause(app: Shared, request: ApiRequest) -> Answer<Paused> {
+pub(crate) async fn pause(app: Shared, request: ApiRequest) -> Answer<Paused> {
     set(app, request, true).await
 }
 
@@ -29,7 +29,7 @@ pub(super) async fn pause(app: Shared, request: ApiRequest) -> Answer<Paused> {
     params(QueuePath),
     responses((status = 200, body = Paused, description = "The change is durable"))
 )]
-pub(super) async fn resume(app: Shared, request: ApiRequest) -> Answer<Paused> {
+pub(crate) async fn resume(app: Shared, request: ApiRequest) -> Answer<Paused> {
     set(app, request, false).await
 }
 

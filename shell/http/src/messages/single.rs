@@ -91,7 +91,7 @@ impl Subject {
     params(MessagePath),
     responses((status = 200, body = Message, description = "The message, which stays as it is"))
 )]
-pub(super) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Message> {
+pub(crate) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Message> {
     let subject = Subject::new(app, &request)?;
     let (_, message) = subject.require(PREFIX_BYTES).await?;
     let holder = Vec::from_iter(message.holder.map(|holder| holder.link));
@@ -106,7 +106,7 @@ pub(super) async fn get_message(app: Shared, request: ApiRequest) -> Answer<Mess
     params(MessagePath),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 )]
-pub(super) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<Removed> {
+pub(crate) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<Removed> {
     let subject = Subject::new(app, &request)?;
     let messages = subject.remove(&subject.require(0).await?, Removal::Delete).await?;
     Ok(Json(Removed { name: subject.queue.name, messages }))
@@ -122,7 +122,7 @@ pub(super) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<R
     request_body = MessageFields,
     responses((status = 200, body = Enqueued, description = "The message is back in the queue that it came from"))
 )]
-pub(super) async fn retry_message(app: Shared, request: ApiRequest, body: Body) -> Answer<Enqueued> {
+pub(crate) async fn retry_message(app: Shared, request: ApiRequest, body: Body) -> Answer<Enqueued> {
     let subject = Subject::new(app, &request)?;
     let changes = upload::object(&subject.queue.app, body).await?;
     let found = subject.require(if changes.is_empty() { 0 } else { PREFIX_BYTES }).await?;

@@ -60,7 +60,7 @@ pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>
     ),
     responses((status = 200, body = String, content_type = "application/x-ndjson", description = "One message per line"))
 )]
-pub(super) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
+pub(crate) async fn export(app: Shared, request: ApiRequest) -> Result<Response, Problem> {
     let (mut scan, filter) = Conditions::from_query(&request.query, &["limit", "after"])?.parse()?;
     (scan.from, scan.content_bytes) = (page_start(&request.query)?, MAX_MESSAGE_BYTES);
     let remaining = request.query.whole_number("limit")?.unwrap_or(u64::MAX);
@@ -135,7 +135,7 @@ fn error_line(detail: &str) -> String {
         (status = 202, body = Operation, description = "The operation continues"),
     )
 )]
-pub(super) async fn import(app: Shared, request: ApiRequest, body: Body) -> Started {
+pub(crate) async fn import(app: Shared, request: ApiRequest, body: Body) -> Started {
     let (mut queue, wait) = (open(app, &request)?, Wait::parse(&request.query)?);
     // The broker checks this too, but only after the body has been read and parsed.
     crate::api::ready(&queue.app)?;

@@ -1,6 +1,6 @@
 //! Extends the transaction routes to the other nodes of a database, so that a branch can be decided at any of them.
 
-use super::{routes, shapes, xid};
+use super::{shapes, xid};
 use crate::access::Caller;
 use crate::api::{App, Shared};
 use crate::arguments::BODY_BYTES;
@@ -147,7 +147,7 @@ pub async fn answer_forwarded(gateway: Arc<Gateway>, node: Arc<Node>, request: &
     let channel = Channel { peer: format!("node {origin}").into(), ..Channel::default() };
     let caller = Caller::new(principal, node.accounts(), &channel, &head);
     head.extensions.insert(caller);
-    let router: axum::Router = routes().with_state(Arc::new(App { gateway, node }));
+    let router: axum::Router = crate::routes::transactions().with_state(Arc::new(App { gateway, node }));
     let Ok(response) = TowerToHyperService::new(router).call(Request::from_parts(head, body)).await;
     serde_json::to_string(&Answer::read(response).await).ok()
 }
