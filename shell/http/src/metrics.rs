@@ -40,35 +40,23 @@ pub(crate) fn render(
     topics: Option<Topics>,
     survey: Option<Survey>,
 ) -> String {
-    let mut registry = Registry::with_prefix("packhorse");
     report.totals.add(&survey.as_ref().map(|survey| survey.deleted).unwrap_or_default());
-    registry.register_collector(Box::new(Snapshot { about, alarms: codes(&report.alarms), report: Some(report) }));
-    if let Some(survey) = survey {
-        registry.register_collector(Box::new(queues::Queues(survey)));
-    }
-    if let Some(network) = network {
-        registry.register_collector(Box::new(network));
-    }
-    if let Some(topics) = topics {
-        registry.register_collector(Box::new(topics));
-    }
-    encode(&registry)
+    encode(Snapshot { about, alarms: codes(&report.alarms), report: Some(report), survey, network, topics })
 }
 
 /// A standby has no shards to ask, and reports only on its process.
 pub(crate) fn render_standby(about: About, alarms: &[Alarm]) -> String {
-    let mut registry = Registry::with_prefix("packhorse");
-    registry.register_collector(Box::new(Snapshot { about, report: None, alarms: codes(alarms) }));
-    encode(&registry)
+    encode(Snapshot { about, alarms: codes(alarms), ..Snapshot::default() })
 }
 
 fn codes(alarms: &[Alarm]) -> BTreeSet<&'static str> {
     alarms.iter().map(|alarm| alarm.code).collect()
 }
 
-fn encode(registry: &Registry) -> String {
-    let mut text = String::new();
-    prometheus_text::encode(&mut text, registry).expect("writing to a string cannot fail");
+fn encode(snapshot: Snapshot) -> String {
+    let (mut registry, mut text) = (Registry::with_prefix("packhorse"), String::new());
+    registry.register_collector(Box::new(snapshot));
+    prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
     text
 }
 
@@ -86,16 +74,19 @@ pub fn describe_metrics() -> String {
 }
 
 /// The values of one scrape.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Snapshot {
     about: About,
     report: Option<ShardReport>,
     alarms: BTreeSet<&'static str>,
+    survey: Option<Survey>,
+    network: Option<Network>,
+    topics: Option<Topics>,
 }
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Snapshot { about, report, alarms } = self;
+        let Snapshot { about, report, alarms, survey, network, topics } = self;
         let out = &mut encoder;
         let help = "Broker version as a label; the value is always 1";
         labeled(out, "info", help, "version", &mut [(about.version, 1)].into_iter())?;
@@ -120,7 +111,10 @@ impl Collector for Snapshot {
         transactions(out, report)?;
         store(out, report)?;
         directory(out, about)?;
-        labeled(out, "alarm", alarm_help, "code", alarms)
+        labeled(out, "alarm", alarm_help, "code", alarms)?;
+        survey.iter().try_for_each(|survey| queues::encode(out, survey))?;
+        network.iter().try_for_each(|network| network::encode(out, network))?;
+        topics.iter().try_for_each(|topics| topics::encode(out, topics))
     }
 }
 

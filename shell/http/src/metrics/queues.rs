@@ -4,7 +4,6 @@
 
 use super::metric;
 use packhorse_broker::{Histogram, Latency, QueueFigures, Survey, SurveyedQueue};
-use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use std::fmt;
@@ -49,64 +48,55 @@ const HISTOGRAMS: &[Statistic<Latency, Histogram>] = &[
     }),
 ];
 
-/// The values of one scrape.
-#[derive(Debug)]
-pub(super) struct Queues(pub(super) Survey);
-
-impl Collector for Queues {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (out, survey) = (&mut encoder, &self.0);
-        let omitted = survey.matching - survey.queues.len() as u64;
-        metric(out, "queues_omitted", "Queues without series of their own because of metrics.max_queues", omitted)?;
-        metric(out, "dead_letters", "Messages in dead-letter queues", survey.dead_letters)?;
-        let matching = survey.all.matching;
-        metric(out, "selector_consumers", "Queue consumers with a selector", matching.selector_consumers)?;
-        metric(out, "message_groups", "Message groups that have an owner", matching.groups)?;
-        metric(
-            out,
-            "messages_examined_total",
-            "Reads of messages for selectors, groups and last values",
-            matching.examined_total,
-        )?;
-        metric(out, "messages_superseded_total", "Messages replaced in last-value queues", matching.superseded_total)?;
-        for (name, help, ms) in AGES {
-            metric(out, &format!("queue_{name}"), &format!("{help}, over all queues"), seconds(ms(&survey.all)))?;
-            self.by_queue(out, name, help, MetricType::Gauge, |out, q| out.encode_gauge(&seconds(ms(&q.figures))))?;
-        }
-        for (name, help, value) in GAUGES {
-            self.by_queue(out, name, help, MetricType::Gauge, |out, queue| out.encode_gauge(&value(&queue.figures)))?;
-        }
-        for (name, help, value) in COUNTERS {
-            self.by_queue(out, name, help, MetricType::Counter, |out, queue| {
-                out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.figures), None)
-            })?;
-        }
-        for (name, help, value) in HISTOGRAMS {
-            let (sum_name, sum_help) = (format!("queue_{name}"), format!("{help}, over all queues"));
-            let mut sum = out.encode_descriptor(&sum_name, &sum_help, None, MetricType::Histogram)?;
-            histogram(&mut sum, &value(&survey.latency))?;
-            self.by_queue(out, name, help, MetricType::Histogram, |out, queue| histogram(out, &value(&queue.latency)))?;
-        }
-        Ok(())
+pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::Result {
+    let omitted = survey.matching - survey.queues.len() as u64;
+    metric(out, "queues_omitted", "Queues without series of their own because of metrics.max_queues", omitted)?;
+    metric(out, "dead_letters", "Messages in dead-letter queues", survey.dead_letters)?;
+    let matching = survey.all.matching;
+    metric(out, "selector_consumers", "Queue consumers with a selector", matching.selector_consumers)?;
+    metric(out, "message_groups", "Message groups that have an owner", matching.groups)?;
+    metric(
+        out,
+        "messages_examined_total",
+        "Reads of messages for selectors, groups and last values",
+        matching.examined_total,
+    )?;
+    metric(out, "messages_superseded_total", "Messages replaced in last-value queues", matching.superseded_total)?;
+    for (name, help, ms) in AGES {
+        metric(out, &format!("queue_{name}"), &format!("{help}, over all queues"), seconds(ms(&survey.all)))?;
+        by_queue(survey, out, name, help, MetricType::Gauge, |out, q| out.encode_gauge(&seconds(ms(&q.figures))))?;
     }
+    for (name, help, value) in GAUGES {
+        by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| out.encode_gauge(&value(&queue.figures)))?;
+    }
+    for (name, help, value) in COUNTERS {
+        by_queue(survey, out, name, help, MetricType::Counter, |out, queue| {
+            out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.figures), None)
+        })?;
+    }
+    for (name, help, value) in HISTOGRAMS {
+        let (sum_name, sum_help) = (format!("queue_{name}"), format!("{help}, over all queues"));
+        let mut sum = out.encode_descriptor(&sum_name, &sum_help, None, MetricType::Histogram)?;
+        histogram(&mut sum, &value(&survey.latency))?;
+        by_queue(survey, out, name, help, MetricType::Histogram, |out, queue| histogram(out, &value(&queue.latency)))?;
+    }
+    Ok(())
 }
 
-impl Queues {
-    fn by_queue(
-        &self,
-        out: &mut DescriptorEncoder<'_>,
-        name: &str,
-        help: &str,
-        kind: MetricType,
-        encode: impl Fn(&mut MetricEncoder<'_>, &SurveyedQueue) -> fmt::Result,
-    ) -> fmt::Result {
-        let (name, help) = (format!("queue_detail_{name}"), format!("{help}, by queue"));
-        let mut family = out.encode_descriptor(&name, &help, None, kind)?;
-        self.0.queues.iter().try_for_each(|queue| {
-            let role = if queue.figures.dead_letters { "dead-letter" } else { "work" };
-            encode(&mut family.encode_family(&[("queue", queue.name.as_str()), ("role", role)])?, queue)
-        })
-    }
+fn by_queue(
+    survey: &Survey,
+    out: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    kind: MetricType,
+    encode: impl Fn(&mut MetricEncoder<'_>, &SurveyedQueue) -> fmt::Result,
+) -> fmt::Result {
+    let (name, help) = (format!("queue_detail_{name}"), format!("{help}, by queue"));
+    let mut family = out.encode_descriptor(&name, &help, None, kind)?;
+    survey.queues.iter().try_for_each(|queue| {
+        let role = if queue.figures.dead_letters { "dead-letter" } else { "work" };
+        encode(&mut family.encode_family(&[("queue", queue.name.as_str()), ("role", role)])?, queue)
+    })
 }
 
 fn seconds(ms: u64) -> f64 {

@@ -4,7 +4,6 @@ use super::{labeled, metric};
 use crate::api::App;
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply, TopicReport, TopicTotals};
 use packhorse_model::ShardId;
-use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 
@@ -37,17 +36,14 @@ impl Topics {
     }
 }
 
-impl Collector for Topics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (out, totals) = (&mut encoder, &self.0);
-        metric(out, "topics", "Number of topics", totals.topics)?;
-        metric(out, "temporary_destinations", "Number of temporary queues and topics", totals.temporary_destinations)?;
-        metric(out, "subscriptions", "Number of subscriptions", totals.subscriptions)?;
-        metric(out, "subscriptions_durable", "Number of durable subscriptions", totals.durable_subscriptions)?;
-        metric(out, "subscription_messages", "Unacknowledged messages in subscriptions", totals.subscription_messages)?;
-        for (name, help, value) in BY_TOPIC {
-            labeled(out, name, help, "topic", &mut totals.first.iter().map(|topic| (&*topic.name, value(topic))))?;
-        }
-        Ok(())
+pub(super) fn encode(out: &mut DescriptorEncoder<'_>, Topics(totals): &Topics) -> fmt::Result {
+    metric(out, "topics", "Number of topics", totals.topics)?;
+    metric(out, "temporary_destinations", "Number of temporary queues and topics", totals.temporary_destinations)?;
+    metric(out, "subscriptions", "Number of subscriptions", totals.subscriptions)?;
+    metric(out, "subscriptions_durable", "Number of durable subscriptions", totals.durable_subscriptions)?;
+    metric(out, "subscription_messages", "Unacknowledged messages in subscriptions", totals.subscription_messages)?;
+    for (name, help, value) in BY_TOPIC {
+        labeled(out, name, help, "topic", &mut totals.first.iter().map(|topic| (&*topic.name, value(topic))))?;
     }
+    Ok(())
 }
