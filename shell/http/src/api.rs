@@ -159,10 +159,10 @@ pub(crate) async fn status(State(app): Shared) -> Result<Response, Problem> {
         discarded: DiscardReason::ALL.map(|reason| (reason.as_str().into(), report.discards.get(reason))).into(),
         memory_bytes: report.memory_bytes,
         store: render::store(report.store),
-        disk: node.directory().and_then(|directory| directory.disk()),
-        compaction: node.directory().and_then(|directory| directory.compaction()),
-        scrub: node.directory().and_then(|directory| directory.scrub()),
-        database: node.database(),
+        disk: node.directory.get().and_then(|directory| directory.disk()),
+        compaction: node.directory.get().and_then(|directory| directory.compaction()),
+        scrub: node.directory.get().and_then(|directory| directory.scrub()),
+        database: node.database.get().cloned(),
         transactions: crate::transactions::figures(report.transactions),
         blocked: crate::clients::blocked_producers(&report.blocked),
         alarms: report
@@ -190,9 +190,9 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         certificate_expiry: app.node.certificate_expiry(),
-        disk: app.node.directory().and_then(|directory| directory.disk()),
-        compaction: app.node.directory().and_then(|directory| directory.compaction()),
-        scrub: app.node.directory().and_then(|directory| directory.scrub()),
+        disk: app.node.directory.get().and_then(|directory| directory.disk()),
+        compaction: app.node.directory.get().and_then(|directory| directory.compaction()),
+        scrub: app.node.directory.get().and_then(|directory| directory.scrub()),
     };
     if app.node.phase() == Phase::Standby {
         return Ok((headers, metrics::render_standby(about, &app.node.database_alarms())).into_response());
@@ -203,7 +203,7 @@ pub(crate) async fn metrics(State(app): Shared) -> Result<Response, Problem> {
     let network = tokio::try_join!(network::bridges(&app), network::cluster(&app, NetworkCommand::ClusterStatus));
     let network = network.ok().map(|(bridges, cluster)| metrics::Network { bridges, cluster });
     let topics = metrics::Topics::gather(&app).await;
-    let survey = match app.node.monitoring().map(|monitoring| monitoring.max_queues) {
+    let survey = match app.node.monitoring.get().map(|monitoring| monitoring.max_queues) {
         Some(limit) => Some(survey(&app, SurveyQuery::new(QueueFilter::Lasting, QueueOrder::Attention, limit)).await?),
         None => None,
     };
@@ -218,7 +218,7 @@ pub(crate) async fn gathered(app: &App) -> Result<ShardReport, Problem> {
     }
     let mut report = render::sum(reports);
     report.alarms.extend(app.node.database_alarms());
-    report.alarms.extend(app.node.directory().and_then(|directory| directory.alarm()));
+    report.alarms.extend(app.node.directory.get().and_then(|directory| directory.alarm()));
     Ok(report)
 }
 

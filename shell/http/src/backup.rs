@@ -26,12 +26,12 @@ pub(crate) async fn backup(State(app): Shared, request: ApiRequest, body: Body) 
     to_bytes(body, BODY_BYTES)
         .await
         .map_err(|error| Problem::bad("invalid-body", format!("cannot read the body: {error}")))?;
-    if app.node.database().is_some() {
+    if app.node.database.get().is_some() {
         let detail = "this broker stores its data in PostgreSQL; back up the database with pg_dump or pg_basebackup";
         return Err(Problem::conflict("store-is-database", detail));
     }
     ready(&app)?;
-    let directory = app.node.directory().cloned();
+    let directory = app.node.directory.get().cloned();
     let directory =
         directory.ok_or_else(|| Problem::conflict("no-data-directory", "this broker has no data directory"))?;
     let begun = blocking(move || directory.backup()).await.expect("a panic ends the process");

@@ -58,7 +58,7 @@ struct Console {
 pub(crate) fn start(app: Arc<App>, api: Router, timeout: Duration) -> Router {
     let (history, notices) = Default::default();
     let console = Arc::new(Console { app, api: api.clone(), sessions: sessions::Sessions::new(), history, notices });
-    if console.app.node.monitoring().is_some() {
+    if console.app.node.monitoring.get().is_some() {
         tokio::spawn(history::sample(Arc::clone(&console)));
     }
     let home = async || Redirect::to("/");

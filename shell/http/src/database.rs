@@ -45,7 +45,7 @@ pub(crate) fn require_available(node: &Node) -> Result<(), Problem> {
 
 /// Waits until a change of the drain is in the database, if there is one, because the process may be stopped next.
 pub(crate) async fn await_drain_record(node: &Node, draining: bool) -> Result<(), Problem> {
-    let Some(holder) = node.holder() else { return Ok(()) };
+    let Some(holder) = node.holder.get() else { return Ok(()) };
     holder.await_drain_record(draining).await.map_err(|why| {
         let detail =
             format!("the change is not yet in the database: {why}; repeat the request before stopping the node");

@@ -91,10 +91,8 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// Waits for the reply. After a timeout it may be called again.
     pub(crate) async fn finish(&mut self, patience: Duration) -> Result<Reply, NoAnswer> {
-        match tokio::time::timeout(patience, &mut self.receiver).await {
-            Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(_)) | Err(_) => Err(NoAnswer { waited: patience }),
-        }
+        let reply = tokio::time::timeout(patience, &mut self.receiver).await;
+        reply.ok().and_then(Result::ok).ok_or(NoAnswer { waited: patience })
     }
 }
 

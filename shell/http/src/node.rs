@@ -37,13 +37,13 @@ pub struct Node {
     pub config: serde_json::Value,
     reloaded_config: Mutex<Option<serde_json::Value>>,
     reloader: OnceLock<Box<dyn Fn(ReloadRequest) + Send + Sync>>,
-    monitoring: OnceLock<Monitoring>,
+    pub(crate) monitoring: OnceLock<Monitoring>,
     tls: OnceLock<SharedServerTls>,
     users: OnceLock<(Arc<Accounts>, Checker)>,
     phase: Mutex<Phase>,
-    database: OnceLock<DatabaseStatus>,
-    directory: OnceLock<Arc<dyn DataDirectory>>,
-    holder: OnceLock<Arc<dyn LeaseHolder>>,
+    pub(crate) database: OnceLock<DatabaseStatus>,
+    pub(crate) directory: OnceLock<Arc<dyn DataDirectory>>,
+    pub(crate) holder: OnceLock<Arc<dyn LeaseHolder>>,
     standby_alarms: OnceLock<Box<dyn Fn() -> Vec<Alarm> + Send + Sync>>,
     pub(crate) operations: Operations,
     pub(crate) uploads: Arc<Semaphore>,
@@ -114,10 +114,6 @@ impl Node {
         self.monitoring.get_or_init(|| monitoring);
     }
 
-    pub(crate) fn monitoring(&self) -> Option<&Monitoring> {
-        self.monitoring.get()
-    }
-
     /// Sets the certificate that `/metrics` reports on. Only the first call has an effect.
     pub fn set_tls(&self, tls: SharedServerTls) {
         self.tls.get_or_init(|| tls);
@@ -149,26 +145,14 @@ impl Node {
         self.database.get_or_init(|| database);
     }
 
-    pub(crate) fn database(&self) -> Option<DatabaseStatus> {
-        self.database.get().cloned()
-    }
-
     /// Sets the data directory that is the store. Only the first call has an effect.
     pub fn set_directory(&self, directory: Arc<dyn DataDirectory>) {
         self.directory.get_or_init(|| directory);
     }
 
-    pub(crate) fn directory(&self) -> Option<&Arc<dyn DataDirectory>> {
-        self.directory.get()
-    }
-
     /// Reports that this process has won its node's lease. Only the first call has an effect.
     pub fn set_holder(&self, holder: Arc<dyn LeaseHolder>) {
         self.holder.get_or_init(|| holder);
-    }
-
-    pub(crate) fn holder(&self) -> Option<&Arc<dyn LeaseHolder>> {
-        self.holder.get()
     }
 
     /// Sets the source of alarms for as long as the process is a standby. Only the first call has an effect.
@@ -178,7 +162,7 @@ impl Node {
 
     /// Returns the alarms of the holder or the standby.
     pub(crate) fn database_alarms(&self) -> Vec<Alarm> {
-        match (self.holder(), self.standby_alarms.get()) {
+        match (self.holder.get(), self.standby_alarms.get()) {
             (Some(holder), _) => holder.alarms(),
             (None, Some(alarms)) if self.phase() == Phase::Standby => alarms(),
             (None, _) => Vec::new(),
@@ -186,7 +170,7 @@ impl Node {
     }
 
     pub(crate) fn is_suspended(&self) -> bool {
-        self.holder().is_some_and(|holder| !holder.may_serve())
+        self.holder.get().is_some_and(|holder| !holder.may_serve())
     }
 
     /// The present phase.

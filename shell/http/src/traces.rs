@@ -19,7 +19,9 @@ const SPANS_PER_REQUEST: usize = 512;
 
 /// Runs until the server stops. Returns at once if no collector is configured.
 pub(crate) async fn export(app: Arc<App>) {
-    let Some(collector) = app.node.monitoring().and_then(|monitoring| monitoring.collector.as_ref()) else { return };
+    let Some(collector) = app.node.monitoring.get().and_then(|monitoring| monitoring.collector.as_ref()) else {
+        return;
+    };
     let mut losses = Losses { total: 0, log_at: Instant::now() };
     loop {
         sleep(POLL_INTERVAL).await;

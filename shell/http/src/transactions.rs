@@ -227,13 +227,11 @@ fn states(text: &str) -> Result<Vec<TxState>, Problem> {
         match word {
             "in-doubt" => states.extend(IN_DOUBT),
             "heuristic" => states.extend(TxState::ALL.into_iter().filter(|state| state.heuristic().is_some())),
-            word => match TxState::ALL.into_iter().find(|state| *state != TxState::None && state.word() == word) {
-                Some(state) => states.push(state),
-                None => {
-                    let known = TxState::ALL.map(TxState::word)[1..].join(", ");
-                    return Err(invalid_parameter("state", word, &format!("one of in-doubt, heuristic, {known}")));
-                }
-            },
+            _ if let Some(state) = TxState::ALL[1..].iter().find(|state| state.word() == word) => states.push(*state),
+            _ => {
+                let known = TxState::ALL.map(TxState::word)[1..].join(", ");
+                return Err(invalid_parameter("state", word, &format!("one of in-doubt, heuristic, {known}")));
+            }
         }
     }
     Ok(states)

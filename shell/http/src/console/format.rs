@@ -134,11 +134,7 @@ impl Json for Value {
     }
 
     fn plain(&self) -> String {
-        match self {
-            Value::Null => String::new(),
-            Value::String(text) => text.clone(),
-            other => other.to_string(),
-        }
+        if self.is_null() { String::new() } else { crate::values::text_of(self) }
     }
 }
 

@@ -42,11 +42,8 @@ async fn queue_states(app: &App) -> Result<BTreeMap<String, QueueState>, Problem
             after = page.queues.last().filter(|_| page.more).map(|last| last.name.clone());
             page.queues.retain(|queue| !queue.id.is_transient());
             let paused = pause::among(app, page.queues.iter().map(|queue| queue.id).collect()).await?;
-            let shows: Vec<_> = page
-                .queues
-                .iter()
-                .map(|queue| ask(app, Command::Settings(SettingsCommand::Show { name: queue.name.clone() })))
-                .collect();
+            let show = |name: &str| ask(app, Command::Settings(SettingsCommand::Show { name: name.into() }));
+            let shows: Vec<_> = page.queues.iter().map(|queue| show(&queue.name)).collect();
             for (reply, queue) in try_join_all(shows).await?.into_iter().zip(page.queues) {
                 let Reply::Settings(report) = reply else { return Err(Problem::unexpected_reply()) };
                 states

@@ -181,8 +181,7 @@ pub fn value_json(value: &Value<'_>) -> Json {
 }
 
 fn uuid_json(bytes: [u8; 16]) -> Json {
-    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into()
+    uuid::Uuid::from_bytes(bytes).to_string().into()
 }
 
 fn binary_json(bytes: &[u8]) -> Json {

@@ -67,7 +67,8 @@ pub(crate) async fn include_other_nodes(
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let Some(holder) = app.node.holder().filter(|_| asked.query.get("kind").is_none_or(|kind| kind != "local")) else {
+    let Some(holder) = app.node.holder.get().filter(|_| asked.query.get("kind").is_none_or(|kind| kind != "local"))
+    else {
         return Ok(next.run(request).await);
     };
     let (head, body) = request.into_parts();

@@ -6,7 +6,7 @@ use axum::http::Method;
 use packhorse_api::field;
 use packhorse_api::transactions::DecisionArguments;
 
-fn on_branch(query: &Fields, verb: &str, button: &'static str) -> Action {
+pub(super) fn on_branch(query: &Fields, verb: &str, button: &'static str, done: &'static str) -> Action {
     Action {
         title: format!("{button} the branch {}?", query.get("xid")),
         consequence: "This cannot be undone. If the transaction manager decided otherwise, messages are lost or \
@@ -20,45 +20,34 @@ fn on_branch(query: &Fields, verb: &str, button: &'static str) -> Action {
                 .hint("Stored with the branch and your name."),
         ],
         request: (Method::POST, format!("/transactions/{}/{verb}", encode(query.get("xid")))),
+        done,
         back: "/console/transactions".into(),
         ..Action::default()
     }
-}
-
-pub(super) fn commit(query: &Fields) -> Action {
-    Action { done: "Branch committed", ..on_branch(query, "commit", "Commit") }
-}
-
-pub(super) fn rollback(query: &Fields) -> Action {
-    Action { done: "Branch rolled back", ..on_branch(query, "rollback", "Roll back") }
 }
 
 pub(super) fn forget(query: &Fields) -> Action {
     Action {
         consequence: "Its transaction manager can then no longer learn how it was decided.".into(),
         inputs: Vec::new(),
-        done: "Branch forgotten",
-        ..on_branch(query, "forget", "Forget")
+        ..on_branch(query, "forget", "Forget", "Branch forgotten")
     }
 }
 
-fn on_bridge(query: &Fields, button: &'static str) -> Action {
+pub(super) fn on_bridge(query: &Fields, button: &'static str, done: &'static str) -> Action {
     Action {
         title: format!("{button} the bridge {}?", query.get("name")),
         button,
         request: (Method::POST, format!("/bridges/{}/{}", encode(query.get("name")), button.to_lowercase())),
+        done,
         back: "/console/network".into(),
         ..Action::default()
     }
 }
 
-pub(super) fn start_bridge(query: &Fields) -> Action {
-    Action { done: "Bridge started", ..on_bridge(query, "Start") }
-}
-
 pub(super) fn stop_bridge(query: &Fields) -> Action {
     let consequence = "Messages wait in their queues until the bridge is started again.".into();
-    Action { consequence, destructive: true, done: "Bridge stopped", ..on_bridge(query, "Stop") }
+    Action { consequence, destructive: true, ..on_bridge(query, "Stop", "Bridge stopped") }
 }
 
 /// `kind` is `connection` or `link`.

@@ -147,26 +147,14 @@ impl Fields {
         self.0.retain(|key, value| unchanged.get(key) != Some(&*value));
         let (layout, mut out) = (view.layout(), Vec::new());
         self.header(view.header())?.encode(&mut out);
-        self.put_section(
-            &mut out,
-            "annotations",
-            Section::MessageAnnotations,
-            view.message_annotations(),
-            view.message_annotations_bytes(),
-        )?;
+        self.put_section(&mut out, Section::MessageAnnotations, &view)?;
         let (properties, application) = (self.properties(view.properties())?, layout.application_properties());
         if properties == view.properties() {
             out.extend_from_slice(&original[layout.bare_start()..layout.body_start() - application.len()]);
         } else {
             properties.encode(&mut out);
         }
-        self.put_section(
-            &mut out,
-            "properties",
-            Section::ApplicationProperties,
-            view.application_properties(),
-            &original[application],
-        )?;
+        self.put_section(&mut out, Section::ApplicationProperties, &view)?;
         match self.0.get("body").filter(|body| **body != body_json(&view)) {
             Some(body) => put_body(&mut out, body, view.body().next())?,
             None => out.extend_from_slice(&original[layout.body_start()..]),
@@ -208,26 +196,19 @@ impl Fields {
         })
     }
 
-    fn put_section(
-        &self,
-        out: &mut Vec<u8>,
-        key: &str,
-        section: Section,
-        original: Option<Map<'_>>,
-        encoded: &[u8],
-    ) -> Result<(), String> {
+    /// Writes the message annotations or the application properties.
+    fn put_section(&self, out: &mut Vec<u8>, section: Section, view: &MessageView<'_>) -> Result<(), String> {
+        let is_annotations = section == Section::MessageAnnotations;
+        let (key, original, encoded) = if is_annotations {
+            ("annotations", view.message_annotations(), view.message_annotations_bytes())
+        } else {
+            ("properties", view.application_properties(), &view.bytes()[view.layout().application_properties()])
+        };
         if !self.0.contains_key(key) {
             out.extend_from_slice(encoded);
-        } else if let Some(object) =
-            self.get(key, "an object", None, Json::as_object)?.filter(|object| !object.is_empty())
-        {
+        } else if let Some(object) = self.get(key, "an object", None, Json::as_object)?.filter(|map| !map.is_empty()) {
             codec::put_descriptor(out, section.code().into());
-            put_map(
-                out,
-                object,
-                original,
-                if section == Section::MessageAnnotations { codec::put_symbol } else { codec::put_string },
-            );
+            put_map(out, object, original, if is_annotations { codec::put_symbol } else { codec::put_string });
         }
         Ok(())
     }
