@@ -141,7 +141,7 @@ async fn accept(acceptor: Acceptor, app: Arc<App>, limits: HttpLimits, mut stopp
 }
 
 /// A connection with or without TLS. One type for both lets hyper be compiled once.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 

@@ -42,7 +42,7 @@ pub(crate) fn blocked_producers(reports: &[Blocked]) -> Vec<BlockedProducers> {
         BlockedProducers { address: address.clone(), producers: links.len() as u64, connections }
     };
     let mut all: Vec<_> = by_address.into_iter().map(summary).collect();
-    all.sort_by_key(|cause| std::cmp::Reverse(cause.producers));
+    all.sort_by_cached_key(|cause| std::cmp::Reverse(cause.producers));
     all.truncate(MAX_CAUSES);
     all
 }

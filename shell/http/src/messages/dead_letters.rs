@@ -32,7 +32,7 @@ pub(super) async fn queues(app: &App, user: &Principal) -> Result<Vec<String>, P
         let Reply::Queues(page) = reply else { return Err(refusal(reply)) };
         names.extend(page.queues.into_iter().map(|queue| queue.name));
     }
-    names.sort();
+    names.sort_unstable();
     Ok(names)
 }
 
@@ -66,6 +66,6 @@ pub(crate) async fn count(app: Shared, request: ApiRequest) -> Answer<DeadLetter
         }
     };
     let mut groups = Vec::from_iter(groups.into_values());
-    groups.sort_by_key(|group| Reverse(group.messages));
+    groups.sort_by_cached_key(|group| Reverse(group.messages));
     Ok(Json(DeadLetterGroups { groups, next }))
 }

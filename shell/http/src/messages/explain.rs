@@ -78,7 +78,7 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
     };
     let circumstances = investigate(queue, &diagnosis).await?;
     let mut findings = circumstances.findings();
-    findings.sort_by_key(|finding| !finding.stuck);
+    findings.sort_by_cached_key(|finding| !finding.stuck);
     let message = diagnosis.message.as_ref().map(|message| super::shapes::listed(message, &circumstances.links));
     Ok(Explanation { queue: diagnosis.queue.name.clone(), main: findings.remove(0), also: findings, message })
 }

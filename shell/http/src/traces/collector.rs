@@ -1,5 +1,6 @@
 //! The address of an OpenTelemetry collector, and one request to it.
 
+use crate::server::Stream;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use bytes::Bytes;
 use http_body_util::Full;
@@ -7,7 +8,6 @@ use hyper_util::rt::TokioIo;
 use packhorse_tls::{ClientOptions, server_name};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -65,18 +65,16 @@ impl TraceCollector {
     }
 
     pub(super) async fn post(&self, body: Bytes) -> Result<StatusCode, Error> {
-        let attempt = async {
-            let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
-            stream.set_nodelay(true)?;
-            match &self.tls {
-                Some(tls) => self.exchange(tls.connect(server_name(&self.host)?, stream).await?, body).await,
-                None => self.exchange(stream, body).await,
-            }
-        };
-        tokio::time::timeout(TIMEOUT, attempt).await?
+        tokio::time::timeout(TIMEOUT, self.exchange(body)).await?
     }
 
-    async fn exchange(&self, stream: impl AsyncRead + AsyncWrite + Unpin, body: Bytes) -> Result<StatusCode, Error> {
+    async fn exchange(&self, body: Bytes) -> Result<StatusCode, Error> {
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        stream.set_nodelay(true)?;
+        let stream: Box<dyn Stream> = match &self.tls {
+            Some(tls) => Box::new(tls.connect(server_name(&self.host)?, stream).await?),
+            None => Box::new(stream),
+        };
         let mut request = Request::post(&self.path).body(Full::new(body))?;
         request.headers_mut().clone_from(&self.headers);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

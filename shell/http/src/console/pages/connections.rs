@@ -30,7 +30,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut all = visit.list_all::<ConnectionPage>("/connections?limit=1000").await?;
     all.retain(|one| table.matches(&[&one.client.container, &one.client.peer, &one.client.user]));
-    all.sort_by_key(|one| !one.blocked.blocked);
+    all.sort_by_cached_key(|one| !one.blocked.blocked);
     Ok(Page::new("Connections", &Connections { visit, connections: table.page(all), table }))
 }
 

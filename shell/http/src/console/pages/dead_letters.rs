@@ -40,7 +40,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         let groups = visit.list_all::<DeadLetterGroups>(&format!("/queues/{}/dead-letters", encode(&queue))).await?;
         reasons.extend(by_reason(&queue, groups));
     }
-    reasons.sort_by_key(|reason| Reverse(reason.messages));
+    reasons.sort_by_cached_key(|reason| Reverse(reason.messages));
     Ok(Page::new("Dead letters", &DeadLetters { visit, table, reasons }))
 }
 
@@ -56,7 +56,7 @@ fn by_reason(queue: &str, groups: Vec<Group>) -> impl Iterator<Item = Reason> {
     }
     reasons.into_iter().map(move |(name, origins)| {
         let mut origins = Vec::from_iter(origins.into_values());
-        origins.sort_by_key(|group| Reverse(group.messages));
+        origins.sort_by_cached_key(|group| Reverse(group.messages));
         Reason { queue: queue.into(), name, messages: origins.iter().map(|group| group.messages).sum(), origins }
     })
 }

@@ -28,6 +28,6 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
     let Config { mut settings } = visit.get("/config").await?;
     settings.retain(|setting| table.matches(&[&setting.name, &setting.help]));
-    settings.sort_by_key(|setting| setting.origin == Origin::Default);
+    settings.sort_by_cached_key(|setting| setting.origin == Origin::Default);
     Ok(Page::new("Settings", &Settings { visit, settings }))
 }

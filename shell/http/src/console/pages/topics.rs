@@ -31,7 +31,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let mut table = Table::new(visit);
     let mut topics = visit.list_all::<TopicPage>("/topics?limit=1000").await?;
     topics.retain(|topic| table.matches(&[&topic.name]));
-    topics.sort_by_key(|topic| match table.sort {
+    topics.sort_by_cached_key(|topic| match table.sort {
         "subscriptions" => Reverse(topic.subscriptions),
         "published" => Reverse(topic.published_total),
         "unrouted" => Reverse(topic.unrouted_total),
