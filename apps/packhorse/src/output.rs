@@ -3,7 +3,9 @@
 mod destination;
 
 pub(crate) use destination::Destination;
+pub(crate) use packhorse_api::escape::escape_document;
 
+use packhorse_api::escape::{escape_where, is_unsafe};
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
@@ -44,12 +46,6 @@ pub(crate) fn failure() -> Option<&'static io::Error> {
     FAILURE.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
 }
 
-/// Returns whether a character can start a new line, send a command to a terminal or reorder the text around it.
-fn is_unsafe(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 /// Makes a peer's text safe to print within one line: a newline becomes `\n`, ESC becomes `\u{1b}`.
 pub(crate) fn escape(text: &str) -> Cow<'_, str> {
     escape_where(text, is_unsafe)
@@ -58,29 +54,4 @@ pub(crate) fn escape(text: &str) -> Cow<'_, str> {
 /// Like [`escape`], but keeps lines and tabs.
 pub(crate) fn escape_lines(text: &str) -> String {
     escape_where(&text.replace("\r\n", "\n"), |c| is_unsafe(c) && !matches!(c, '\n' | '\t')).into()
-}
-
-/// Makes JSON or TOML safe for a terminal without changing what it means.
-pub(crate) fn escape_document(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if is_unsafe(c) && !matches!(c, '\n' | '\t') {
-            escaped += &format!("\\u{:04x}", u32::from(c))
-        } else {
-            escaped.push(c)
-        }
-    }
-    escaped
-}
-
-/// Escapes the characters that `unwanted` selects.
-fn escape_where(text: &str, unwanted: fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(unwanted) {
-        return Cow::Borrowed(text);
-    }
-    let mut escaped = String::new();
-    for c in text.chars() {
-        if unwanted(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
-    }
-    Cow::Owned(escaped)
 }

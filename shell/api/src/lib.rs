@@ -13,6 +13,7 @@ mod macros;
 pub mod clients;
 pub mod config;
 pub mod definitions;
+pub mod escape;
 pub mod messages;
 pub mod network;
 pub mod operations;

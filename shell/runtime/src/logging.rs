@@ -2,6 +2,7 @@
 //! still costs lines (counted) and never a turn.
 
 use crate::config::LogFormat;
+use packhorse_api::escape::{escape_document, is_unsafe};
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,15 +69,9 @@ fn subscriber(pipe: Pipe, format: LogFormat, level: tracing::Level, color: bool)
     }
 }
 
-/// Returns whether a character can start a line, control a terminal or reorder the text around it.
-fn needs_escape(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 /// Makes untrusted text safe to print within one line, by escaping and truncating it.
 pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
-    if text.len() <= MAX_TEXT_BYTES && !text.contains(needs_escape) {
+    if text.len() <= MAX_TEXT_BYTES && !text.contains(is_unsafe) {
         return Cow::Borrowed(text);
     }
     let mut line = String::new();
@@ -85,22 +80,9 @@ pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
             line.push('…');
             break;
         }
-        if needs_escape(c) { line.extend(c.escape_default()) } else { line.push(c) }
+        if is_unsafe(c) { line.extend(c.escape_default()) } else { line.push(c) }
     }
     Cow::Owned(line)
-}
-
-/// Escapes the unsafe characters that a JSON serializer leaves alone: those above U+001F.
-fn escape_json(line: &[u8]) -> Vec<u8> {
-    let mut escaped = String::with_capacity(line.len());
-    for c in String::from_utf8_lossy(line).chars() {
-        if c > ' ' && needs_escape(c) {
-            escaped += &format!("\\u{:04x}", u32::from(c));
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped.into_bytes()
 }
 
 /// Waits until what was logged so far is written, for a while.
@@ -149,7 +131,9 @@ fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to:
                 if lost > 0 {
                     pending.extend(dropped_notice(lost, format).bytes());
                 }
-                pending.extend(if format == LogFormat::Json { escape_json(&line) } else { line });
+                // A JSON serializer leaves the unsafe characters above U+001F alone.
+                let json = (format == LogFormat::Json).then(|| escape_document(&String::from_utf8_lossy(&line)));
+                pending.extend(json.map_or(line, String::into_bytes));
                 drain(&mut pending, &mut to);
             }
             Item::Flush(done) => {

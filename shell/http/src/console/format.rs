@@ -1,5 +1,6 @@
 //! Formats values for people. The results are plain text, which the templates escape.
 
+use packhorse_api::escape::reorders;
 use serde_json::Value;
 
 pub(super) trait Number {
@@ -105,20 +106,6 @@ fn find_end(text: &str, end: char) -> Option<usize> {
         }
     }
     None
-}
-
-/// Returns whether a character is invisible and changes the order or the lines of the text around it.
-fn reorders(c: char) -> bool {
-    matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Spells out such characters in a whole page, as the command line does. Templates have none of their own.
-pub(super) fn without_reordering(html: &str) -> String {
-    let mut page = String::with_capacity(html.len());
-    for c in html.chars() {
-        if reorders(c) { page.extend(c.escape_unicode()) } else { page.push(c) }
-    }
-    page
 }
 
 pub(super) trait Json {

@@ -1,12 +1,13 @@
 //! The frame around every page, and the error page.
 
 use super::Console;
-use super::format::{Text, without_reordering};
+use super::format::Text;
 use super::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
+use packhorse_api::escape::{escape_where, reorders};
 
 /// Label, path, and the other pages of the section.
 const SECTIONS: &[(&str, &str, &[&str])] = &[
@@ -68,7 +69,8 @@ impl Page {
     fn frame(&self, console: &Console, visit: Option<&Visit>) -> Response {
         let notice = visit.and_then(|visit| console.notices.take(visit.query.get("notice")));
         let layout = Layout { broker: &console.app.node.name, page: self, visit, notice };
-        (self.status, Html(without_reordering(&layout.to_string()))).into_response()
+        // Templates have no reordering characters of their own, so the whole page can be escaped.
+        (self.status, Html(escape_where(&layout.to_string(), reorders).into_owned())).into_response()
     }
 }
 
