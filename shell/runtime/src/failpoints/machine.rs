@@ -1,5 +1,6 @@
 //! A shard that passes failpoints between its turns: frames of a turn go out only after `end_turn` has returned.
 
+use super::store::{Kind, points};
 use super::{Seen, WatchedStore, pass};
 use packhorse_broker::{Effect, Input, Shard};
 use packhorse_model::{ConnectionId, Now};
@@ -7,12 +8,20 @@ use packhorse_net::Machine;
 use packhorse_store::Store;
 use std::io::IoSlice;
 
+/// The points at the end of a turn, before any frame goes out.
+const BEFORE_OUTPUT: &[(Kind, &str)] = &[
+    (Kind::Redeliver, "entry.return.after_memory"),
+    (Kind::Enqueue, "entry.enqueue.after_visible_before_confirm"),
+    (Kind::Commit, "tx.commit.after_sync_before_reply"),
+    (Kind::Decide, "xa.decide.after_apply_before_reply"),
+];
+const AFTER_OUTPUT: &[(Kind, &str)] =
+    &[(Kind::Leave, "lane.src.after_send"), (Kind::Arrive, "lane.dst.after_confirm_sent")];
+
 /// See the module.
 pub(crate) struct WatchedMachine<S: Store> {
     shard: Shard<WatchedStore<S>>,
     seen: Seen,
-    /// Messages that consumers had at the end of the last turn.
-    acquired: u64,
     /// The points to pass once the output of that turn is written.
     after_output: Vec<&'static str>,
 }
@@ -20,7 +29,7 @@ pub(crate) struct WatchedMachine<S: Store> {
 impl<S: Store> WatchedMachine<S> {
     /// Around `shard`, whose store has the other half of `seen`.
     pub(crate) fn new(shard: Shard<WatchedStore<S>>, seen: Seen) -> WatchedMachine<S> {
-        WatchedMachine { shard, seen, acquired: 0, after_output: Vec::new() }
+        WatchedMachine { shard, seen, after_output: Vec::new() }
     }
 }
 
@@ -32,27 +41,15 @@ impl<S: Store> Machine for WatchedMachine<S> {
 
     fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.after_output.drain(..).for_each(pass);
-        self.acquired = self.shard.totals().acquired;
+        let acquired_before = self.shard.totals().acquired;
         self.shard.end_turn(now, out);
-        let acquired = self.shard.totals().acquired;
-        self.after_output.extend(self.seen.left.take().then_some("lane.src.after_send"));
-        self.after_output.extend(self.seen.arrived.take().then_some("lane.dst.after_confirm_sent"));
-        if acquired > self.acquired {
+        let seen = self.seen.take();
+        self.after_output.extend(points(AFTER_OUTPUT, &seen));
+        if self.shard.totals().acquired > acquired_before {
             self.after_output.push("entry.dispatch.before_return");
             pass("entry.dispatch.after_pick");
         }
-        if self.seen.returned.take() {
-            pass("entry.return.after_memory");
-        }
-        if self.seen.stored.take() {
-            pass("entry.enqueue.after_visible_before_confirm");
-        }
-        if self.seen.committed.take() {
-            pass("tx.commit.after_sync_before_reply");
-        }
-        if self.seen.decided.take() {
-            pass("xa.decide.after_apply_before_reply");
-        }
+        points(BEFORE_OUTPUT, &seen).for_each(pass);
     }
 
     fn next_deadline(&self) -> Option<u64> {

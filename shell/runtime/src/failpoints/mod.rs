@@ -200,7 +200,7 @@ impl Failpoints for Registry {
     }
 
     fn arm(&self, name: &str, action: &str) -> Result<(), String> {
-        let index = index(name).ok_or_else(|| unknown(name))?;
+        let index = index(name)?;
         let armed = Armed::read(name, action)?;
         let mut points = self.lock();
         points[index].armed = Some(armed);
@@ -210,20 +210,17 @@ impl Failpoints for Registry {
     }
 
     fn disarm(&self, name: &str) -> Result<(), String> {
-        let index = index(name).ok_or_else(|| unknown(name))?;
+        let index = index(name)?;
         self.lock()[index].armed = None;
         self.let_go.notify_all();
         Ok(())
     }
 }
 
-fn index(name: &str) -> Option<usize> {
-    POINTS.iter().position(|(point, _)| *point == name)
-}
-
-fn unknown(name: &str) -> String {
-    let names: Vec<&str> = POINTS.iter().map(|(name, _)| *name).collect();
-    format!("no failpoint is named {name:?}; there are {}", names.join(", "))
+fn index(name: &str) -> Result<usize, String> {
+    let names = || POINTS.iter().map(|(name, _)| *name);
+    let unknown = || format!("no failpoint is named {name:?}; there are {}", Vec::from_iter(names()).join(", "));
+    names().position(|point| point == name).ok_or_else(unknown)
 }
 
 impl Armed {
@@ -240,9 +237,7 @@ impl Armed {
             None if what == "pause" => Action::Pause,
             None if what == "error" && (name.starts_with("disk.") || name.starts_with("checkpoint.")) => Action::Error,
             None if what == "error" => return Err(format!("{name} cannot fail; disk.* and checkpoint.* can")),
-            Some(("delay", ms)) if ms.parse::<u64>().is_ok() => {
-                Action::Delay(Duration::from_millis(ms.parse().expect("just seen")))
-            }
+            Some(("delay", ms)) if let Ok(ms) = ms.parse() => Action::Delay(Duration::from_millis(ms)),
             _ => return Err(format!("{name}={text}: {what:?} is none of crash, error, panic, delay:MS, pause")),
         };
         Ok(Armed { action, at, onward })

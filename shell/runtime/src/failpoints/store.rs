@@ -5,139 +5,98 @@ use packhorse_model::{BrokerClock, BrokerId, LaneRole};
 use packhorse_store::{
     Batch, Capacity, Event, LaneOp, LargeOp, Load, LoadEntries, LoadLarge, Op, Recovered, Store, StoreStatus, Ticket,
 };
-use std::cell::Cell;
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// What batches of a shard hold that a point is for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kinds {
-    enqueue: bool,
-    acknowledge: bool,
-    redeliver: bool,
-    relocate: bool,
-    commit: bool,
-    prepare: bool,
-    decide: bool,
-    heuristic: bool,
-    fence: bool,
-    leave: bool,
-    release: bool,
-    arrive: bool,
+/// An operation that has failpoints.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Enqueue,
+    Acknowledge,
+    Redeliver,
+    Relocate,
+    Commit,
+    Prepare,
+    Decide,
+    Heuristic,
+    Fence,
+    Leave,
+    Release,
+    Arrive,
 }
 
-impl Kinds {
-    fn of(batch: &Batch) -> Kinds {
-        let mut kinds = Kinds::default();
-        for op in batch.ops() {
-            match op {
-                Op::Enqueue { volatile, .. } => kinds.enqueue |= !volatile,
-                Op::Acknowledge { .. } => kinds.acknowledge = true,
-                Op::Redeliver { .. } => kinds.redeliver = true,
-                Op::Relocate { .. } => kinds.relocate = true,
-                Op::Commit(_) => kinds.commit = true,
-                Op::Prepare(_) => kinds.prepare = true,
-                Op::Decide(_) => kinds.decide = true,
-                Op::Heuristic(_) => kinds.heuristic = true,
-                Op::Lane(lane) => match lane.1 {
-                    LaneOp::Open { .. } => kinds.fence |= lane.0.role == LaneRole::Target,
-                    LaneOp::Leave { .. } => kinds.leave = true,
-                    LaneOp::Release { .. } => kinds.release = true,
-                    LaneOp::Arrive { .. } => kinds.arrive = true,
-                    _ => {}
-                },
-                _ => {}
-            }
-        }
-        kinds
-    }
-
-    fn add(&mut self, other: Kinds) {
-        self.enqueue |= other.enqueue;
-        self.acknowledge |= other.acknowledge;
-        self.redeliver |= other.redeliver;
-        self.relocate |= other.relocate;
-        self.commit |= other.commit;
-        self.prepare |= other.prepare;
-        self.decide |= other.decide;
-        self.heuristic |= other.heuristic;
-        self.fence |= other.fence;
-        self.leave |= other.leave;
-        self.release |= other.release;
-        self.arrive |= other.arrive;
-    }
-
-    /// They are about to be handed over.
-    fn before(self) {
-        for (there, point) in [
-            (self.enqueue, "entry.enqueue.before_sync"),
-            (self.acknowledge, "entry.ack.before_sync"),
-            (self.relocate, "entry.relocate.before_sync"),
-            (self.commit, "tx.commit.before_sync"),
-            (self.prepare, "xa.prepare.before_sync"),
-            (self.decide, "xa.decide.before_sync"),
-            (self.leave, "lane.src.before_leave_sync"),
-            (self.release, "lane.src.after_confirm_recv"),
-            (self.arrive, "lane.dst.before_store_sync"),
-        ] {
-            if there {
-                pass(point);
-            }
-        }
-    }
-
-    /// They are durable, and the shard is not told yet.
-    fn after(self) {
-        for (there, point) in [
-            (self.enqueue, "entry.enqueue.after_sync_before_visible"),
-            (self.acknowledge, "entry.ack.after_sync_before_reply"),
-            (self.relocate, "entry.relocate.after_sync"),
-            (self.commit, "tx.commit.after_sync_before_apply"),
-            (self.prepare, "xa.prepare.after_sync_before_reply"),
-            (self.decide, "xa.decide.after_sync_before_apply"),
-            (self.heuristic, "xa.heuristic.after_sync"),
-            (self.fence, "lane.attach.after_fence_sync"),
-            (self.leave, "lane.src.after_leave_sync"),
-            (self.release, "lane.src.after_left_sync"),
-            (self.arrive, "lane.dst.after_store_sync"),
-        ] {
-            if there {
-                pass(point);
-            }
-        }
+impl Kind {
+    fn of(op: &Op) -> Option<Kind> {
+        Some(match op {
+            Op::Enqueue { volatile: false, .. } => Kind::Enqueue,
+            Op::Acknowledge { .. } => Kind::Acknowledge,
+            Op::Redeliver { .. } => Kind::Redeliver,
+            Op::Relocate { .. } => Kind::Relocate,
+            Op::Commit(_) => Kind::Commit,
+            Op::Prepare(_) => Kind::Prepare,
+            Op::Decide(_) => Kind::Decide,
+            Op::Heuristic(_) => Kind::Heuristic,
+            Op::Lane(lane) => match lane.1 {
+                LaneOp::Open { .. } if lane.0.role == LaneRole::Target => Kind::Fence,
+                LaneOp::Leave { .. } => Kind::Leave,
+                LaneOp::Release { .. } => Kind::Release,
+                LaneOp::Arrive { .. } => Kind::Arrive,
+                _ => return None,
+            },
+            _ => return None,
+        })
     }
 }
 
-/// What the store saw of a turn and the machine around the shard acts on, at the turn's end.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
-    /// Persistent messages became durable.
-    pub(crate) stored: Rc<Cell<bool>>,
-    /// Messages came back.
-    pub(crate) returned: Rc<Cell<bool>>,
-    /// Commits in one phase became durable.
-    pub(crate) committed: Rc<Cell<bool>>,
-    /// Decisions of branches became durable.
-    pub(crate) decided: Rc<Cell<bool>>,
-    /// Handovers to a lane became durable.
-    pub(crate) left: Rc<Cell<bool>>,
-    /// Messages from a lane became durable.
-    pub(crate) arrived: Rc<Cell<bool>>,
+/// The points before a batch is submitted.
+const BEFORE_SUBMIT: &[(Kind, &str)] = &[
+    (Kind::Enqueue, "entry.enqueue.before_sync"),
+    (Kind::Acknowledge, "entry.ack.before_sync"),
+    (Kind::Relocate, "entry.relocate.before_sync"),
+    (Kind::Commit, "tx.commit.before_sync"),
+    (Kind::Prepare, "xa.prepare.before_sync"),
+    (Kind::Decide, "xa.decide.before_sync"),
+    (Kind::Leave, "lane.src.before_leave_sync"),
+    (Kind::Release, "lane.src.after_confirm_recv"),
+    (Kind::Arrive, "lane.dst.before_store_sync"),
+];
+
+/// The points after a batch is durable, and before the shard is told.
+const AFTER_SYNC: &[(Kind, &str)] = &[
+    (Kind::Enqueue, "entry.enqueue.after_sync_before_visible"),
+    (Kind::Acknowledge, "entry.ack.after_sync_before_reply"),
+    (Kind::Relocate, "entry.relocate.after_sync"),
+    (Kind::Commit, "tx.commit.after_sync_before_apply"),
+    (Kind::Prepare, "xa.prepare.after_sync_before_reply"),
+    (Kind::Decide, "xa.decide.after_sync_before_apply"),
+    (Kind::Heuristic, "xa.heuristic.after_sync"),
+    (Kind::Fence, "lane.attach.after_fence_sync"),
+    (Kind::Leave, "lane.src.after_leave_sync"),
+    (Kind::Release, "lane.src.after_left_sync"),
+    (Kind::Arrive, "lane.dst.after_store_sync"),
+];
+
+/// Returns the points of `table` that apply to `kinds`, in the table's order.
+pub(super) fn points(table: &[(Kind, &'static str)], kinds: &BTreeSet<Kind>) -> impl Iterator<Item = &'static str> {
+    table.iter().filter(|(kind, _)| kinds.contains(kind)).map(|(_, point)| *point)
 }
+
+/// The operations that became durable in this turn. A redelivery counts when it is submitted instead.
+pub(crate) type Seen = Rc<RefCell<BTreeSet<Kind>>>;
 
 /// See the module.
 pub(crate) struct WatchedStore<S> {
     inner: S,
     seen: Seen,
     /// Batches on their way, by ticket.
-    flying: VecDeque<(Ticket, Kinds)>,
-    events: Vec<Event>,
+    flying: VecDeque<(Ticket, BTreeSet<Kind>)>,
 }
 
 impl<S: Store> WatchedStore<S> {
     /// Around `inner`; both on one thread with the machine that has the other half of `seen`.
     pub(crate) fn new(inner: S, seen: Seen) -> WatchedStore<S> {
-        WatchedStore { inner, seen, flying: VecDeque::new(), events: Vec::new() }
+        WatchedStore { inner, seen, flying: VecDeque::new() }
     }
 }
 
@@ -147,16 +106,12 @@ impl<S: Store> Store for WatchedStore<S> {
     }
 
     fn submit(&mut self, batch: Batch) -> Ticket {
-        let kinds = Kinds::of(&batch);
-        kinds.before();
+        let mut kinds = batch.ops().iter().filter_map(Kind::of).collect();
+        points(BEFORE_SUBMIT, &kinds).for_each(pass);
         pass("store.submit");
         let ticket = self.inner.submit(batch);
-        if kinds.redeliver {
-            self.seen.returned.set(true);
-        }
-        if kinds != Kinds::default() {
-            self.flying.push_back((ticket, kinds));
-        }
+        self.seen.borrow_mut().extend(kinds.take(&Kind::Redeliver));
+        self.flying.push_back((ticket, kinds));
         ticket
     }
 
@@ -184,30 +139,14 @@ impl<S: Store> Store for WatchedStore<S> {
     }
 
     fn poll(&mut self, out: &mut Vec<Event>) {
-        self.inner.poll(&mut self.events);
-        for event in self.events.drain(..) {
-            if let Event::Durable { up_to } = event {
-                let mut durable = Kinds::default();
-                while let Some((ticket, kinds)) = self.flying.front()
-                    && *ticket <= up_to
-                {
-                    durable.add(*kinds);
-                    self.flying.pop_front();
-                }
-                durable.after();
-                for (there, seen) in [
-                    (durable.enqueue, &self.seen.stored),
-                    (durable.commit, &self.seen.committed),
-                    (durable.decide, &self.seen.decided),
-                    (durable.leave, &self.seen.left),
-                    (durable.arrive, &self.seen.arrived),
-                ] {
-                    if there {
-                        seen.set(true);
-                    }
-                }
-            }
-            out.push(event);
+        let start = out.len();
+        self.inner.poll(out);
+        for event in &out[start..] {
+            let Event::Durable { up_to } = event else { continue };
+            let batches = self.flying.partition_point(|(ticket, _)| ticket <= up_to);
+            let durable = self.flying.drain(..batches).flat_map(|(_, kinds)| kinds).collect();
+            points(AFTER_SYNC, &durable).for_each(pass);
+            self.seen.borrow_mut().extend(durable);
         }
     }
 
