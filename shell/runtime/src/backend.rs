@@ -1,6 +1,5 @@
 //! The interface between the runtime and a durable store.
 
-use crate::clock::Clock;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::network::Network;
@@ -89,7 +88,7 @@ pub(crate) struct Services {
 /// The runtime's services for [`Backend::open`].
 pub struct OpenContext<'a> {
     pub(crate) services: Services,
-    pub(crate) clock: Clock,
+    pub(crate) origin: Instant,
     pub(crate) events: &'a Receiver<Event>,
     pub(crate) canceled: Cell<bool>,
 }
@@ -97,7 +96,7 @@ pub struct OpenContext<'a> {
 impl OpenContext<'_> {
     /// Returns the instant from which the shards count monotonic time; see [`Store::clock`].
     pub fn origin(&self) -> Instant {
-        self.clock.origin()
+        self.origin
     }
 
     /// Returns the function to call, from any thread, whenever [`Store::poll`] has something new for a shard.

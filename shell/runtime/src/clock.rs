@@ -3,28 +3,12 @@
 use packhorse_model::Now;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Monotonic time since before the store was opened, and the wall clock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
-    start: Instant,
-}
-
-impl Clock {
-    pub(crate) fn start() -> Clock {
-        Clock { start: Instant::now() }
-    }
-
-    /// Returns monotonic time 0, which the store must share with the shards.
-    pub(crate) fn origin(self) -> Instant {
-        self.start
-    }
-
-    pub(crate) fn now(self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-        Now {
-            mono_us: u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX),
-            // A wall clock before 1970 is set wrongly; it is for display only.
-            wall_ms: wall.map_or(0, |d| i64::try_from(d.as_millis()).unwrap_or(i64::MAX)),
-        }
+/// `origin` is monotonic time 0, which the store must share with the shards.
+pub(crate) fn now(origin: Instant) -> Now {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
+    Now {
+        mono_us: u64::try_from(origin.elapsed().as_micros()).unwrap_or(u64::MAX),
+        // A wall clock before 1970 is set wrongly; it is for display only.
+        wall_ms: wall.map_or(0, |d| i64::try_from(d.as_millis()).unwrap_or(i64::MAX)),
     }
 }

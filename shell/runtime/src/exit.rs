@@ -2,12 +2,13 @@
 //! what to do.
 
 use crate::load::Mistake;
-use std::fmt;
 
-/// Why `serve` ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why `serve` ended. It displays as one line that says what happened and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub enum ExitReason {
     /// Stopped in order, 0.
+    #[error("stopped")]
     Stopped,
     /// The configuration is wrong, 64.
     Config(String),
@@ -52,21 +53,6 @@ impl ExitReason {
 impl From<Mistake> for ExitReason {
     fn from(mistake: Mistake) -> ExitReason {
         ExitReason::Config(mistake.to_string())
-    }
-}
-
-impl fmt::Display for ExitReason {
-    /// One line that says what happened to which thing, and what to do.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ExitReason::Stopped => f.write_str("stopped"),
-            ExitReason::Config(what)
-            | ExitReason::Data(what)
-            | ExitReason::InUse(what)
-            | ExitReason::Storage(what)
-            | ExitReason::Listen(what)
-            | ExitReason::Other(what) => f.write_str(what),
-        }
     }
 }
 

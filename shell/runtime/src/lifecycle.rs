@@ -5,7 +5,6 @@
 
 use crate::allocator::{RELEASE_INTERVAL, release_free_memory};
 use crate::backend::{Backend, OpenContext, Opened, Services};
-use crate::clock::Clock;
 use crate::config::{ServeConfig, broker_options};
 use crate::exit::ExitReason;
 use crate::network::{Network, Reachable};
@@ -110,8 +109,8 @@ impl Running {
             http: http_address,
             events: sender,
         };
-        let clock = Clock::start();
-        let context = OpenContext { services, clock, events: &events, canceled: false.into() };
+        let origin = Instant::now();
+        let context = OpenContext { services, origin, events: &events, canceled: false.into() };
         let Opened { broker, messages, handles, holder, claimed_at } = backend.open(config, &context)?;
         // This process now owns the store, so an existing ready file is stale even if its pid is in use.
         if let Some(path) = &config.ready_file {
@@ -124,12 +123,11 @@ impl Running {
         }
         let Services { mailboxes, node, gateway, accounts, network, events: sender, .. } = context.services;
         let accepts_clients = holder.as_ref().is_none_or(|holder| !holder.is_adopter());
-        let data = holder.as_ref().map_or(config.data.clone(), |holder| holder.lease().database().to_string().into());
+        let data = holder.as_ref().map_or(config.data.clone(), |holder| holder.lease.database().to_string().into());
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
         let mut options = broker_options(&config.effective);
         options.network = network.subscribe(&mailboxes[0]);
-        let process =
-            Arc::new(Process { clock, accounts: Arc::clone(&accounts), checker, gateway, holder, events: sender });
+        let process = Arc::new(Process { origin, accounts, checker, gateway, holder, events: sender });
         let shards = shards::spawn::<B>(config, &options, connections.amqp, doors, handles, &process)
             .map_err(|e| ExitReason::system("start the shard threads", &e))?;
         // Each shard reports its recovery; the only other event before readiness is a request to exit.

@@ -101,7 +101,7 @@ impl Flags {
 #[derive(Clone, Debug)]
 pub struct Effective {
     values: BTreeMap<&'static str, (Value, Origin)>,
-    bridges: Vec<BridgeTable>,
+    pub(crate) bridges: Vec<BridgeTable>,
     addresses: Vec<(AddressRule, Origin)>,
     warnings: Vec<String>,
     /// The configuration file, unless it is a pipe, which can be read only once.
@@ -325,10 +325,6 @@ impl Effective {
         &self.addresses
     }
 
-    pub(crate) fn bridge_tables(&self) -> &[BridgeTable] {
-        &self.bridges
-    }
-
     /// The document of `GET /api/v1/config` and `config show --json`.
     pub fn to_json(&self) -> serde_json::Value {
         let settings = self.iter().map(|(setting, value, origin)| packhorse_api::config::Setting {
@@ -368,14 +364,11 @@ impl Effective {
 }
 
 fn known(name: &str, origin: &Origin) -> Result<&'static Setting, Mistake> {
-    if let Some(setting) = settings::find(name) {
-        return Ok(setting);
-    }
-    let hint = match settings::near(&name.to_lowercase()) {
-        Some(near) => format!("did you mean {near}?"),
-        None => "`packhorse config show` lists all settings".into(),
-    };
-    Err(Mistake(format!("{origin}: unknown setting {name}; {hint}")))
+    settings::find(name).ok_or_else(|| {
+        let hint = settings::near(&name.to_lowercase()).map(|near| format!("did you mean {near}?"));
+        let hint = hint.as_deref().unwrap_or("`packhorse config show` lists all settings");
+        Mistake(format!("{origin}: unknown setting {name}; {hint}"))
+    })
 }
 
 fn read(setting: &Setting, text: &str, origin: &Origin) -> Result<Value, Mistake> {
@@ -437,11 +430,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 }
 
 fn short(text: &str) -> String {
-    let mut out: String = text.chars().take(60).collect();
-    if out.len() < text.len() {
-        out.push('…');
-    }
-    out
+    if text.chars().count() > 60 { format!("{text:.60}…") } else { text.into() }
 }
 
 pub(crate) fn line_of(text: &str, at: usize) -> usize {

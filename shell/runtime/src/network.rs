@@ -26,7 +26,7 @@ const DATABASE_CLUSTER: &str = "postgres";
 /// Reads the files that the settings name, and checks every rule.
 pub(crate) fn options(effective: &Effective, listeners: &Reachable) -> Result<NetworkOptions, Mistake> {
     let mut options = NetworkOptions::default();
-    options.bridges = effective.bridge_tables().iter().map(BridgeTable::load).collect::<Result<_, _>>()?;
+    options.bridges = effective.bridges.iter().map(BridgeTable::load).collect::<Result<_, _>>()?;
     options.cluster = cluster(effective, listeners)?;
     options.lanes.return_delay_ms = effective.number("lanes.return_delay_ms");
     options.lanes.max_bounces = effective.number("lanes.max_bounces") as u8;

@@ -129,7 +129,7 @@ impl Backend for PostgresBackend {
         let holder = Holder::start(&lease, services, Arc::clone(&self.launcher))?;
         let (store, handles, messages) = SqlStore::open(&lease, options(config, &lease, context), context.waker())
             .map_err(|error| holder.fail(error))?;
-        holder.set_store_alarms(store.alarms());
+        holder.store_alarms.get_or_init(|| store.alarms());
         cluster.follow(&lease)?;
         self.open = Some((store, Arc::clone(&holder)));
         Ok(Opened {
@@ -146,7 +146,7 @@ impl Backend for PostgresBackend {
     fn shutdown(&mut self) -> Result<(), Failure> {
         let Some((store, holder)) = self.open.take() else { return Ok(()) };
         store.shutdown()?;
-        if let Err(error) = holder.lease().release() {
+        if let Err(error) = holder.lease.release() {
             tracing::warn!("cannot release the lease, so a standby will wait until it expires: {error}");
         }
         Ok(())

@@ -23,10 +23,8 @@ pub(crate) trait Reloadable: Send {
     }
 }
 
-enum Trigger {
-    Signal,
-    Http(ReloadRequest),
-}
+/// A request over HTTP, or `None` for SIGHUP.
+type Trigger = Option<ReloadRequest>;
 
 /// Collects requests, which wait until `start`. Sending fails only if the broker did not start.
 pub(crate) struct Reloader {
@@ -43,7 +41,7 @@ impl Reloader {
     /// Returns the function to call on SIGHUP.
     pub(crate) fn on_signal(&self) -> impl Fn() + Send + use<> {
         let sender = self.sender.clone();
-        move || drop(sender.send(Trigger::Signal))
+        move || drop(sender.send(None))
     }
 
     pub(crate) fn start(
@@ -53,18 +51,15 @@ impl Reloader {
         node: Arc<Node>,
     ) -> io::Result<()> {
         let Reloader { sender, triggers } = self;
-        node.set_reloader(move |request| drop(sender.send(Trigger::Http(request))));
+        node.set_reloader(move |request| drop(sender.send(Some(request))));
         let run = move || {
             for trigger in triggers {
                 let result = reload(&mut settings, &parts)
                     .map_err(|error| format!("reload failed, so the previous configuration stays in use: {error}"));
                 node.set_config(settings.to_json());
-                match trigger {
-                    Trigger::Signal => log("SIGHUP", &result),
-                    Trigger::Http(request) => {
-                        log("HTTP request", &result);
-                        request.finish(result);
-                    }
+                log(if trigger.is_some() { "HTTP request" } else { "SIGHUP" }, &result);
+                if let Some(request) = trigger {
+                    request.finish(result);
                 }
             }
         };

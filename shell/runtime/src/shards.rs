@@ -1,7 +1,7 @@
 //! The shard threads, and what they report to the rest of the process.
 
 use crate::backend::Backend;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::logging;
@@ -35,7 +35,7 @@ pub(crate) enum Event {
 
 /// The process as the reactors see it.
 pub(crate) struct Process {
-    pub(crate) clock: Clock,
+    pub(crate) origin: Instant,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) checker: Checker,
     pub(crate) gateway: Arc<Gateway>,
@@ -52,7 +52,7 @@ impl Process {
 
 impl Host for Process {
     fn now(&self) -> Now {
-        self.clock.now()
+        clock::now(self.origin)
     }
 
     fn reply(&self, id: u64, reply: Reply) {
@@ -82,7 +82,7 @@ impl Host for Process {
     }
 
     fn may_serve(&self) -> bool {
-        self.holder.as_ref().is_none_or(|holder| holder.lease().is_valid())
+        self.holder.as_ref().is_none_or(|holder| holder.lease.is_valid())
     }
 
     fn forward(&self, forward: Forward, mailbox: &Arc<Mailbox>) {
@@ -96,7 +96,7 @@ impl Host for Process {
     fn store_failed(&self, what: &str) {
         match &self.holder {
             // The lease reports its own end, once it has ruled out a rewind and released the node.
-            Some(holder) => holder.lease().fail(packhorse_sql::ErrorKind::Failed.error(what)),
+            Some(holder) => holder.lease.fail(packhorse_sql::ErrorKind::Failed.error(what)),
             None => self.send(Event::Exit(ExitReason::store_failed(what))),
         }
     }
@@ -126,7 +126,7 @@ pub(crate) fn spawn<B: Backend>(
             #[cfg(feature = "failpoints")]
             let store = crate::failpoints::WatchedStore::new(store, seen.clone());
             let mut shard = Shard::new(broker, ShardId(index), Seed(low, high), store).with_options(options);
-            recover(&mut shard, process.clock);
+            recover(&mut shard, process.origin);
             process.send(Event::ShardRecovered);
             #[cfg(feature = "failpoints")]
             let shard = crate::failpoints::WatchedMachine::new(shard, seen);
@@ -140,10 +140,10 @@ pub(crate) fn spawn<B: Backend>(
     Ok(threads)
 }
 
-fn recover(shard: &mut Shard<impl Store>, clock: Clock) {
+fn recover(shard: &mut Shard<impl Store>, origin: Instant) {
     let mut logged = Instant::now();
     loop {
-        let progress = shard.recover_step(clock.now());
+        let progress = shard.recover_step(clock::now(origin));
         if progress.done {
             return;
         }

@@ -40,12 +40,7 @@ impl Value {
             DeValue::Boolean(b) => Value::Flag(*b),
             DeValue::String(t) => Value::Text(t.to_string()),
             DeValue::Array(items) => {
-                let mut texts = Vec::new();
-                for item in items.iter() {
-                    let DeValue::String(t) = item.get_ref() else { return None };
-                    texts.push(t.to_string());
-                }
-                Value::List(texts)
+                Value::List(items.iter().map(|item| item.get_ref().as_str().map(String::from)).collect::<Option<_>>()?)
             }
             DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => return None,
         })

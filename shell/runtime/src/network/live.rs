@@ -8,7 +8,7 @@ use packhorse_net::{Mailbox, Post};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) struct Network {
-    listeners: Reachable,
+    pub(crate) listeners: Reachable,
     state: Mutex<State>,
 }
 
@@ -37,10 +37,6 @@ impl Network {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("a panic ends the process")
-    }
-
-    pub(crate) fn listeners(&self) -> &Reachable {
-        &self.listeners
     }
 
     /// Returns the options to start with. Later changes go to `shard`.

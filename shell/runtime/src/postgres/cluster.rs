@@ -40,7 +40,7 @@ impl Cluster {
         services: &Services,
         launcher: &Arc<Launcher>,
     ) -> Result<Cluster, ExitReason> {
-        let address = own_address(&config.effective, services.network.listeners());
+        let address = own_address(&config.effective, &services.network.listeners);
         let profile = Profile {
             is_adopter: launcher.start == Start::Adopter,
             is_advertised: address.advertised,
@@ -101,7 +101,7 @@ impl Cluster {
         }
         let orphans = self.membership.orphans(self.adopt_after)?;
         if !self.adopt_after.is_zero() && lease.is_valid() && self.services.node.phase() == Phase::Ready {
-            let has_tls = !self.services.network.listeners().tls.is_empty();
+            let has_tls = !self.services.network.listeners.tls.is_empty();
             orphans.iter().for_each(|node| adoption::adopt(&self.launcher, node, has_tls));
         }
         self.membership.set_draining(self.services.network.is_draining())

@@ -18,9 +18,9 @@ use std::time::Duration;
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Holder {
-    lease: Lease,
+    pub(crate) lease: Lease,
     relay: Relay,
-    store_alarms: OnceLock<Alarms>,
+    pub(super) store_alarms: OnceLock<Alarms>,
     launcher: Arc<Launcher>,
 }
 
@@ -40,16 +40,8 @@ impl Holder {
         Ok(holder)
     }
 
-    pub(crate) fn lease(&self) -> &Lease {
-        &self.lease
-    }
-
     pub(crate) fn is_adopter(&self) -> bool {
         self.launcher.start == Start::Adopter
-    }
-
-    pub(super) fn set_store_alarms(&self, alarms: Alarms) {
-        self.store_alarms.get_or_init(|| alarms);
     }
 
     /// Ends the lease, and waits for the real cause.

@@ -83,8 +83,8 @@ impl Launcher {
     /// Passes on the ports that the system has picked, because clients and supervisors know them.
     pub(super) fn keep_ports(&self, services: &Services) {
         let join = |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
-        self.pass_on("amqp.listen", join(&services.network.listeners().plain));
-        self.pass_on("amqp.listen_tls", join(&services.network.listeners().tls));
+        self.pass_on("amqp.listen", join(&services.network.listeners.plain));
+        self.pass_on("amqp.listen_tls", join(&services.network.listeners.tls));
         services.layered.iter().for_each(|(setting, addresses)| self.pass_on(setting, join(addresses)));
         self.pass_on("http.listen", services.http);
     }
