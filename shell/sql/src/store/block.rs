@@ -121,26 +121,24 @@ pub(super) enum Location {
     Body { id: i64, length: u64 },
 }
 
-/// The columns of new rows of `ref`.
-#[derive(Default)]
-struct Inserts {
-    round: Vec<i32>,
-    queue: Vec<i64>,
-    sequence: Vec<i64>,
-    head: Vec<HeadBytes>,
-    level: Vec<i16>,
-    volatile: Vec<bool>,
-    length: Vec<i64>,
-    body: Vec<Option<i64>>,
-    bytes: Vec<Option<Bytes>>,
+/// A new row of `ref`.
+struct Insert {
+    round: i32,
+    queue: i64,
+    sequence: i64,
+    head: HeadBytes,
+    level: i16,
+    volatile: bool,
+    length: i64,
+    body: Option<i64>,
+    bytes: Option<Bytes>,
 }
 
-/// The columns of new rows of `body` (without a start) and `chunk`.
-#[derive(Default)]
-struct Pieces {
-    body: Vec<i64>,
-    start: Vec<Option<i64>>,
-    bytes: Vec<Option<Bytes>>,
+/// A new row of `body` (without a start) or `chunk`.
+struct Piece {
+    body: i64,
+    start: Option<i64>,
+    bytes: Option<Bytes>,
 }
 
 /// The part of a block that travels as JSON.
@@ -184,9 +182,9 @@ pub(super) struct Block {
     rounds: i32,
     /// An upper bound for the changes to messages.
     rows: u64,
-    inserts: Inserts,
+    inserts: Vec<Insert>,
     deletes: Vec<(i32, Span)>,
-    pieces: Pieces,
+    pieces: Vec<Piece>,
     pub(super) more: More,
 }
 
@@ -222,19 +220,12 @@ impl Block {
     pub(super) fn insert(&mut self, key: EntryKey, head: &Head, content: Location, volatile: bool) {
         let round = self.schedule(Step::Insert, &[key.into()]);
         let (length, body, bytes) = match content {
-            Location::Inline(bytes) => (bytes.len() as u64, None, Some(bytes)),
-            Location::Body { id, length } => (length, Some(id), None),
+            Location::Inline(bytes) => (bytes.len() as i64, None, Some(bytes)),
+            Location::Body { id, length } => (length as i64, Some(id), None),
         };
-        let columns = &mut self.inserts;
-        columns.round.push(round);
-        columns.queue.push(key.queue.0 as i64);
-        columns.sequence.push(key.sequence as i64);
-        columns.head.push(head_bytes(head));
-        columns.level.push(head.level().into());
-        columns.volatile.push(volatile);
-        columns.length.push(length as i64);
-        columns.body.push(body);
-        columns.bytes.push(bytes);
+        let (queue, sequence, level) = (key.queue.0 as i64, key.sequence as i64, head.level().into());
+        let head = head_bytes(head);
+        self.inserts.push(Insert { round, queue, sequence, head, level, volatile, length, body, bytes });
     }
 
     pub(super) fn change(&mut self, span: impl Into<Span>, change: Change) {
@@ -262,17 +253,11 @@ impl Block {
 
     /// Adds a row to `body`. A large body has no bytes there.
     pub(super) fn add_body(&mut self, id: i64, bytes: Option<Bytes>) {
-        self.add_piece(id, None, bytes);
+        self.pieces.push(Piece { body: id, start: None, bytes });
     }
 
     pub(super) fn add_chunk(&mut self, body: i64, start: u64, bytes: Bytes) {
-        self.add_piece(body, Some(start as i64), Some(bytes));
-    }
-
-    fn add_piece(&mut self, body: i64, start: Option<i64>, bytes: Option<Bytes>) {
-        self.pieces.body.push(body);
-        self.pieces.start.push(start);
-        self.pieces.bytes.push(bytes);
+        self.pieces.push(Piece { body, start: Some(start as i64), bytes: Some(bytes) });
     }
 
     /// Returns when the block is durable.
@@ -290,42 +275,36 @@ impl Block {
         let with_pages =
             more.pages.as_ref().map(|_| format!("{APPLY}, packhorse.update_pages($1, $6::jsonb -> 'pages')"));
         let more = json(more);
-        let heads: Vec<&[u8]> = inserts.head.iter().map(HeadBytes::as_slice).collect();
-        let (insert_sums, insert_bytes) = with_checksums(&inserts.bytes);
-        let (piece_sums, piece_bytes) = with_checksums(&pieces.bytes);
-        let (delete_round, queue, first, last): (Vec<i32>, Vec<i64>, Vec<i64>, Vec<i64>) = deletes
-            .iter()
-            .map(|(round, span)| (*round, span.queue as i64, span.first as i64, span.last as i64))
-            .collect();
         let params: [Param<'_>; _] = [
             (&(broker_ms as i64), Type::INT8),
             (rounds, Type::INT4),
             (&more.get(), Type::TEXT),
-            (&inserts.round, Type::INT4_ARRAY),
-            (&inserts.queue, Type::INT8_ARRAY),
-            (&inserts.sequence, Type::INT8_ARRAY),
-            (&heads, Type::BYTEA_ARRAY),
-            (&inserts.level, Type::INT2_ARRAY),
-            (&inserts.volatile, Type::BOOL_ARRAY),
-            (&inserts.length, Type::INT8_ARRAY),
-            (&inserts.body, Type::INT8_ARRAY),
-            (&insert_sums, Type::INT4_ARRAY),
-            (&insert_bytes, Type::BYTEA_ARRAY),
-            (&delete_round, Type::INT4_ARRAY),
-            (&queue, Type::INT8_ARRAY),
-            (&first, Type::INT8_ARRAY),
-            (&last, Type::INT8_ARRAY),
-            (&pieces.body, Type::INT8_ARRAY),
-            (&pieces.start, Type::INT8_ARRAY),
-            (&piece_sums, Type::INT4_ARRAY),
-            (&piece_bytes, Type::BYTEA_ARRAY),
+            (&column(inserts, |row| row.round), Type::INT4_ARRAY),
+            (&column(inserts, |row| row.queue), Type::INT8_ARRAY),
+            (&column(inserts, |row| row.sequence), Type::INT8_ARRAY),
+            (&column(inserts, |row| row.head.as_slice()), Type::BYTEA_ARRAY),
+            (&column(inserts, |row| row.level), Type::INT2_ARRAY),
+            (&column(inserts, |row| row.volatile), Type::BOOL_ARRAY),
+            (&column(inserts, |row| row.length), Type::INT8_ARRAY),
+            (&column(inserts, |row| row.body), Type::INT8_ARRAY),
+            (&column(inserts, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+            (&column(inserts, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
+            (&column(deletes, |(round, _)| *round), Type::INT4_ARRAY),
+            (&column(deletes, |(_, span)| span.queue as i64), Type::INT8_ARRAY),
+            (&column(deletes, |(_, span)| span.first as i64), Type::INT8_ARRAY),
+            (&column(deletes, |(_, span)| span.last as i64), Type::INT8_ARRAY),
+            (&column(pieces, |row| row.body), Type::INT8_ARRAY),
+            (&column(pieces, |row| row.start), Type::INT8_ARRAY),
+            (&column(pieces, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+            (&column(pieces, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
         ];
         fence.commit(with_pages.as_deref().unwrap_or(APPLY), &params, on_full).await
     }
 }
 
-fn with_checksums(contents: &[Option<Bytes>]) -> (Vec<Option<i32>>, Vec<Option<&[u8]>>) {
-    contents.iter().map(Option::as_deref).map(|bytes| (bytes.map(checksum), bytes)).unzip()
+/// Returns one column of `rows`, as an array parameter.
+fn column<'a, R, T>(rows: &'a [R], field: impl Fn(&'a R) -> T) -> Vec<T> {
+    rows.iter().map(field).collect()
 }
 
 #[cfg(test)]

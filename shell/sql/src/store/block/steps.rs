@@ -1,6 +1,6 @@
 //! Applies a large block as many statements of bounded size in one transaction, in the order of `packhorse.apply`.
 
-use super::{Block, Change, Span, SpanChange, json};
+use super::{Block, Change, Span, SpanChange, column, json};
 use crate::codec::checksum;
 use crate::fence::Transaction;
 use crate::{Error, Param};
@@ -70,19 +70,12 @@ fn range_groups(ranges: &[(u64, u64)]) -> Vec<Vec<(u64, u64)>> {
     groups(&short, |(first, last)| last - first + 1).map(<[_]>::to_vec).collect()
 }
 
-fn pick<'a, T, U>(column: &'a [T], rows: &[usize], convert: impl Fn(&'a T) -> U) -> Vec<U> {
-    rows.iter().map(|&row| convert(&column[row])).collect()
-}
-
-fn content_checksum(content: &Option<Bytes>) -> Option<i32> {
-    content.as_deref().map(checksum)
-}
-
 impl Block {
     /// Returns whether the block is too much work for one statement.
     pub(super) fn needs_steps(&self) -> bool {
         let more = &self.more;
-        let content: usize = self.inserts.bytes.iter().chain(&self.pieces.bytes).flatten().map(Bytes::len).sum();
+        let contents = self.inserts.iter().map(|row| &row.bytes).chain(self.pieces.iter().map(|row| &row.bytes));
+        let content: usize = contents.flatten().map(Bytes::len).sum();
         let dropped_work: u64 = more.dropped_work.as_slice().iter().map(|(first, last)| last - first + 1).sum();
         let pages = more.pages.as_ref().map_or(0, |pages| pages.dropped.len());
         let others = more.table_rows + more.work.len() + more.released.len() + more.deleted_queues.len() + pages;
@@ -126,13 +119,12 @@ impl Steps<'_, '_> {
     }
 
     async fn insert_pieces(&mut self) -> Result<(), Error> {
-        let pieces = &self.block.pieces;
-        for rows in groups(&Vec::from_iter(0..pieces.body.len()), |&row| weight(&pieces.bytes[row])) {
+        for rows in groups(&self.block.pieces, |row| weight(&row.bytes)) {
             let params: [Param<'_>; _] = [
-                (&pick(&pieces.body, rows, Clone::clone), Type::INT8_ARRAY),
-                (&pick(&pieces.start, rows, Clone::clone), Type::INT8_ARRAY),
-                (&pick(&pieces.bytes, rows, content_checksum), Type::INT4_ARRAY),
-                (&pick(&pieces.bytes, rows, Option::as_deref), Type::BYTEA_ARRAY),
+                (&column(rows, |row| row.body), Type::INT8_ARRAY),
+                (&column(rows, |row| row.start), Type::INT8_ARRAY),
+                (&column(rows, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+                (&column(rows, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
             ];
             self.transaction.query(INSERT_PIECES, &params).await?;
         }
@@ -140,19 +132,18 @@ impl Steps<'_, '_> {
     }
 
     async fn insert_refs(&mut self, round: i32) -> Result<(), Error> {
-        let inserts = &self.block.inserts;
-        let of_round = Vec::from_iter((0..inserts.round.len()).filter(|&row| inserts.round[row] == round));
-        for rows in groups(&of_round, |&row| weight(&inserts.bytes[row])) {
+        let of_round = Vec::from_iter(self.block.inserts.iter().filter(|row| row.round == round));
+        for rows in groups(&of_round, |row| weight(&row.bytes)) {
             let params: [Param<'_>; _] = [
-                (&pick(&inserts.queue, rows, Clone::clone), Type::INT8_ARRAY),
-                (&pick(&inserts.sequence, rows, Clone::clone), Type::INT8_ARRAY),
-                (&pick(&inserts.head, rows, |head| head.as_slice()), Type::BYTEA_ARRAY),
-                (&pick(&inserts.level, rows, Clone::clone), Type::INT2_ARRAY),
-                (&pick(&inserts.volatile, rows, Clone::clone), Type::BOOL_ARRAY),
-                (&pick(&inserts.length, rows, Clone::clone), Type::INT8_ARRAY),
-                (&pick(&inserts.body, rows, Clone::clone), Type::INT8_ARRAY),
-                (&pick(&inserts.bytes, rows, content_checksum), Type::INT4_ARRAY),
-                (&pick(&inserts.bytes, rows, Option::as_deref), Type::BYTEA_ARRAY),
+                (&column(rows, |row| row.queue), Type::INT8_ARRAY),
+                (&column(rows, |row| row.sequence), Type::INT8_ARRAY),
+                (&column(rows, |row| row.head.as_slice()), Type::BYTEA_ARRAY),
+                (&column(rows, |row| row.level), Type::INT2_ARRAY),
+                (&column(rows, |row| row.volatile), Type::BOOL_ARRAY),
+                (&column(rows, |row| row.length), Type::INT8_ARRAY),
+                (&column(rows, |row| row.body), Type::INT8_ARRAY),
+                (&column(rows, |row| row.bytes.as_deref().map(checksum)), Type::INT4_ARRAY),
+                (&column(rows, |row| row.bytes.as_deref()), Type::BYTEA_ARRAY),
             ];
             self.transaction.query(INSERT_REFS, &params).await?;
         }
