@@ -81,19 +81,15 @@ impl Binary for Xid {
     }
 
     fn decode(bytes: &[u8]) -> Option<Xid> {
-        xid(bytes)
+        let (format, rest) = bytes.split_first_chunk()?;
+        let (length, rest) = rest.split_first()?;
+        let (global, qualifier) = rest.split_at_checked(usize::from(*length))?;
+        Xid::new(i32::from_be_bytes(*format), global, qualifier).ok()
     }
 }
 
 pub(crate) fn xid_bytes(xid: &Xid) -> Vec<u8> {
     [&xid.format_id().to_be_bytes()[..], &[xid.global().len() as u8], xid.global(), xid.qualifier()].concat()
-}
-
-pub(crate) fn xid(bytes: &[u8]) -> Option<Xid> {
-    let (format, rest) = bytes.split_first_chunk()?;
-    let (length, rest) = rest.split_first()?;
-    let (global, qualifier) = rest.split_at_checked(usize::from(*length))?;
-    Xid::new(i32::from_be_bytes(*format), global, qualifier).ok()
 }
 
 pub(crate) type HeadBytes = [u8; 19];

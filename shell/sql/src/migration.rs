@@ -89,7 +89,8 @@ impl OfflineNode {
     pub fn record(&self, Migration { phase, broker, id }: Migration) -> Result<(), Error> {
         let (broker, id) = (Uuid::from_bytes(broker.0), Uuid::from_u128(id));
         let params: [Param<'_>; _] = [(&phase.as_str(), Type::TEXT), (&broker, Type::UUID), (&id, Type::UUID)];
-        self.commit("SELECT packhorse.record_migration($1, $2, $3, $4, $5, $6)", &params)
+        let sql = "SELECT packhorse.record_migration($1, $2, $3, $4, $5, $6)";
+        block_on(Fence::new(&self.lease).commit(sql, &params, |_| {}))
     }
 
     /// Deletes the node's contents, and makes it continue another store.
@@ -108,10 +109,6 @@ impl OfflineNode {
 
     fn query(&self, sql: &str) -> Result<Row, Error> {
         block_on(Connection::new(self.lease.database(), "migrate").query_one(sql, &[(&self.lease.node(), Type::INT4)]))
-    }
-
-    fn commit(&self, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
-        block_on(Fence::new(&self.lease).commit(sql, params, |_| {}))
     }
 }
 

@@ -3,8 +3,9 @@
 //! Such requests are rare. Going through the database means that they reach every holder, including an adopter, which
 //! has no listener.
 
+use crate::codec::{self, Binary};
 use crate::connection::runtime;
-use crate::{Connection, Error, ErrorKind, Lease, Param, codec};
+use crate::{Connection, Error, ErrorKind, Lease, Param};
 use packhorse_model::{BrokerId, Xid};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +90,7 @@ impl Relay {
                 (&prefix, Type::BYTEA),
                 (&limit, Type::INT8),
             ];
-            Ok(relay.query(sql, &params).await?.iter().filter_map(|row| codec::xid(row.get("xid"))).collect())
+            Ok(relay.query(sql, &params).await?.iter().filter_map(|row| Xid::decode(row.get("xid"))).collect())
         })
         .await
     }

@@ -184,7 +184,7 @@ impl Tasks {
     ) -> Result<(), Error> {
         let (mut reader, mut recovery) = (Reader::new(&self.lease), Recovery::new(self.options.shards));
         let writer = Writer::start(self, &mut reader, &mut recovery).await?;
-        let _ = opened.send((recovery, writer.clock()));
+        let _ = opened.send((recovery, writer.clock));
         tokio::try_join!(writer.run(writes), loader::run(reader, reads, &self.shared), maintenance::run(self, outbox))
             .map(drop)
     }

@@ -163,15 +163,10 @@ impl Settings {
 
     fn revocation_lists(&self, verifies: bool) -> Result<Vec<PathBuf>, Error> {
         let refuse = |option, why| ErrorKind::Config.error(format!("{} {why}", self.options.name(option)));
-        match ["sslcrl", "sslcrldir"].into_iter().find(|option| self.options.get(option).is_some()) {
-            Some(option) if !verifies => {
-                return Err(refuse(
-                    option,
-                    "needs a verified certificate; set sslrootcert or sslmode=verify-full".into(),
-                ));
-            }
-            None if !verifies => return Ok(Vec::new()),
-            _ => {}
+        if !verifies {
+            let given = ["sslcrl", "sslcrldir"].into_iter().find(|option| self.options.get(option).is_some());
+            let why = "needs a verified certificate; set sslrootcert or sslmode=verify-full";
+            return given.map_or(Ok(Vec::new()), |option| Err(refuse(option, why.into())));
         }
         let Some(directory) = self.path("sslcrldir") else {
             return Ok(Vec::from_iter(self.file("sslcrl", ".postgresql/root.crl")));

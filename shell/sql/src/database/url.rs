@@ -153,9 +153,8 @@ impl Options {
     pub(super) fn choice<T: Copy>(&self, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
         let Some(value) = self.get(key) else { return Ok(None) };
         let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
-        found
-            .map(|(_, choice)| Some(*choice))
-            .ok_or_else(|| format!("{} must be one of {}", self.name(key), names(choices)))
+        let names = || Vec::from_iter(choices.iter().map(|(name, _)| *name)).join(", ");
+        found.map(|(_, choice)| Some(*choice)).ok_or_else(|| format!("{} must be one of {}", self.name(key), names()))
     }
 }
 
@@ -179,10 +178,6 @@ fn split_port(address: &str) -> Result<(&str, &str), String> {
 pub(super) fn parse_port(port: &str) -> Result<u16, String> {
     let number = if port.is_empty() { Some(5432) } else { port.parse().ok().filter(|port| *port > 0) };
     number.ok_or_else(|| "the port must be a number from 1 to 65535".into())
-}
-
-fn names<T>(table: &[(&str, T)]) -> String {
-    table.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
 }
 
 fn decode(text: &str) -> Result<String, String> {

@@ -47,7 +47,7 @@ impl Row for Definition {
 
 pub(super) struct Ledger {
     /// The block that is being built.
-    block: Block,
+    pub(super) block: Block,
     /// Set if the store is paged.
     pub(super) pages: Option<Pages>,
     bodies: Bodies,
@@ -60,10 +60,6 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn block(&mut self) -> &mut Block {
-        &mut self.block
-    }
-
     /// Completes the block and begins the next one.
     pub(super) fn take_block(&mut self) -> Block {
         let mut block = std::mem::take(&mut self.block);

@@ -43,6 +43,7 @@ struct Pending {
     was_read: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Pages {
     span: u64,
     stored: BTreeSet<PageKey>,
@@ -53,13 +54,7 @@ pub(super) struct Pages {
 
 impl Pages {
     pub(super) fn new(span: u64) -> Pages {
-        Pages {
-            span: span.max(1),
-            stored: BTreeSet::new(),
-            reading: BTreeSet::new(),
-            pending: BTreeMap::new(),
-            changes: None,
-        }
+        Pages { span: span.max(1), ..Pages::default() }
     }
 
     /// Returns the sequence numbers per page.

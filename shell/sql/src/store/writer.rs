@@ -62,7 +62,7 @@ pub(super) struct Writer<'a> {
     heartbeat_until: Instant,
     /// Whether the last block was a slow one.
     was_slow: bool,
-    clock: BrokerClock,
+    pub(super) clock: BrokerClock,
     /// Monotonic time 0.
     origin: Instant,
     status: StoreStatus,
@@ -103,14 +103,6 @@ impl<'a> Writer<'a> {
         Ok(writer)
     }
 
-    pub(super) fn clock(&self) -> BrokerClock {
-        self.clock
-    }
-
-    fn broker_ms(&self) -> u64 {
-        self.clock.broker_ms(self.origin.elapsed().as_micros() as u64)
-    }
-
     pub(super) async fn run(mut self, mut writes: UnboundedReceiver<Write>) -> Result<(), Error> {
         loop {
             while let Some(write) = self.next_write(&mut writes).await {
@@ -122,7 +114,7 @@ impl<'a> Writer<'a> {
 
     /// Returns `None` when the block should be sent.
     async fn next_write(&mut self, writes: &mut UnboundedReceiver<Write>) -> Option<Write> {
-        if self.completion.bytes >= BLOCK_BYTES || self.ledger.block().is_full() {
+        if self.completion.bytes >= BLOCK_BYTES || self.ledger.block.is_full() {
             return None;
         }
         match self.due {
@@ -142,7 +134,7 @@ impl<'a> Writer<'a> {
         match write {
             Write::Batch(submitted) => self.add_batch(submitted),
             Write::Large(shard, op) => self.uploads.push(shard, op),
-            Write::Sweep => self.ledger.block().more.sweep = true,
+            Write::Sweep => self.ledger.block.more.sweep = true,
             Write::Summaries(summaries, reply) => {
                 let Some(pages) = &mut self.ledger.pages else { return };
                 let has_changes = pages.finish_round(summaries);
@@ -152,7 +144,7 @@ impl<'a> Writer<'a> {
                 }
             }
             Write::Outbox(update) => {
-                let settlement = &mut self.ledger.block().more.outbox;
+                let settlement = &mut self.ledger.block.more.outbox;
                 self.outbox.update(update, settlement);
                 if settlement.is_empty() {
                     return;
@@ -172,15 +164,15 @@ impl<'a> Writer<'a> {
             self.heartbeat_until = Instant::now() + Duration::from_millis(BLAME_MS);
         }
         for row in ops.iter().filter_map(Op::taken_outbox_row) {
-            self.outbox.take(row, &mut self.ledger.block().more.outbox);
+            self.outbox.take(row, &mut self.ledger.block.more.outbox);
         }
         self.ledger.add_batch(ops, pieces);
     }
 
     async fn commit(&mut self) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
-        let chunk_bytes = self.uploads.write(self.ledger.block(), &mut self.completion);
-        let (sent, time) = (Instant::now(), self.broker_ms());
+        let chunk_bytes = self.uploads.write(&mut self.ledger.block, &mut self.completion);
+        let (sent, time) = (Instant::now(), self.clock.broker_ms(self.origin.elapsed().as_micros() as u64));
         self.ledger.take_block().commit(&mut self.fence, time, |full| shared.broadcast(&Event::Space { full })).await?;
 
         let (status, elapsed_us) = (&mut self.status, sent.elapsed().as_micros() as u64);

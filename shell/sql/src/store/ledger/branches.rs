@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 /// An operator's decision, about a whole branch or one part.
 #[derive(Clone, Serialize, Deserialize)]
 struct Decision {
-    outcome: Outcome,
+    #[serde(with = "StoredOutcome")]
+    outcome: HeuristicOutcome,
     commit: bool,
     /// Queue, first sequence number and count of the committed adds.
     numbers: Vec<(u64, u64, u32)>,
@@ -25,42 +26,34 @@ struct Decision {
     at_ms: u64,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Outcome {
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "HeuristicOutcome", rename_all = "kebab-case")]
+enum StoredOutcome {
     Committed,
     RolledBack,
     Mixed,
-    PartRolledBack(u64),
+    PartRolledBack(#[serde(with = "StoredQueueId")] QueueId),
 }
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "QueueId")]
+struct StoredQueueId(u64);
 
 impl Decision {
     fn new(Heuristic { outcome, commit, numbers, who, reason, wall_ms, at_ms, .. }: Heuristic) -> Decision {
-        let outcome = match outcome {
-            HeuristicOutcome::Committed => Outcome::Committed,
-            HeuristicOutcome::RolledBack => Outcome::RolledBack,
-            HeuristicOutcome::Mixed => Outcome::Mixed,
-            HeuristicOutcome::PartRolledBack(queue) => Outcome::PartRolledBack(queue.0),
-        };
         let numbers = numbers.iter().map(|(queue, numbers)| (queue.0, numbers.first, numbers.count)).collect();
         Decision { outcome, commit, numbers, who: Hex(who), reason: Hex(reason), wall_ms, at_ms }
     }
 
     fn recover(self, xid: Xid) -> Box<Heuristic> {
         let Decision { outcome, commit, numbers, who: Hex(who), reason: Hex(reason), wall_ms, at_ms } = self;
-        let outcome = match outcome {
-            Outcome::Committed => HeuristicOutcome::Committed,
-            Outcome::RolledBack => HeuristicOutcome::RolledBack,
-            Outcome::Mixed => HeuristicOutcome::Mixed,
-            Outcome::PartRolledBack(queue) => HeuristicOutcome::PartRolledBack(QueueId(queue)),
-        };
         let numbers = numbers.into_iter().map(|(queue, first, count)| (QueueId(queue), Numbers { first, count }));
         Box::new(Heuristic { xid, outcome, commit, numbers: numbers.collect(), who, reason, wall_ms, at_ms })
     }
 
     fn lost_part(self) -> Option<LostPart> {
-        let Outcome::PartRolledBack(queue) = self.outcome else { return None };
-        Some(LostPart { queue: QueueId(queue), who: self.who.0, reason: self.reason.0, wall_ms: self.wall_ms })
+        let HeuristicOutcome::PartRolledBack(queue) = self.outcome else { return None };
+        Some(LostPart { queue, who: self.who.0, reason: self.reason.0, wall_ms: self.wall_ms })
     }
 }
 
