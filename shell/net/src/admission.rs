@@ -18,7 +18,8 @@ pub(crate) const RECHECK_US: u64 = 100_000;
 /// What all threads that create connections share; see [`Door::admission`](crate::Door::admission).
 #[derive(Clone)]
 pub struct Admission {
-    mailboxes: Arc<[Arc<Mailbox>]>,
+    /// The mailboxes of all shards, in their order.
+    pub(crate) mailboxes: Arc<[Arc<Mailbox>]>,
     open: Arc<AtomicUsize>,
     last_id: Arc<AtomicU64>,
     /// The number of incoming connections that are not known to have logged in.
@@ -56,7 +57,7 @@ impl Dealer {
     /// Takes a slot, or names the limit.
     pub(crate) fn slot(&self) -> Result<Slot, String> {
         let max = self.max_connections;
-        Slot::take(&self.shared.open, max).ok_or_else(|| {
+        Counted::new(&self.shared.open, max).map(|open| Slot { _open: open, unauthenticated: None }).ok_or_else(|| {
             format!("amqp.max_connections = {max} are open (the open file limit, ulimit -n, caps this setting)")
         })
     }

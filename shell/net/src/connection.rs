@@ -8,16 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A place among the connections that the process may have; freed when dropped.
 pub(crate) struct Slot {
-    _open: Counted,
+    pub(crate) _open: Counted,
     /// Set until a connection that needs a login is known to have one.
     pub(crate) unauthenticated: Option<Counted>,
-}
-
-impl Slot {
-    /// Takes a place if fewer than `most` are taken.
-    pub(crate) fn take(open: &Arc<AtomicUsize>, most: usize) -> Option<Slot> {
-        Some(Slot { _open: Counted::new(open, most)?, unauthenticated: None })
-    }
 }
 
 /// Adds one to a shared counter while it exists.
@@ -43,14 +36,6 @@ pub(crate) struct Socket {
     pub(crate) slot: Slot,
 }
 
-/// Which part of its life a connection is in.
-pub(crate) enum Life {
-    /// The shard knows it.
-    Open,
-    /// Over for the shard. What is left goes out until a deadline; what comes in is dropped.
-    Closing(Closing),
-}
-
 /// The end of a connection.
 pub(crate) struct Closing {
     /// Bytes still to write, and how many of them are written.
@@ -64,7 +49,8 @@ pub(crate) struct Closing {
 
 pub(crate) struct Connection {
     pub(crate) transport: Transport,
-    pub(crate) life: Life,
+    /// Set once the shard has forgotten the connection. Output then continues until a deadline, and input is dropped.
+    pub(crate) closing: Option<Closing>,
     /// The end of the stream has been read.
     pub(crate) eof: bool,
     /// The shard wants no bytes now.
@@ -83,7 +69,7 @@ impl Connection {
     pub(crate) fn new(transport: Transport, slot: Slot) -> Connection {
         Connection {
             transport,
-            life: Life::Open,
+            closing: None,
             eof: false,
             paused: false,
             broken: None,
@@ -95,6 +81,6 @@ impl Connection {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        matches!(self.life, Life::Open)
+        self.closing.is_none()
     }
 }

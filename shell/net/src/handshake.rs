@@ -1,5 +1,6 @@
 //! The handshakes of one accepted connection: first TLS, then WebSocket.
 
+use crate::accept::Incoming;
 use crate::connection::{Slot, Socket};
 use crate::transport::{Tcp, Transport, WebSocket};
 use crate::upgrade::{WebSocketOptions, upgrade};
@@ -36,24 +37,15 @@ pub(crate) struct Handshake {
     /// The protocol that the client speaks in place of TLS or WebSocket.
     pub(crate) foreign: Option<Greeting>,
     slot: Slot,
-    /// Set until the first bytes show whether the client sends it.
-    preamble: Option<[u8; 8]>,
+    /// `tls_preamble` and `detect_websocket` are cleared once the first bytes have shown what the client uses.
+    layers: Layers,
     tls_bytes: usize,
-    websocket: Option<Arc<WebSocketOptions>>,
-    /// Set until the first bytes show whether the client uses WebSocket.
-    detect_websocket: bool,
     request: Vec<u8>,
-    protocol: Protocol,
 }
 
 impl Handshake {
-    pub(crate) fn new(
-        tcp: Tcp,
-        endpoint: Endpoint,
-        slot: Slot,
-        listener: usize,
-        layers: &Layers,
-    ) -> io::Result<Handshake> {
+    pub(crate) fn new(incoming: Incoming, slot: Slot, layers: Layers) -> io::Result<Handshake> {
+        let Incoming { tcp, endpoint, listener, .. } = incoming;
         let transport = match &layers.tls {
             Some(tls) => {
                 let connection = ServerConnection::new(tls.current().config).map_err(io::Error::other)?;
@@ -61,27 +53,15 @@ impl Handshake {
             }
             None => Transport::Tcp(tcp),
         };
-        Ok(Handshake {
-            transport,
-            endpoint,
-            listener,
-            foreign: None,
-            slot,
-            preamble: layers.tls_preamble,
-            tls_bytes: 0,
-            websocket: layers.websocket.clone(),
-            detect_websocket: layers.detect_websocket,
-            request: Vec::new(),
-            protocol: layers.protocol,
-        })
+        Ok(Handshake { transport, endpoint, listener, foreign: None, slot, layers, tls_bytes: 0, request: Vec::new() })
     }
 
     /// Continues as far as the socket allows. `WouldBlock` means that the handshakes are not complete.
     pub(crate) fn advance(&mut self) -> io::Result<()> {
         if let Transport::Tls(tcp, session) = &mut self.transport {
-            if let Some(preamble) = self.preamble {
+            if let Some(preamble) = self.layers.tls_preamble {
                 echo_preamble(tcp, preamble)?;
-                self.preamble = None;
+                self.layers.tls_preamble = None;
             }
             if self.tls_bytes == 0 {
                 let mut start = [0; GREETING_BYTES];
@@ -90,13 +70,13 @@ impl Handshake {
             }
             session.handshake(&mut Metered { tcp, received: &mut self.tls_bytes })?;
         }
-        if self.detect_websocket {
+        if self.layers.detect_websocket {
             if !self.may_be_http()? {
-                self.websocket = None;
+                self.layers.websocket = None;
             }
-            self.detect_websocket = false;
+            self.layers.detect_websocket = false;
         }
-        let Some(options) = &self.websocket else { return Ok(()) };
+        let Some(options) = &self.layers.websocket else { return Ok(()) };
         upgrade(&mut self.transport, &mut self.request, &mut self.foreign, options, self.endpoint.loopback)
     }
 
@@ -105,8 +85,9 @@ impl Handshake {
         let Some(greeting) = self.foreign.filter(|_| self.tls_bytes > 0 && self.request.is_empty()) else {
             return explain(error);
         };
-        let layer = if self.websocket.is_some() && !self.detect_websocket { "WebSocket and " } else { "" };
-        let served = format!("{} over {layer}TLS", self.protocol.name());
+        let layer =
+            if self.layers.websocket.is_some() && !self.layers.detect_websocket { "WebSocket and " } else { "" };
+        let served = format!("{} over {layer}TLS", self.layers.protocol.name());
         format!("the peer does not speak TLS: {}", greeting.explain(&served))
     }
 
@@ -130,13 +111,13 @@ impl Handshake {
 
     /// Returns the connection, after `advance` has succeeded.
     pub(crate) fn finish(self) -> (Socket, Security) {
-        let Handshake { mut transport, endpoint, slot, websocket, request, protocol, .. } = self;
+        let Handshake { mut transport, endpoint, slot, layers, request, .. } = self;
         let mut security = match &transport {
             Transport::Tls(_, session) => Security::tls(peer_identity(session.state())),
             _ => Security::default(),
         };
-        security.protocol = protocol;
-        if let Some(options) = websocket {
+        security.protocol = layers.protocol;
+        if let Some(options) = layers.websocket {
             security.websocket = true;
             transport = Transport::WebSocket(Box::new(WebSocket::new(transport, request, &options)));
         }

@@ -116,7 +116,7 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    fn begin(&mut self, Incoming { tcp, peer, endpoint, listener }: Incoming) {
+    fn begin(&mut self, incoming @ Incoming { peer, listener, .. }: Incoming) {
         let count = self.pending.count();
         if (count >= self.limits.handshakes || self.dealer.is_full())
             && let Some((evicted, _)) = self.pending.evict()
@@ -127,7 +127,7 @@ impl<H: Host> Worker<H> {
         let Some(slot) = self.dealer.admit(peer, &*self.host) else { return };
         self.last_id += 1;
         // These fail only when the system is out of memory. Dropping the socket closes it.
-        if let Ok(mut handshake) = Handshake::new(tcp, endpoint, slot, listener, &self.layers[listener])
+        if let Ok(mut handshake) = Handshake::new(incoming, slot, self.layers[listener].clone())
             && handshake.transport.register(self.poll.registry(), Token(self.last_id)).is_ok()
         {
             self.pending.insert(self.last_id, peer.ip(), (handshake, self.host.now().mono_us));

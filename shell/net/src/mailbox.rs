@@ -93,8 +93,6 @@ pub struct Door {
     pub(crate) shard: ShardId,
     pub(crate) poll: Poll,
     pub(crate) admission: Admission,
-    /// The mailboxes of all shards, this one's at its own index.
-    pub(crate) mailboxes: Arc<[Arc<Mailbox>]>,
 }
 
 impl Door {
@@ -105,7 +103,7 @@ impl Door {
 
     /// The mailboxes of all shards, in their order.
     pub fn mailboxes(&self) -> Arc<[Arc<Mailbox>]> {
-        Arc::clone(&self.mailboxes)
+        Arc::clone(&self.admission.mailboxes)
     }
 }
 
@@ -116,21 +114,10 @@ pub fn doors(shards: u16) -> io::Result<Vec<Door>> {
     for _ in 0..shards {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), crate::reactor::WAKER)?;
-        mailboxes.push(Arc::new(Mailbox {
-            posts: Mutex::default(),
-            waker,
-            woken: AtomicBool::new(false),
-            turns: AtomicU64::new(0),
-        }));
+        mailboxes.push(Arc::new(Mailbox { posts: Mutex::default(), waker, woken: false.into(), turns: 0.into() }));
         polls.push(poll);
     }
-    let mailboxes: Arc<[Arc<Mailbox>]> = mailboxes.into();
-    let admission = Admission::new(Arc::clone(&mailboxes));
-    let door = |(shard, poll)| Door {
-        shard: ShardId(shard),
-        poll,
-        admission: admission.clone(),
-        mailboxes: Arc::clone(&mailboxes),
-    };
+    let admission = Admission::new(mailboxes.into());
+    let door = |(shard, poll)| Door { shard: ShardId(shard), poll, admission: admission.clone() };
     Ok((0..shards).zip(polls).map(door).collect())
 }

@@ -8,7 +8,7 @@ mod suspension;
 
 use crate::accept::{Acceptor, Incoming};
 use crate::admission::Dealer;
-use crate::connection::{Closing, Connection, Life, Socket};
+use crate::connection::{Closing, Connection, Socket};
 use crate::dial::{self, Dialed};
 use crate::mailbox::{Accepted, Door, Mailbox, Post};
 use crate::read_size::MAX_READ_BYTES;
@@ -89,12 +89,12 @@ pub struct Reactor<M, H> {
 impl<M: Machine, H: Host> Reactor<M, H> {
     /// A loop around `machine`, waiting at `door`.
     pub fn new(door: Door, machine: M, host: Arc<H>, limits: Limits) -> Reactor<M, H> {
-        let shards = door.mailboxes.len();
+        let shards = door.admission.mailboxes.len();
         Reactor {
             shard: door.shard,
             poll: door.poll,
             busy_poll: BusyPoll::default(),
-            mailboxes: door.mailboxes,
+            mailboxes: Arc::clone(&door.admission.mailboxes),
             machine,
             host,
             limits,
@@ -126,9 +126,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let mut events = Events::with_capacity(EVENTS);
         loop {
             match self.wait(&mut events) {
-                Ok(()) => {}
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-                Err(e) => return Err(e),
+                result => result?,
             }
             for event in &events {
                 self.note(event);
@@ -237,8 +236,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.close(id, cut, now);
         }
         self.ending = ending;
-        while self.lingering.front().is_some_and(|(at, _)| *at <= now.mono_us) {
-            let (_, id) = self.lingering.pop_front().expect("just seen");
+        while let Some((_, id)) = self.lingering.pop_front_if(|(at, _)| *at <= now.mono_us) {
             self.connections.remove(&id);
         }
         // Deadlines of connections that have ended in time.
@@ -334,14 +332,14 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let got = connection.transport.read(&mut self.buffer[..want]);
         match got {
             Ok(n) if n > 0 => {
-                match &mut connection.life {
-                    Life::Open => {
+                match &mut connection.closing {
+                    None => {
                         let input = Input::Received { connection: ConnectionId(id), bytes: &self.buffer[..n] };
                         let started = Instant::now();
                         self.machine.handle(input, now, &mut self.effects);
                         connection.read_size.adapt(n, started.elapsed());
                     }
-                    Life::Closing(closing) => {
+                    Some(closing) => {
                         closing.dropped += n;
                         if closing.dropped > DROP_BYTES {
                             self.connections.remove(&id);
@@ -349,9 +347,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                         }
                     }
                 }
-                if let Some(connection) = self.connections.get_mut(&id) {
-                    enqueue(&mut self.ready, id, connection);
-                }
+                enqueue(&mut self.ready, id, connection);
                 return n;
             }
             Ok(_) => self.finished(id, None, now),
@@ -371,13 +367,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.eof = true;
         let cut = error.is_some();
-        match &mut connection.life {
-            Life::Open => {
+        match &mut connection.closing {
+            None => {
                 let how = error.map_or(Lost::Eof, Lost::Error);
                 self.machine.handle(lost(id, how), now, &mut self.effects);
                 self.ending.push((id, cut));
             }
-            Life::Closing(closing) => {
+            Some(closing) => {
                 if cut || closing.shut {
                     self.connections.remove(&id);
                 }
@@ -478,7 +474,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.connections.remove(&id);
             return;
         }
-        connection.life = Life::Closing(Closing { rest, written: 0, shut: false, dropped: 0 });
+        connection.closing = Some(Closing { rest, written: 0, shut: false, dropped: 0 });
         enqueue(&mut self.ready, id, connection);
         self.lingering.push_back((now.mono_us + self.linger_us(), id));
         self.write_rest(id);
@@ -488,7 +484,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     /// with the peer's bytes unread would reset the connection and may destroy what we sent last.)
     fn write_rest(&mut self, id: u64) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let Life::Closing(closing) = &mut connection.life else { return };
+        let Some(closing) = &mut connection.closing else { return };
         while closing.written < closing.rest.len() || connection.transport.has_buffered_output() {
             if !connection.transport.is_writable() {
                 return;
