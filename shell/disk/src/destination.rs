@@ -17,16 +17,10 @@ pub enum CopyError {
     Target(String),
     /// A disk has failed or is full, or the source is no usable store.
     #[error("{}", journal_text(.0))]
-    Journal(JournalError),
+    Journal(#[from] JournalError),
     /// The broker has ended the backup, or the connection to it has.
     #[error("{0}")]
     Interrupted(String),
-}
-
-impl From<JournalError> for CopyError {
-    fn from(error: JournalError) -> CopyError {
-        CopyError::Journal(error)
-    }
 }
 
 fn journal_text(error: &JournalError) -> String {

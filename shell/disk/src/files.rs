@@ -1,7 +1,7 @@
 //! Runs the journal's disk operations on the files of a data directory.
 
 use crate::descriptors::Descriptors;
-use crate::read_only::ReadOnlyFiles;
+use crate::read_only::{ReadOnlyFiles, other};
 use bytes::Bytes;
 use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKind, IoResult, LogHead, Volume};
 use packhorse_model::{Planted, planted};
@@ -161,7 +161,7 @@ impl BlockingDisk for Files {
             }
             Ok(names)
         };
-        list().map_err(|error| IoError { kind: IoErrorKind::Other, text: error.to_string() })
+        list().map_err(other)
     }
 
     fn run(&mut self, op: DiskOp) -> IoResult {

@@ -31,3 +31,8 @@ pub use store::{
 
 /// The users, which the runtime keeps beside the journal.
 const USERS_FILE: &str = "users.toml";
+
+/// Describes the failure of the operation `op` on `path`.
+fn fault(op: &'static str, path: impl AsRef<std::path::Path>) -> impl FnOnce(std::io::Error) -> OpenError {
+    move |error| OpenError::Fault { op, path: path.as_ref().display().to_string(), error: error.to_string() }
+}

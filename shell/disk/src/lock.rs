@@ -1,5 +1,6 @@
 //! Exclusive use of a data directory.
 
+use crate::fault;
 use packhorse_journal::JournalError;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -24,18 +25,18 @@ impl Lock {
     /// [`JournalError::InUseBy`] if another process holds the lock; [`JournalError::InUse`] if this process or an unknown one does.
     pub fn take(dir: &Path) -> Result<Lock, JournalError> {
         let path = dir.join("LOCK");
-        make_dir(dir).map_err(|e| fault("create", dir, e))?;
-        let directory = File::open(dir).map_err(|e| fault("open", dir, e))?;
+        make_dir(dir).map_err(fault("create", dir))?;
+        let directory = File::open(dir).map_err(fault("open", dir))?;
         // Any other error means that the file system cannot lock a directory.
         if let Err(TryLockError::WouldBlock) = directory.try_lock() {
             return Err(in_use(dir, &directory));
         }
         let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
-        let file = file.map_err(|e| fault("open", &path, e))?;
+        let file = file.map_err(fault("open", &path))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(in_use(dir, &file)),
-            Err(TryLockError::Error(e)) => return Err(fault("lock", &path, e)),
+            Err(TryLockError::Error(e)) => return Err(fault("lock", &path)(e)),
         }
         // Only error messages use the pid, so a full disk must not fail the start here.
         let _ = file.write_all_at(format!("{:>10}\n", std::process::id()).as_bytes(), 0);
@@ -44,7 +45,7 @@ impl Lock {
 
     /// Takes a lock that excludes only writers, and changes nothing in the directory.
     pub(crate) fn share(dir: &Path) -> Result<Lock, JournalError> {
-        let directory = File::open(dir).map_err(|e| fault("open", dir, e))?;
+        let directory = File::open(dir).map_err(fault("open", dir))?;
         let file = File::open(dir.join("LOCK")).ok();
         let is_held = |file: &&File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         if let Some(locked) = [&directory].into_iter().chain(&file).find(is_held) {
@@ -57,10 +58,6 @@ impl Lock {
     pub(crate) fn directory(&self) -> Arc<File> {
         Arc::clone(&self.dir)
     }
-}
-
-fn fault(op: &'static str, path: &Path, error: io::Error) -> JournalError {
-    JournalError::Fault { op, path: path.display().to_string(), error: error.to_string() }
 }
 
 fn in_use(dir: &Path, locked: &File) -> JournalError {

@@ -1,7 +1,7 @@
 //! A data directory as the source or target of a migration. The file `MIGRATION` says whether it may be served.
 
 use crate::store::Wake;
-use crate::{DiskStore, Lock, OpenOptions, ShardStore};
+use crate::{DiskStore, Lock, OpenOptions, ShardStore, fault};
 use packhorse_journal::{Dir, FileName, JournalError, Safeguards};
 use packhorse_model::BrokerId;
 use packhorse_store::{Migration, Phase, Predecessor, UncleanExit};
@@ -63,7 +63,7 @@ impl OfflineDirectory {
 
     /// Returns whether the directory has none of a journal's files.
     pub fn is_empty(&self) -> Result<bool, JournalError> {
-        Ok(journal_files(self.path()).map_err(fault("list", self.path().into()))?.is_empty())
+        Ok(journal_files(self.path()).map_err(fault("list", self.path()))?.is_empty())
     }
 
     /// Opens the journal. With a predecessor, an empty journal that continues that store replaces any existing one.
@@ -83,7 +83,7 @@ impl OfflineDirectory {
         wake: Wake,
     ) -> Result<(DiskStore, Vec<ShardStore>), JournalError> {
         if predecessor.is_some() {
-            remove_journal(self.path()).map_err(fault("clear", self.path().into()))?;
+            remove_journal(self.path()).map_err(fault("clear", self.path()))?;
         }
         let (lock, safeguards) = (Arc::clone(&self.lock), Safeguards::default());
         DiskStore::open_locked(origin, lock, &self.options, safeguards, wake, UncleanExit::Kill, predecessor)
@@ -134,8 +134,4 @@ fn journal_files(root: &Path) -> io::Result<Vec<PathBuf>> {
 fn remove_journal(root: &Path) -> io::Result<()> {
     journal_files(root)?.into_iter().try_for_each(fs::remove_file)?;
     folders(root).try_for_each(|(_, path)| File::open(path)?.sync_all())
-}
-
-fn fault(op: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> JournalError {
-    move |error| JournalError::Fault { op, path: path.display().to_string(), error: error.to_string() }
 }

@@ -16,7 +16,7 @@ pub(crate) struct ReadOnlyFiles {
     open_failure: Option<(FileName, String)>,
 }
 
-fn other(error: impl Into<io::Error>) -> IoError {
+pub(crate) fn other(error: impl Into<io::Error>) -> IoError {
     IoError { kind: IoErrorKind::Other, text: error.into().to_string() }
 }
 
@@ -59,11 +59,7 @@ impl ReadOnlyFiles {
             }
             file => file.map_err(io::Error::from).and_then(|mut file| file.read_to_end(&mut text)),
         };
-        result.map(|_| Some(text)).map_err(|error| JournalError::Fault {
-            op: "read",
-            path: crate::USERS_FILE.into(),
-            error: error.to_string(),
-        })
+        result.map(|_| Some(text)).map_err(crate::fault("read", crate::USERS_FILE))
     }
 }
 

@@ -34,6 +34,9 @@ const WATCH_US: u64 = 20_000;
 
 /// Between two slices of a large transaction, for others who want the lock.
 const TURN_OVER: Duration = Duration::from_micros(50);
+const POISONED: &str = "a panic under this lock ends the process";
+const THREADS: [(&str, Lane); 4] =
+    [("flush-1", Lane::Flush), ("flush-2", Lane::Flush), ("store-side", Lane::Side), ("store-read", Lane::Read)];
 
 /// How to open a store.
 #[derive(Clone, Debug)]
@@ -122,7 +125,7 @@ struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("a panic under this lock ends the process")
+        self.state.lock().expect(POISONED)
     }
 
     fn now(&self) -> Now {
@@ -168,10 +171,8 @@ impl Shared {
     /// Waits until `rested` holds; it is asked after each operation.
     fn wait_until(&self, mut state: MutexGuard<'_, State>, rested: impl Fn(&Log) -> bool) -> Result<(), Failure> {
         state.resting += 1;
-        let mut state = self
-            .rest
-            .wait_while(state, |state| state.log.failed().is_none() && !rested(&state.log))
-            .expect("a panic under this lock ends the process");
+        let mut state =
+            self.rest.wait_while(state, |state| state.log.failed().is_none() && !rested(&state.log)).expect(POISONED);
         state.resting -= 1;
         state.log.failed().cloned().map_or(Ok(()), Err)
     }
@@ -220,13 +221,10 @@ impl Shared {
             };
             state.parked += 1;
             let mut state = match timeout {
-                Some(us) => {
-                    let timeout = Duration::from_micros(us);
-                    self.flush.wait_timeout(state, timeout).expect("a panic under this lock ends the process").0
-                }
+                Some(us) => self.flush.wait_timeout(state, Duration::from_micros(us)).expect(POISONED).0,
                 None => {
                     state.asleep += 1;
-                    let mut state = self.flush.wait(state).expect("a panic under this lock ends the process");
+                    let mut state = self.flush.wait(state).expect(POISONED);
                     state.asleep -= 1;
                     state
                 }
@@ -283,9 +281,9 @@ impl Shared {
             match state.log.next_deadline(lane) {
                 Some(at_us) => {
                     let timeout = Duration::from_micros(at_us.saturating_sub(now.mono_us).max(1));
-                    drop(condvar.wait_timeout(state, timeout).expect("a panic under this lock ends the process"));
+                    drop(condvar.wait_timeout(state, timeout).expect(POISONED));
                 }
-                None => drop(condvar.wait(state).expect("a panic under this lock ends the process")),
+                None => drop(condvar.wait(state).expect(POISONED)),
             }
         }
     }
@@ -394,29 +392,16 @@ impl DiskStore {
             _lock: lock,
         });
         let mut store = DiskStore { shared: shared.clone(), threads: Vec::new() };
-        for name in ["flush-1", "flush-2"] {
+        for (name, lane) in THREADS {
             let shared = shared.clone();
-            store.spawn(name, move || shared.flusher())?;
-        }
-        for (name, lane) in [("store-side", Lane::Side), ("store-read", Lane::Read)] {
-            let shared = shared.clone();
-            store.spawn(name, move || shared.worker(lane))?;
+            let run = move || if lane == Lane::Flush { shared.flusher() } else { shared.worker(lane) };
+            let thread = std::thread::Builder::new().name(name.into()).spawn(run);
+            store.threads.push(thread.map_err(crate::fault("start the thread", name))?);
         }
         let shards = (0..journal.shards)
             .map(|shard| ShardStore { shared: shared.clone(), shard: ShardId(shard), next: Ticket(1), run, clock })
             .collect();
         Ok((store, shards, report))
-    }
-
-    fn spawn(&mut self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), JournalError> {
-        let thread = std::thread::Builder::new().name(name.into()).spawn(body);
-        let thread = thread.map_err(|error| JournalError::Fault {
-            op: "start the thread",
-            path: name.into(),
-            error: error.to_string(),
-        })?;
-        self.threads.push(thread);
-        Ok(())
     }
 
     /// Makes a flusher poll for up to `limit` before it sleeps, while batches follow each other that closely.
