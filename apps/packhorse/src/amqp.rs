@@ -22,15 +22,6 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Connects and runs `command` on this thread. The socket is served only while `command` awaits something.
 pub(crate) fn run(
     amqp: &Amqp,
-    purpose: &str,
-    command: impl AsyncFnOnce(&Connection) -> Result<(), End>,
-) -> Result<(), End> {
-    run_as(amqp, Some(container_id(purpose)), command)
-}
-
-/// As [`run`], with a given client id or none.
-pub(crate) fn run_as(
-    amqp: &Amqp,
     client_id: Option<String>,
     command: impl AsyncFnOnce(&Connection) -> Result<(), End>,
 ) -> Result<(), End> {

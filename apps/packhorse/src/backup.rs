@@ -2,9 +2,9 @@
 
 use crate::cli::Online;
 use crate::http::{Method, download};
-use crate::journal::{DAMAGED, expand, fail, progress, report};
+use crate::journal::{DAMAGED, expand, progress, report};
 use crate::operation::Meter;
-use crate::{CommandResult, End};
+use crate::{CommandResult, End, fail};
 use clap::Args;
 use packhorse_disk::{CopyError, Destination, StoppedStore};
 use std::path::PathBuf;
@@ -29,10 +29,8 @@ pub(crate) fn run(Backup { dir, online }: &Backup) -> CommandResult {
         .map_err(|error| End::Refused(format!("the backup in {} cannot be verified: {error}", dir.display())))?;
     report::print(&findings, "backed up", online.json);
     if findings.is_damaged() {
-        return fail(
-            DAMAGED,
-            "the backup is complete but damaged, and the data directory probably is too; check both disks",
-        );
+        let text = "the backup is complete but damaged, and the data directory probably is too; check both disks";
+        return Err(fail(DAMAGED, text));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The command line as it is typed: verbs and flags, nothing of what they do.
 
+use crate::End;
 use crate::address::QueueSettings;
 use crate::clients;
 use crate::credentials::UserLogin;
@@ -441,4 +442,10 @@ pub(crate) fn parse_body_size(text: &str) -> Result<usize, String> {
 
 fn parse_ttl(text: &str) -> Result<u32, String> {
     u32::try_from(parse_millis(text)?).map_err(|_| format!("must be at most {} ms (49 days)", u32::MAX))
+}
+
+/// Splits each value of `--flag` at its first `=`. `form` describes a value for the error.
+pub(crate) fn pairs<'a>(flag: &str, form: &str, values: &'a [String]) -> Result<Vec<(&'a str, &'a str)>, End> {
+    let invalid = |value| End::Usage(format!("--{flag} {value}: must have the form {form}"));
+    values.iter().map(|value| value.split_once('=').ok_or_else(|| invalid(value))).collect()
 }

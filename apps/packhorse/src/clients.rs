@@ -12,7 +12,7 @@ use packhorse_api::{Page, Response, field};
 
 /// `F` has the filters that only one resource takes.
 #[derive(Subcommand)]
-pub(crate) enum Verb<F: Filters> {
+pub(crate) enum Verb<F: Args> {
     /// List those that are open
     List {
         #[command(flatten)]
@@ -51,28 +51,14 @@ pub(crate) enum Verb<F: Filters> {
     },
 }
 
-pub(crate) trait Filters: Args {
-    fn queue(&self) -> Option<&str> {
-        None
-    }
-}
-
 #[derive(Args)]
 pub(crate) struct NoFilters;
-
-impl Filters for NoFilters {}
 
 #[derive(Args)]
 pub(crate) struct LinkFilters {
     /// Only the links of this queue
     #[arg(long, value_name = "NAME")]
-    queue: Option<String>,
-}
-
-impl Filters for LinkFilters {
-    fn queue(&self) -> Option<&str> {
-        self.queue.as_deref()
-    }
+    pub(crate) queue: Option<String>,
 }
 
 /// A connection, a session or a link.
@@ -138,13 +124,14 @@ fn cause(BlockedState { blocked, blocked_by }: &BlockedState) -> Option<String> 
     blocked.then(|| format!("blocked by {cause}"))
 }
 
-pub(crate) fn run<P: Page<Item: Resource>>(verb: &Verb<impl Filters>) -> CommandResult {
+/// `queue` returns the queue that the filters name.
+pub(crate) fn run<P: Page<Item: Resource>, F: Args>(verb: &Verb<F>, queue: fn(&F) -> Option<&str>) -> CommandResult {
     let noun = P::Item::NOUN;
     let path = format!("/api/v1/{noun}s");
     match verb {
         Verb::List { filters, connection, of_user, limit, after, online } => {
             let filters =
-                [("connection", connection.as_deref()), ("user", of_user.as_deref()), ("queue", filters.queue())];
+                [("connection", connection.as_deref()), ("user", of_user.as_deref()), ("queue", queue(filters))];
             let mut rows = Vec::new();
             get_pages(online, &path, &filters, *limit, after.as_deref(), |page: P| {
                 rows.extend(page.into_items().iter().map(Resource::row));

@@ -3,7 +3,7 @@
 use crate::cli::Online;
 use crate::credentials::ADVICE;
 use crate::endpoint::Endpoint;
-use crate::{CommandResult, End, output, tls};
+use crate::{CommandResult, End, fail, output, tls};
 use packhorse_access::Policy;
 use packhorse_api::problem::Problem;
 use packhorse_api::{Page, Response, to_json};
@@ -63,10 +63,7 @@ impl<T> Deref for Answer<T> {
 }
 
 /// A successful response that is not yet decoded.
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    json: Value,
-}
+pub(crate) type Reply = Answer<()>;
 
 impl Reply {
     pub(crate) fn decode<T: Response>(self) -> Result<Answer<T>, End> {
@@ -186,15 +183,12 @@ fn parse(status: u16, bytes: &[u8]) -> Result<Reply, End> {
     if !json.is_object() {
         return Err(End::Unreachable("the response is not JSON; --url must name the HTTP port of a broker".into()));
     }
-    Ok(Reply { status, json })
+    Ok(Reply { status, json, body: () })
 }
 
 fn users_database(url: &str) -> Result<UsersDatabase, End> {
     let users = UsersDatabase::connect(url).map_err(|error| match error.kind {
-        ErrorKind::Data => {
-            errln!("packhorse: {}", output::escape(&error.text));
-            End::Code(error.exit_code())
-        }
+        ErrorKind::Data => fail(error.exit_code(), &error.text),
         _ => End::Refused(error.text),
     })?;
     if matches!(users.is_used(), Ok(false)) {

@@ -4,7 +4,7 @@ mod dump;
 pub(crate) mod report;
 
 use crate::operation::Meter;
-use crate::{CommandResult, End, output};
+use crate::{CommandResult, End, fail};
 use clap::{Args, Subcommand};
 use packhorse_disk::{CopyError, OpenError, Progress, StoppedStore};
 use packhorse_runtime::UsersFile;
@@ -88,12 +88,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Err(ref error @ CopyError::Journal(ref cause)) => (cause.exit_code(), error.to_string()),
         Err(error) => (1, error.to_string()),
     };
-    fail(code, &text)
-}
-
-pub(crate) fn fail(code: u8, text: &str) -> CommandResult {
-    errln!("packhorse: {}", output::escape(text));
-    Err(End::Code(code))
+    Err(fail(code, &text))
 }
 
 fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<CommandResult, CopyError> {
@@ -101,12 +96,12 @@ fn verify(store: &mut StoppedStore, dir: &Path, json: bool) -> Result<CommandRes
     report::print(&findings, if findings.is_damaged() { "still intact" } else { "no damage" }, json);
     let dir = dir.display();
     let advice = format!("{dir} is damaged; restore a backup, or run `packhorse journal salvage {dir} --to NEW_DIR`");
-    Ok(if findings.is_damaged() { fail(DAMAGED, &advice) } else { Ok(()) })
+    Ok(if findings.is_damaged() { Err(fail(DAMAGED, &advice)) } else { Ok(()) })
 }
 
 fn salvage(store: &mut StoppedStore, to: &Path, json: bool) -> Result<CommandResult, CopyError> {
     let findings = store.salvage(to, uuid::Uuid::new_v4().as_u64_pair().0, &mut progress())?;
     report::print(&findings, "salvaged", json);
     let advice = format!("not everything was saved; to accept that, run `packhorse serve --data {}`", to.display());
-    Ok(if findings.has_losses() { fail(DAMAGED, &advice) } else { Ok(()) })
+    Ok(if findings.has_losses() { Err(fail(DAMAGED, &advice)) } else { Ok(()) })
 }

@@ -112,6 +112,12 @@ fn print_usage(error: &clap::Error) -> CommandResult {
     Ok(())
 }
 
+/// Prints an error, and returns the end of the command with `code`.
+fn fail(code: u8, text: &str) -> End {
+    errln!("packhorse: {}", output::escape(text));
+    End::Code(code)
+}
+
 fn told(code: u8, why: &str) -> ExitCode {
     errln!("packhorse: {}", output::escape(&endpoint::redact(why)));
     ExitCode::from(code)
@@ -139,9 +145,9 @@ fn run(verb: Verb) -> CommandResult {
         Verb::Message(verb) => messages::run(verb),
         Verb::Definitions(verb) => definitions::run(&verb),
         Verb::Operation(verb) => operation::run(&verb),
-        Verb::Connection(verb) => clients::run::<ConnectionPage>(&verb),
-        Verb::Session(verb) => clients::run::<SessionPage>(&verb),
-        Verb::Link(verb) => clients::run::<LinkPage>(&verb),
+        Verb::Connection(verb) => clients::run::<ConnectionPage, _>(&verb, |_| None),
+        Verb::Session(verb) => clients::run::<SessionPage, _>(&verb, |_| None),
+        Verb::Link(verb) => clients::run::<LinkPage, _>(&verb, |filters| filters.queue.as_deref()),
         Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
         Verb::Topic(verb) => topics::topic(&verb),

@@ -220,7 +220,7 @@ impl Bulk {
         let arguments =
             BulkArguments { to, state, selector, search, reason, origin, sequences, limit: self.limit, all };
         let (online, path) = (&self.queue.online, self.queue.path(&format!("messages/{action}")));
-        let mut operation = operation::start(online, &path, &body(&arguments))?;
+        let mut operation = operation::begin(online, Method::POST, &path, &body(&arguments))?.decode()?;
         if !self.no_wait {
             operation = operation::follow(online, operation, &mut operation::Meter::new())?;
         }

@@ -78,10 +78,6 @@ fn call_shielded(online: &Online, method: Method, path: &str, body: &str) -> Res
     })
 }
 
-pub(crate) fn start(online: &Online, path: &str, body: &str) -> Result<Answer<Operation>, End> {
-    begin(online, Method::POST, path, body)?.decode()
-}
-
 /// Sends a request that is answered soon, even if its work continues.
 pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> Result<Reply, End> {
     let separator = if path.contains('?') { '&' } else { '?' };

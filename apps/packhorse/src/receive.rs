@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn run(args: &Receive) -> Result<(), End> {
     let client_id =
         if args.subscription.is_some() { args.client_id.clone() } else { Some(amqp::container_id("receive")) };
-    amqp::run_as(&args.amqp, client_id, async |connection| receive(connection, args).await)
+    amqp::run(&args.amqp, client_id, async |connection| receive(connection, args).await)
 }
 
 async fn receive(connection: &Connection, args: &Receive) -> Result<(), End> {

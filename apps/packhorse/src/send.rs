@@ -2,7 +2,7 @@
 
 mod stall;
 
-use crate::cli::Send;
+use crate::cli::{Send, pairs};
 use crate::output::escape;
 use crate::{End, amqp};
 use packhorse_client::{Address, Confirm, Connection, Error, ErrorKind, Message, Producer, ProducerOptions};
@@ -36,7 +36,7 @@ struct Progress {
 
 pub(crate) fn run(args: &Send) -> Result<(), End> {
     let (message, mut progress) = (message(args)?, Progress::default());
-    amqp::run(&args.amqp, "send", async |connection| {
+    amqp::run(&args.amqp, Some(amqp::container_id("send")), async |connection| {
         let result = progress.send_all(connection, args, &message).await;
         match result.map_err(|error| connection.status().last_error.unwrap_or(error)) {
             Ok(()) => amqp::close(connection).await,
@@ -133,13 +133,7 @@ impl Progress {
 }
 
 fn message(args: &Send) -> Result<Message, End> {
-    let mut properties = Vec::new();
-    for pair in &args.property {
-        let pair = pair
-            .split_once('=')
-            .ok_or_else(|| End::Usage(format!("--property {pair}: must have the form KEY=VALUE")))?;
-        properties.push(pair);
-    }
+    let properties = pairs("property", "KEY=VALUE", &args.property)?;
     let mut input = Vec::new();
     let body = match (args.text.as_deref(), args.size) {
         (None, Some(size)) => {

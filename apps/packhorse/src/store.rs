@@ -76,7 +76,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::Upgrade(target) => upgrade(target),
         Verb::AcceptRewind(target) => accept_rewind(target),
     };
-    result.or_else(|error| crate::journal::fail(error.exit_code(), &error.text))
+    result.map_err(|error| crate::fail(error.exit_code(), &error.text))
 }
 
 fn upgrade(target: &Target) -> Result<(), Error> {

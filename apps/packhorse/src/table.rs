@@ -69,7 +69,7 @@ impl Table {
 
     /// Returns a table with the blocked rows first. If there are any, a last column says what blocks them.
     pub(crate) fn blocked_first(header: &[&str], mut rows: Vec<(Vec<String>, Option<String>)>) -> Table {
-        rows.sort_by_key(|(_, blocked)| blocked.is_none());
+        rows.sort_by_cached_key(|(_, blocked)| blocked.is_none());
         let column = rows.first().and_then(|(_, blocked)| blocked.as_ref()).map(|_| "STATE");
         let mut table = Table::new(&[header, column.as_slice()].concat());
         for (mut cells, blocked) in rows {

@@ -1,8 +1,8 @@
 //! `packhorse journal dump`: prints each message as it is read.
 
-use super::{DAMAGED, fail, progress, report};
+use super::{DAMAGED, progress, report};
 use crate::output::{self, escape};
-use crate::{CommandResult, End};
+use crate::{CommandResult, End, fail};
 use packhorse_disk::{Message, OpenError, StoppedStore};
 use packhorse_http::print::{dumped_body, dumped_fields};
 use packhorse_model::Content;
@@ -27,11 +27,8 @@ pub(super) fn run(store: &mut StoppedStore, queue: Option<&str>, json: bool) -> 
         return Ok(Err(End::Refused(format!("there is no queue {queue:?}; omit --queue to list all"))));
     };
     report::lines(&findings).iter().for_each(|line| errln!("packhorse: {}", escape(line)));
-    Ok(if findings.is_damaged() {
-        fail(DAMAGED, "the directory is damaged; see `packhorse journal salvage --help`")
-    } else {
-        Ok(())
-    })
+    let advice = "the directory is damaged; see `packhorse journal salvage --help`";
+    Ok(if findings.is_damaged() { Err(fail(DAMAGED, advice)) } else { Ok(()) })
 }
 
 fn row([queue, sequence, state, deliveries, bytes, body]: [&str; 6]) -> String {

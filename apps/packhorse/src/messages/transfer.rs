@@ -162,9 +162,9 @@ impl Upload<'_> {
     }
 
     fn exchange(&mut self) -> Result<Answer<Operation>, End> {
-        let queue = &self.import.queue;
+        let (queue, lines) = (&self.import.queue, std::mem::take(&mut self.request));
         let operation =
-            operation::start(&queue.online, &queue.path("messages/import"), &std::mem::take(&mut self.request))?;
+            operation::begin(&queue.online, Method::POST, &queue.path("messages/import"), &lines)?.decode()?;
         operation::follow(&queue.online, operation, &mut Meter::silent())
     }
 

@@ -1,7 +1,7 @@
 //! `packhorse tx prepare`: does some work in a branch and prepares it, as a transaction manager would that then is heard of no more.
 //! For rehearsals: what an operator does about a branch in doubt is better learned before there is one.
 
-use crate::cli::Prepare;
+use crate::cli::{Prepare, pairs};
 use crate::{CommandResult, End, amqp};
 use packhorse_client::{Address, Error, XaSession};
 use packhorse_client_core::{Body, Draft};
@@ -18,15 +18,9 @@ pub(super) fn run(args: &Prepare) -> CommandResult {
     if args.send.is_empty() && args.receive.is_empty() {
         return Err(End::Usage("the branch needs work; use --send ADDRESS=TEXT, --receive ADDRESS, or both".into()));
     }
-    let mut sends = Vec::new();
-    for pair in &args.send {
-        let pair = pair
-            .split_once('=')
-            .ok_or_else(|| End::Usage(format!("--send {pair}: must have the form ADDRESS=TEXT")))?;
-        sends.push(pair);
-    }
+    let sends = pairs("send", "ADDRESS=TEXT", &args.send)?;
     let branch = packhorse_client::Xid::new(xid.format_id(), xid.global(), xid.qualifier())?;
-    amqp::run(&args.amqp, "prepare", async |connection| {
+    amqp::run(&args.amqp, Some(amqp::container_id("prepare")), async |connection| {
         let session = step("credit on the coordinator link", connection.xa_session()).await?;
         step("response", session.start(&branch)).await?;
         for (address, text) in sends {
