@@ -4,14 +4,13 @@ use super::clock::{self, Span};
 use super::control::Shared;
 use super::diary::Diary;
 use super::figures::Side;
-use super::intact::{Intact, not_empty};
+use super::intact::Intact;
 use super::options::Bench;
 use super::seen::Seen;
 use super::wire::{self, MAX_SLEEP_NS, READ_BYTES, Wire};
 use crate::End;
 use packhorse_client_core::{Client, Event, Joiner, LinkId, ReceiverOptions, Verdict};
 use packhorse_history::Event as Record;
-use packhorse_history::body::Checked;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -194,15 +193,7 @@ impl Link {
             let delivery = transfer.delivery_id;
             let Some(bytes) = joiner.push(&transfer) else { return Ok(()) };
             let name = &bench.queue[*queue];
-            let message = match intact.check(bytes) {
-                Checked::Intact(message) => message,
-                Checked::Corrupt(message) => {
-                    seen.findings.record_corrupt(message);
-                    message
-                }
-                // Somebody else's: not acknowledged, so it goes back.
-                Checked::Unreadable | Checked::OtherRun(_) => return Err(not_empty(name)),
-            };
+            let message = intact.identify(bytes, name, &mut seen.findings)?;
             if bench.queue_of(message.producer) != *queue {
                 let what = format_args!("message {message} was received from {name}, but was sent to another queue");
                 seen.findings.record(what).misrouted += 1;

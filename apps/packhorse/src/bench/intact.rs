@@ -1,8 +1,10 @@
 //! Whether a message is one of this run, and whole.
 
+use super::findings::Findings;
 use super::options::Bench;
 use crate::End;
 use packhorse_client_core::{Body, BodySection, Draft, Limits, MessageView};
+use packhorse_history::MessageId;
 use packhorse_history::body::{self, Checked};
 
 /// What all messages of a run have in common.
@@ -16,6 +18,18 @@ pub(super) struct Intact {
 impl Intact {
     pub(super) fn new(bench: &Bench, run: u64) -> Intact {
         Intact { run, size: bench.size, prefix: message_head(bench.size, None) }
+    }
+
+    /// Returns the id of a message from `queue`, and records it if it is corrupt. Fails for a message of another run.
+    pub(super) fn identify(&self, bytes: &[u8], queue: &str, findings: &mut Findings) -> Result<MessageId, End> {
+        match self.check(bytes) {
+            Checked::Intact(message) => Ok(message),
+            Checked::Corrupt(message) => {
+                findings.record_corrupt(message);
+                Ok(message)
+            }
+            Checked::Unreadable | Checked::OtherRun(_) => Err(not_empty(queue)),
+        }
     }
 
     /// Whose the message is, and whether it is whole.

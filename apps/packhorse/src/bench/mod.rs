@@ -36,7 +36,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::Scope;
 use std::time::Duration;
-use verdict::Verdict;
 
 /// How often standard error hears of progress.
 const PROGRESS: Duration = Duration::from_secs(1);
@@ -50,12 +49,7 @@ pub(crate) fn run(args: &Bench) -> CommandResult {
         Role::Producer | Role::Consumer => 0,
     });
     let report = match bench.scenario {
-        Scenario::Pipe => {
-            let sides = measure(&bench, run)?;
-            // One role alone has half of the history; who starts both has it judged.
-            let folder = bench.history.as_deref().filter(|_| bench.role == Role::Both);
-            render(&bench, &sides, folder.map(verdict::judge).transpose()?)
-        }
+        Scenario::Pipe => measure(&bench, run)?,
         Scenario::Recover => moving::recover(&bench)?,
         _ => move_messages(&bench, run)?,
     };
@@ -67,14 +61,7 @@ pub(crate) fn run(args: &Bench) -> CommandResult {
     if report.violations == 0 { Ok(()) } else { Err(End::Refused(format!("{} violations", report.violations))) }
 }
 
-/// What each side measured, and in which span.
-struct Sides {
-    producer: Option<Side>,
-    consumer: Option<Side>,
-    span: Span,
-}
-
-fn measure(bench: &Bench, run: u64) -> Result<Sides, End> {
+fn measure(bench: &Bench, run: u64) -> Result<Report, End> {
     let folder = bench.history.as_deref();
     let mut eating = Diary::new(folder.filter(|_| bench.role != Role::Producer), "consumer", run)?;
     let sending = Diary::new(folder.filter(|_| bench.role != Role::Consumer), "producer", run)?;
@@ -110,9 +97,7 @@ fn measure(bench: &Bench, run: u64) -> Result<Sides, End> {
         match (producer, consumer) {
             // Ended by the other side, which says why.
             (Some(Err(End::Code(_))), Some(Err(end))) => Err(end),
-            (producer, consumer) => {
-                Ok(Sides { producer: producer.transpose()?, consumer: consumer.transpose()?, span })
-            }
+            (producer, consumer) => render(bench, producer.transpose()?, consumer.transpose()?, span),
         }
     })
 }
@@ -193,23 +178,22 @@ fn progress(bench: &Bench, shared: &Shared, span: Span, ended: &mpsc::Receiver<(
     }
 }
 
-/// `history`: what the checker says of it, if there is one.
-fn render(bench: &Bench, Sides { producer, consumer, span }: &Sides, history: Option<Verdict>) -> Report {
+fn render(bench: &Bench, producer: Option<Side>, consumer: Option<Side>, span: Span) -> Result<Report, End> {
+    // One role alone has only half of the history.
+    let history = bench.history.as_deref().filter(|_| bench.role == Role::Both).map(verdict::judge).transpose()?;
     let seconds = (span.to_ns != u64::MAX).then(|| (span.to_ns - span.from_ns) as f64 / 1e9);
     let Bench { consumers, window, rate, .. } = *bench;
-    let seen: u64 = producer.iter().chain(consumer).map(|side| side.findings.violations.total()).sum();
-    Report {
+    let seen: u64 = producer.iter().chain(&consumer).map(|side| side.findings.violations.total()).sum();
+    Ok(Report {
         settings: Some(settings(bench, ScenarioSettings::Pipe { queues: bench.queue.len(), consumers, window, rate })),
-        producer: producer.as_ref().map(|side| Figures { confirm_us: side.latencies(), ..side.figures(seconds) }),
+        producer: producer.map(|side| Figures { confirm_us: side.latencies(), ..side.figures(seconds) }),
         // Without a schedule, the consumer does not know when a message was sent.
-        consumer: consumer
-            .as_ref()
-            .map(|side| Figures { end_to_end_us: rate.and(side.latencies()), ..side.figures(seconds) }),
+        consumer: consumer.map(|side| Figures { end_to_end_us: rate.and(side.latencies()), ..side.figures(seconds) }),
         // The checker finds the same violations as the sides, so the counts are not added.
         violations: seen.max(history.as_ref().map_or(0, |verdict| verdict.0.violation_count())),
         history,
         ..Report::default()
-    }
+    })
 }
 
 fn settings(bench: &Bench, scenario: ScenarioSettings) -> Settings {

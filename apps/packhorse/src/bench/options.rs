@@ -159,16 +159,13 @@ impl Bench {
         }
         let queues = self.queue.len() as u32;
         let consumers = *self.consumers.get_or_insert(queues);
-        if self.role != Role::Producer && consumers < queues {
-            return Err(End::Usage(format!(
-                "--consumers must be at least the number of queues ({queues}), got {consumers}"
-            )));
-        }
-        if self.role != Role::Consumer && self.connections < queues {
-            let connections = self.connections;
-            return Err(End::Usage(format!(
-                "--connections must be at least the number of queues ({queues}), got {connections}"
-            )));
+        for (flag, count, unused_by) in
+            [("consumers", consumers, Role::Producer), ("connections", self.connections, Role::Consumer)]
+        {
+            if self.role != unused_by && count < queues {
+                let rule = format!("--{flag} must be at least the number of queues ({queues}), got {count}");
+                return Err(End::Usage(rule));
+            }
         }
         if self.role == Role::Consumer && self.count.is_none() && !self.control {
             return Err(End::Usage("--role consumer requires --count".into()));
@@ -197,10 +194,9 @@ impl Bench {
         let leaves = matches!(self.scenario, Scenario::Prepare | Scenario::Recover);
         let mut ring = 4 * u64::from(self.credit.max(batch));
         if leaves {
-            let Some(count) = self.count else { return usage("`prepare` and `recover` need --count and --log") };
-            if self.log.is_none() {
+            let (Some(count), Some(_)) = (self.count, &self.log) else {
                 return usage("`prepare` and `recover` need --count and --log");
-            }
+            };
             ring = 2 * count.div_ceil(u64::from(self.workers)) * u64::from(batch);
         }
         let ring = *self.ring.get_or_insert(ring.max(2));

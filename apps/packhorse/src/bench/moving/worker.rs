@@ -8,7 +8,7 @@ use super::ring::Ring;
 use crate::End;
 use crate::bench::clock::{self, Span};
 use crate::bench::figures::Side;
-use crate::bench::intact::{Intact, not_empty};
+use crate::bench::intact::Intact;
 use crate::bench::options::Bench;
 use crate::bench::wire::OUTPUT_BYTES;
 use packhorse_client_core::codec::{DeliveryState, Discharge, Outcome};
@@ -17,7 +17,7 @@ use packhorse_client_core::{
     Client, Decision, DeliveryOutcome, Joiner, LinkId, Piece, TransferEvent, Verdict, response,
 };
 use packhorse_history::MessageId;
-use packhorse_history::body::{Checked, Template};
+use packhorse_history::body::Template;
 use packhorse_model::Xid;
 use std::collections::VecDeque;
 
@@ -264,13 +264,8 @@ impl Worker {
                 self.begun += 1;
                 self.begun_ns = clock::now_ns();
                 let xid = self.xid(plan);
-                let start = XaStart {
-                    format_id: FORMAT_ID,
-                    global_id: &xid,
-                    branch_qualifier: b"1",
-                    flags: flags::NONE,
-                    timeout: 0,
-                };
+                let (format_id, global_id, branch_qualifier) = (FORMAT_ID, &xid[..], &b"1"[..]);
+                let start = XaStart { format_id, global_id, branch_qualifier, flags: flags::NONE, timeout: 0 };
                 self.ask(client, BEGIN, &Request::Start(start))?;
             }
         }
@@ -319,14 +314,7 @@ impl Worker {
         let delivery = transfer.delivery_id;
         let Some(bytes) = self.joiner.push(transfer) else { return Ok(()) };
         let queue = self.number as usize;
-        let message = match plan.intact.check(bytes) {
-            Checked::Intact(message) => message,
-            Checked::Corrupt(message) => {
-                moved.ring.findings.record_corrupt(message);
-                message
-            }
-            Checked::Unreadable | Checked::OtherRun(_) => return Err(not_empty(&plan.bench.queue[queue])),
-        };
+        let message = plan.intact.identify(bytes, &plan.bench.queue[queue], &mut moved.ring.findings)?;
         moved.ring.came(queue, message);
         self.held.push_back((delivery, message.sequence));
         Ok(())
