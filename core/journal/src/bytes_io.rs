@@ -15,6 +15,14 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
+pub(crate) fn put_u32s(out: &mut Vec<u8>, values: &[u32]) {
+    values.iter().for_each(|value| put_u32(out, *value));
+}
+
+pub(crate) fn put_u64s(out: &mut Vec<u8>, values: &[u64]) {
+    values.iter().for_each(|value| put_u64(out, *value));
+}
+
 /// Appends a u32 length followed by the bytes.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_u32(out, bytes.len() as u32);
@@ -53,11 +61,6 @@ impl<'a> Reader<'a> {
     /// Returns whether all bytes have been read.
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
-    }
-
-    /// Returns a reader for the remaining bytes.
-    pub(crate) fn rest(&self) -> Reader<'a> {
-        Reader { rest: self.rest }
     }
 
     /// Returns the number of remaining bytes.

@@ -6,7 +6,7 @@
 pub(crate) mod lanes;
 pub(crate) mod transactions;
 
-use crate::bytes_io::{Malformed, Reader, pad_to, put_bytes, put_u32, put_u64, put_varint};
+use crate::bytes_io::{Malformed, Reader, pad_to, put_bytes, put_u32, put_u32s, put_u64, put_u64s, put_varint};
 use crate::index::Entry;
 use crate::page::Extent;
 use crate::transactions::{IdKey, Numbering};
@@ -106,12 +106,7 @@ impl Encoded {
             content += piece.len();
         }
         assert!(content < 1 << 31, "a batch of {content} bytes; the limit is 2 GiB");
-        let mut out = Vec::with_capacity(BATCH_BYTES + ops.len() * ENQUEUE_BYTES);
-        let batch_start = open(&mut out, code::BATCH, 0);
-        put_u32(&mut out, content as u32);
-        put_u32(&mut out, 0);
-        put_u64(&mut out, 0); // shard and ticket, set by `stamp`
-        close(&mut out, batch_start);
+        let mut out = begin_batch(content as u32, ops.len() * ENQUEUE_BYTES);
         let large = ops.iter().filter_map(|op| match op {
             Op::Enqueue { content: Stored::Large { id, .. }, .. } => Some(*id),
             _ => None,
@@ -169,57 +164,63 @@ pub(crate) enum End {
 /// Returns the metadata of the block that records a graceful shutdown.
 pub(crate) fn stop_meta() -> Vec<u8> {
     let mut out = Vec::with_capacity(8);
-    let start = open(&mut out, code::META, meta::STOP);
-    close(&mut out, start);
+    put_record(&mut out, code::META, meta::STOP, |_| {});
     out
 }
 
 /// Returns the metadata of the Start block of `run`. It records how the previous run ended, and reserves `jump` more
 /// sequence numbers for every queue.
 pub(crate) fn start_meta(run: u32, jump: u64, before: End) -> Vec<u8> {
-    let mut out = Vec::new();
-    let batch = open(&mut out, code::BATCH, 0);
-    put_u64(&mut out, 0);
-    put_u64(&mut out, 0);
-    close(&mut out, batch);
-    let start = open(&mut out, code::META, meta::START);
-    put_u64(&mut out, u64::from(run));
-    put_u64(&mut out, jump);
     let (crashed, at_ms) = match before {
         End::Stop => (0, 0),
         End::Crash(at_ms) => (1, at_ms),
     };
-    put_u64(&mut out, crashed);
-    put_u64(&mut out, at_ms);
-    close(&mut out, start);
+    let mut out = begin_batch(0, 0);
+    put_record(&mut out, code::META, meta::START, |out| put_u64s(out, &[run.into(), jump, crashed, at_ms]));
     out
 }
 
 /// The metadata of a batch whose content is the bodies of these entries, followed by these index pages.
 pub(crate) fn copies_meta(entries: &[(QueueId, Entry)], pages: &[(QueueId, Extent)]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(BATCH_BYTES + entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);
-    let batch = open(&mut out, code::BATCH, 0);
     let bodies = entries.iter().map(|(_, entry)| entry.without_flags().length);
-    put_u32(&mut out, bodies.chain(pages.iter().map(|(_, extent)| extent.length)).sum());
-    out.resize(BATCH_BYTES, 0);
-    close(&mut out, batch);
+    let content = bodies.chain(pages.iter().map(|(_, extent)| extent.length)).sum();
+    let mut out = begin_batch(content, entries.len() * ENQUEUE_BYTES + pages.len() * PAGE_BYTES);
     let mut offset = 0;
     for (queue, entry) in entries {
         let start = open(&mut out, code::ENQUEUE, if entry.volatile() { VOLATILE } else { 0 });
         put_key(&mut out, EntryKey { queue: *queue, sequence: entry.sequence });
         put_head(&mut out, &entry.head);
-        [offset, entry.without_flags().length, entry.crc, 0].into_iter().for_each(|n| put_u32(&mut out, n));
+        put_u32s(&mut out, &[offset, entry.without_flags().length, entry.crc, 0]);
         close(&mut out, start);
         offset += entry.without_flags().length;
     }
     for (queue, extent) in pages {
         let start = open(&mut out, code::PAGE, 0);
         put_u64(&mut out, queue.0);
-        [offset, extent.length, extent.crc].into_iter().for_each(|n| put_u32(&mut out, n));
+        put_u32s(&mut out, &[offset, extent.length, extent.crc]);
         close(&mut out, start);
         offset += extent.length;
     }
     out
+}
+
+/// Returns the Batch record for `content` bytes of content, with capacity for `record_bytes` of further records.
+#[inline]
+fn begin_batch(content: u32, record_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(BATCH_BYTES + record_bytes);
+    put_record(&mut out, code::BATCH, 0, |out| {
+        put_u32(out, content);
+        out.extend_from_slice(&[0; 12]); // shard and ticket, set by `stamp`
+    });
+    out
+}
+
+/// Appends a record whose fields `put_fields` writes.
+#[inline(always)]
+fn put_record(out: &mut Vec<u8>, code: u8, flags: u8, put_fields: impl FnOnce(&mut Vec<u8>)) {
+    let start = open(out, code, flags);
+    put_fields(out);
+    close(out, start);
 }
 
 pub(crate) fn open(out: &mut Vec<u8>, code: u8, flags: u8) -> usize {
@@ -276,77 +277,58 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             close(out, start);
         }
         Op::Relocate { from, to, head, deliveries, attempts, overlay } => {
-            let start = open(out, code::RELOCATE, OVERLAY);
-            put_key(out, *from);
-            put_key(out, *to);
-            put_head(out, head);
-            put_u32(out, *deliveries);
-            put_u32(out, *attempts);
-            put_overlay(out, overlay);
-            close(out, start);
+            put_record(out, code::RELOCATE, OVERLAY, |out| {
+                put_key(out, *from);
+                put_key(out, *to);
+                put_head(out, head);
+                put_u32(out, *deliveries);
+                put_u32(out, *attempts);
+                put_overlay(out, overlay);
+            })
         }
-        Op::DispatchMark { queue, first, count } => {
-            let start = open(out, code::DISPATCH_MARK, 0);
+        Op::DispatchMark { queue, first, count } => put_record(out, code::DISPATCH_MARK, 0, |out| {
             put_u64(out, queue.0);
             put_u64(out, *first);
             put_u32(out, *count);
-            close(out, start);
-        }
-        Op::ClearMarks { queue } => {
-            let start = open(out, code::DISPATCH_MARK, CLEARS_MARKS);
+        }),
+        Op::ClearMarks { queue } => put_record(out, code::DISPATCH_MARK, CLEARS_MARKS, |out| {
             put_u64(out, queue.0);
             put_u64(out, 0);
             put_u32(out, 0);
-            close(out, start);
-        }
+        }),
         Op::ExactMark { queue, first, last, at_ms } => {
-            let start = open(out, code::EXACT_MARK, 0);
-            [queue.0, *first, *last, *at_ms].into_iter().for_each(|n| put_u64(out, n));
-            close(out, start);
+            put_record(out, code::EXACT_MARK, 0, |out| put_u64s(out, &[queue.0, *first, *last, *at_ms]))
         }
-        Op::QueueCreate { id, name, settings, reserved } => {
-            let start = open(out, code::META, meta::QUEUE_CREATE);
+        Op::QueueCreate { id, name, settings, reserved } => put_record(out, code::META, meta::QUEUE_CREATE, |out| {
             put_u64(out, id.0);
             put_u64(out, *reserved);
             put_bytes(out, name.as_str().as_bytes());
             put_settings(out, settings);
-            close(out, start);
-        }
-        Op::QueueChange { id, settings } => {
-            let start = open(out, code::META, meta::QUEUE_CHANGE);
+        }),
+        Op::QueueChange { id, settings } => put_record(out, code::META, meta::QUEUE_CHANGE, |out| {
             put_u64(out, id.0);
             put_settings(out, settings);
-            close(out, start);
-        }
-        Op::QueueDelete { id } => {
-            let start = open(out, code::META, meta::QUEUE_DELETE);
-            put_u64(out, id.0);
-            close(out, start);
-        }
+        }),
+        Op::QueueDelete { id } => put_record(out, code::META, meta::QUEUE_DELETE, |out| put_u64(out, id.0)),
         Op::Reserve { queue, up_to } => {
-            let start = open(out, code::META, meta::RESERVE);
-            put_u64(out, queue.0);
-            put_u64(out, *up_to);
-            close(out, start);
+            put_record(out, code::META, meta::RESERVE, |out| put_u64s(out, &[queue.0, *up_to]))
         }
         Op::Producer { queue, producer, floor, stored, at_ms } => {
-            let start = open(out, code::PRODUCER, if stored.is_some() { STORED } else { 0 });
-            put_u64(out, queue.0);
-            out.extend_from_slice(&producer.0);
-            put_u64(out, *floor);
-            put_u64(out, *at_ms);
-            if let Some(number) = stored {
-                put_u64(out, *number);
-            }
-            close(out, start);
+            put_record(out, code::PRODUCER, if stored.is_some() { STORED } else { 0 }, |out| {
+                put_u64(out, queue.0);
+                out.extend_from_slice(&producer.0);
+                put_u64(out, *floor);
+                put_u64(out, *at_ms);
+                if let Some(number) = stored {
+                    put_u64(out, *number);
+                }
+            })
         }
-        Op::DuplicateId { queue, id, at_ms } => {
-            let start = open(out, code::DUPLICATE_ID, 0);
+        Op::DuplicateId { queue, id, at_ms } => put_record(out, code::DUPLICATE_ID, 0, |out| {
             put_u64(out, queue.0);
             out.extend_from_slice(&id.0);
             put_u64(out, *at_ms);
-            close(out, start);
-        }
+        }),
         Op::TxOps(_)
         | Op::TxDrop { .. }
         | Op::Commit(_)
@@ -413,10 +395,7 @@ pub(crate) fn put_settings(out: &mut Vec<u8>, settings: &QueueSettings) {
     let limited = limits != QueueLimits::default();
     out.push(u8::from(settings.default_durable) | if limited { LIMITED } else { 0 });
     put_u32(out, settings.delivery_limit);
-    match &settings.dead_letter {
-        Some(name) => put_bytes(out, name.as_str().as_bytes()),
-        None => put_u32(out, 0),
-    }
+    put_bytes(out, settings.dead_letter.as_ref().map_or("", QueueName::as_str).as_bytes());
     if limited {
         put_u64(out, limits.max_messages.unwrap_or(NO_LIMIT));
         put_u64(out, limits.max_bytes.unwrap_or(NO_LIMIT));

@@ -1,7 +1,7 @@
 //! The items of a checkpoint, each of which stores one piece of state.
 
 use super::transactions;
-use crate::bytes_io::{Malformed, Reader, put_u32, put_u64};
+use crate::bytes_io::{Malformed, Reader, put_u32, put_u32s, put_u64, put_u64s};
 use crate::index::{Facts, Marks, Note, Place, Stored, Suspect};
 use crate::page::{self, Page, Paged};
 use crate::record::{self, Ranges, Records, close, open, put_overlay};
@@ -188,10 +188,8 @@ fn numbers(r: &mut Reader<'_>, flags: u8) -> Result<Note, Malformed> {
 
 pub(super) fn put_stored(out: &mut Vec<u8>, stored: &Stored) {
     match *stored {
-        Stored::Body { place, length, crc } => {
-            [place.segment, place.offset, length, crc].into_iter().for_each(|n| put_u32(out, n));
-        }
-        Stored::Large { id, length } => [id.0, length].into_iter().for_each(|n| put_u64(out, n)),
+        Stored::Body { place, length, crc } => put_u32s(out, &[place.segment, place.offset, length, crc]),
+        Stored::Large { id, length } => put_u64s(out, &[id.0, length]),
     }
 }
 
@@ -222,7 +220,7 @@ pub(crate) fn put_segments(out: &mut Vec<u8>, held: impl Iterator<Item = Held>) 
         let start = open(out, code::SEGMENT, 0);
         put_u32(out, id);
         put_u32(out, salt);
-        [end, listed, whole].into_iter().for_each(|n| put_u64(out, n));
+        put_u64s(out, &[end, listed, whole]);
         close(out, start);
     }
 }

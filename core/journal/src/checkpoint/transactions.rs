@@ -3,7 +3,7 @@
 
 use super::item::{Item, put_stored, stored};
 use super::walk::SLICE_BYTES;
-use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64};
+use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_u64s};
 use crate::collect::collect_tree;
 use crate::index::Stored;
 use crate::record::transactions::{
@@ -63,16 +63,10 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
             let xid = transactions::xid(r)?;
             Item::Completed { xid, outcome: Outcome { committed: flags & COMMITTED != 0, at_ms, order } }
         }
-        code::SESSION => {
-            let (id, floor, used_ms) = (ClientSession(transactions::id(r)?), r.u64()?, r.u64()?);
-            let runs = collect_tree(Ranges::new(r.rest())?);
-            Item::Session { id, session: Session { floor, runs, used_ms } }
-        }
+        code::SESSION => Item::Session { id: ClientSession(transactions::id(r)?), session: session(r)? },
         code::PRODUCER => {
             let key = (QueueId(r.u64()?), ProducerId(transactions::id(r)?));
-            let (floor, used_ms) = (r.u64()?, r.u64()?);
-            let runs = collect_tree(Ranges::new(r.rest())?);
-            Item::Producer { key, producer: Session { floor, runs, used_ms } }
+            Item::Producer { key, producer: session(r)? }
         }
         code::DUPLICATE_ID => {
             let key = (QueueId(r.u64()?), DuplicateId(transactions::id(r)?));
@@ -80,6 +74,11 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
         }
         _ => return Err(Malformed),
     })
+}
+
+/// Reads the numbers of a session or a producer, which end its item.
+fn session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
+    Ok(Session { floor: r.u64()?, used_ms: r.u64()?, runs: collect_tree(Ranges::new(r.clone())?) })
 }
 
 fn lost(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {
@@ -143,20 +142,20 @@ impl TransactionWriter {
             self.add(txn, queue, false, ahead.part.lists);
         } else if let Some((xid, outcome)) = transactions.completed.outcomes.next_in_snapshot(budget) {
             let start = open(out, code::COMPLETED, if outcome.committed { COMMITTED } else { 0 });
-            [outcome.at_ms, outcome.order].into_iter().for_each(|n| put_u64(out, n));
+            put_u64s(out, &[outcome.at_ms, outcome.order]);
             put_xid(out, &xid);
             close(out, start);
         } else if let Some((id, session)) = transactions.sessions.entries.next_in_snapshot(budget) {
             let start = open(out, code::SESSION, 0);
             out.extend_from_slice(&id.0);
-            [session.floor, session.used_ms].into_iter().for_each(|n| put_u64(out, n));
+            put_u64s(out, &[session.floor, session.used_ms]);
             put_ranges(out, session.runs.into_iter());
             close(out, start);
         } else if let Some(((queue, producer), known)) = transactions.producers.entries.next_in_snapshot(budget) {
             let start = open(out, code::PRODUCER, 0);
             put_u64(out, queue.0);
             out.extend_from_slice(&producer.0);
-            [known.floor, known.used_ms].into_iter().for_each(|n| put_u64(out, n));
+            put_u64s(out, &[known.floor, known.used_ms]);
             put_ranges(out, known.runs.into_iter());
             close(out, start);
         } else if let Some(((queue, id), at_ms)) = transactions.ids.entries.next_in_snapshot(budget) {
@@ -228,12 +227,12 @@ fn put_branch(out: &mut Vec<u8>, txn: TxnId, branch: &Branch) {
     let flags = decided.as_ref().map_or(0, |decided| DECIDED | if decided.commit { COMMITTED } else { 0 });
     let start = open(out, code::BRANCH, flags);
     put_txn(out, txn);
-    [facts.at_ms, facts.wall_ms as u64, *volatile].into_iter().for_each(|n| put_u64(out, n));
+    put_u64s(out, &[facts.at_ms, facts.wall_ms as u64, *volatile]);
     put_xid(out, &facts.xid);
     put_bytes(out, facts.client.as_bytes());
     put_u32(out, lost.len() as u32);
     for LostPart { queue, who, reason, wall_ms } in lost {
-        [queue.0, *wall_ms as u64].into_iter().for_each(|n| put_u64(out, n));
+        put_u64s(out, &[queue.0, *wall_ms as u64]);
         put_bytes(out, who.as_bytes());
         put_bytes(out, reason.as_bytes());
     }

@@ -3,7 +3,7 @@
 use super::item::{code, flags, put_numbers, put_stored};
 use super::lanes::{put_lane_items, put_origins_item};
 use super::transactions::TransactionWriter;
-use crate::bytes_io::{put_bytes, put_u64};
+use crate::bytes_io::{put_bytes, put_u64, put_u64s};
 use crate::index::{Entry, Facts, Index, Note, Place, Stored};
 use crate::page::{Encoder, PageKey};
 use crate::record::lanes::put_value;
@@ -129,7 +129,7 @@ impl Walk {
         queue.normalize_marks();
         let Facts { name, settings, next, reserved, marks } = &queue.facts;
         let start = open(out, code::QUEUE, 0);
-        [id.0, *next, *reserved].into_iter().for_each(|n| put_u64(out, n));
+        put_u64s(out, &[id.0, *next, *reserved]);
         put_bytes(out, name.as_str().as_bytes());
         put_settings(out, settings);
         put_ranges(out, marks.ranges.iter().copied());

@@ -1,25 +1,25 @@
 //! A page's directory entry, as a checkpoint stores it.
 
 use super::{Changes, Extent, Members, Page, Usage};
-use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_varint};
+use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32s, put_varint};
 use crate::index::Place;
 use crate::record::{self, put_overlay};
 use packhorse_store::{Redelivery, Summary};
 
-fn put_varints<const N: usize>(out: &mut Vec<u8>, values: [u64; N]) {
-    values.into_iter().for_each(|value| put_varint(out, value));
+fn put_varints(out: &mut Vec<u8>, values: &[u64]) {
+    values.iter().for_each(|value| put_varint(out, *value));
 }
 
 impl Page {
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let Extent { place, length, crc } = self.extent;
-        [place.segment, place.offset, length, crc].into_iter().for_each(|n| put_u32(out, n));
+        put_u32s(out, &[place.segment, place.offset, length, crc]);
         out.push(self.stale.into());
         self.members.put(out);
         put_bytes(out, &self.summaries);
         put_varint(out, self.usage.len() as u64);
         for used in &self.usage {
-            put_varints(out, [used.segment.into(), used.bodies.into(), used.bytes]);
+            put_varints(out, &[used.segment.into(), used.bodies.into(), used.bytes]);
         }
         self.changes.as_deref().unwrap_or(&Changes::default()).put(out);
     }
@@ -41,11 +41,11 @@ impl Changes {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.marks.len() as u64);
         for &(first, last, times) in &self.marks {
-            put_varints(out, [first, last, times.into()]);
+            put_varints(out, &[first, last, times.into()]);
         }
         put_varint(out, self.returns.len() as u64);
         for (&sequence, back) in &self.returns {
-            put_varints(out, [sequence, back.deliveries.into(), back.attempts.into(), back.overlay.is_some().into()]);
+            put_varints(out, &[sequence, back.deliveries.into(), back.attempts.into(), back.overlay.is_some().into()]);
             if let Some(overlay) = &back.overlay {
                 put_overlay(out, overlay);
             }
@@ -72,9 +72,9 @@ pub(super) fn encode_summaries(summaries: &[Summary]) -> Vec<u8> {
     for s in summaries.iter().filter(|summary| summary.count > 0) {
         out.push(s.level);
         let expires = s.expires_ms.wrapping_add(1);
-        put_varints(&mut out, [s.first, s.last - s.first, s.count, s.bytes, s.arrived_ms, expires, s.delayed]);
+        put_varints(&mut out, &[s.first, s.last - s.first, s.count, s.bytes, s.arrived_ms, expires, s.delayed]);
         if s.delayed > 0 {
-            put_varints(&mut out, [s.first_due_ms, s.last_due_ms]);
+            put_varints(&mut out, &[s.first_due_ms, s.last_due_ms]);
         }
     }
     out

@@ -1,7 +1,7 @@
 //! The encoding of lane operations and keyed values. Checkpoint items use the same codes and layouts as these records.
 
 use super::{close, code, open, transactions};
-use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_varint};
+use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_u64s, put_varint};
 use bytes::Bytes;
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueId};
 use packhorse_store::{Handover, LaneOp, Meta, OriginRun, Run};
@@ -35,7 +35,7 @@ pub(crate) fn put_lane(out: &mut Vec<u8>, id: LaneId, op: &LaneOp) {
                 out.push(u8::from(run.tag == Handover::InDoubt));
             }
         }
-        LaneOp::Release { numbers, .. } => [numbers.start, numbers.end].into_iter().for_each(|n| put_u64(out, n)),
+        LaneOp::Release { numbers, .. } => put_u64s(out, &[numbers.start, numbers.end]),
         LaneOp::Arrive { floor, origins, .. } => {
             put_u64(out, *floor);
             put_origins(out, origins);

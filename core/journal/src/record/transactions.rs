@@ -3,8 +3,8 @@
 //!
 //! This module must not know what effect an operation has.
 
-use super::{Where, close, code, head, open, overlay, put_head, put_overlay};
-use crate::bytes_io::{Malformed, Reader, crc, put_bytes, put_u32, put_u64};
+use super::{Where, close, code, head, open, overlay, put_head, put_overlay, put_record};
+use crate::bytes_io::{Malformed, Reader, crc, put_bytes, put_u32, put_u64, put_u64s};
 use bytes::Bytes;
 use packhorse_model::{
     BrokerId, ClientSession, DuplicateId, Head, LargeId, ProducerId, QueueId, Sequence, ShardId, Token, TxnId, Xid,
@@ -60,14 +60,12 @@ pub(crate) enum Work<C> {
     DuplicateId(DuplicateId),
 }
 
-impl<C> Work<C> {
+impl<C: Copy> Work<C> {
     /// Returns whether the operation adds or removes a message.
     pub(crate) fn counts(&self) -> bool {
         !matches!(self, Work::Number { .. } | Work::DuplicateId(_))
     }
-}
 
-impl<C: Copy> Work<C> {
     /// Returns the location of the added message's content, if the operation adds one.
     pub(crate) fn content(&self) -> Option<C> {
         match self {
@@ -190,24 +188,21 @@ impl Content<'_> {
 /// Encodes a transaction operation, and appends the large messages that it refers to to `large`.
 #[cold]
 pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut Vec<LargeId>) {
-    let start;
     match op {
-        Op::TxOps(ops) => {
-            start = open(out, code::TX_OPS, 0);
+        Op::TxOps(ops) => put_record(out, code::TX_OPS, 0, |out| {
             put_txn(out, ops.txn);
             put_u64(out, ops.queue.0);
             put_u32(out, ops.record);
             put_ops(out, &ops.ops, content, large);
-        }
-        Op::TxDrop { txn, queue } => {
-            start = open(out, code::TX_DROP, 0);
+        }),
+        Op::TxDrop { txn, queue } => put_record(out, code::TX_DROP, 0, |out| {
             put_txn(out, *txn);
             put_u64(out, queue.0);
-        }
+        }),
         Op::Commit(commit) => {
             let flag = |set, flag| if set { flag } else { 0 };
             let flags = flag(commit.token.is_some(), TOKEN) | flag(commit.xid.is_some(), XID);
-            start = open(out, code::COMMIT, flags);
+            let start = open(out, code::COMMIT, flags);
             put_txn(out, commit.txn);
             put_u64(out, commit.at_ms);
             if let Some(Token { broker, session, counter }) = &commit.token {
@@ -222,9 +217,9 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             for (queue, part) in &commit.parts {
                 put_part(out, *queue, part, None, content, large);
             }
+            close(out, start);
         }
-        Op::Prepare(prepare) => {
-            start = open(out, code::PREPARE, 0);
+        Op::Prepare(prepare) => put_record(out, code::PREPARE, 0, |out| {
             put_txn(out, prepare.txn);
             put_u64(out, prepare.at_ms);
             put_u64(out, prepare.wall_ms as u64);
@@ -234,24 +229,20 @@ pub(super) fn put(out: &mut Vec<u8>, op: &Op, content: &Content<'_>, large: &mut
             for (queue, part, figures) in &prepare.parts {
                 put_part(out, *queue, part, Some(figures), content, large);
             }
-        }
-        Op::Decide(decide) => {
-            start = open(out, code::DECIDE, if decide.commit { COMMIT } else { 0 });
+        }),
+        Op::Decide(decide) => put_record(out, code::DECIDE, if decide.commit { COMMIT } else { 0 }, |out| {
             put_u64(out, decide.at_ms);
             put_xid(out, &decide.xid);
             put_numbers_of(out, &decide.numbers);
-        }
+        }),
         Op::Heuristic(heuristic) => {
-            start = open(out, code::HEURISTIC, if heuristic.commit { COMMIT } else { 0 });
-            put_heuristic(out, heuristic);
+            put_record(out, code::HEURISTIC, if heuristic.commit { COMMIT } else { 0 }, |out| {
+                put_heuristic(out, heuristic)
+            })
         }
-        Op::Forget { xid } => {
-            start = open(out, code::FORGET, 0);
-            put_xid(out, xid);
-        }
+        Op::Forget { xid } => put_record(out, code::FORGET, 0, |out| put_xid(out, xid)),
         other => unreachable!("no operation of a transaction: {other:?}"),
     }
-    close(out, start);
 }
 
 /// Decodes the fields of a transaction record.
@@ -338,13 +329,13 @@ fn put_part(
     out.push(flags | flag(figures.is_some(), FIGURES));
     if *ahead != Ahead::default() {
         put_u32(out, ahead.records);
-        [ahead.ops, ahead.bytes].into_iter().for_each(|n| put_u64(out, n));
+        put_u64s(out, &[ahead.ops, ahead.bytes]);
     }
     if let Some(numbers) = numbers {
         put_numbers(out, numbers);
     }
     if let Some(Figures { adds, removes, bytes }) = figures {
-        [*adds, *removes, *bytes].into_iter().for_each(|n| put_u64(out, n));
+        put_u64s(out, &[*adds, *removes, *bytes]);
     }
     put_ops(out, ops, content, large);
 }
@@ -354,19 +345,16 @@ fn part(r: &mut Reader<'_>) -> Result<Part, Malformed> {
     if flags & !(AHEAD | NUMBERS | FIGURES) != 0 {
         return Err(Malformed);
     }
-    let mut part =
-        Part { queue, ahead: Ahead::default(), numbers: None, figures: Figures::default(), works: Vec::new() };
-    if flags & AHEAD != 0 {
-        part.ahead = Ahead { records: r.u32()?, ops: r.u64()?, bytes: r.u64()? };
-    }
-    if flags & NUMBERS != 0 {
-        part.numbers = Some(numbers(r)?);
-    }
-    if flags & FIGURES != 0 {
-        part.figures = Figures { adds: r.u64()?, removes: r.u64()?, bytes: r.u64()? };
-    }
-    part.works = works(r, within)?;
-    Ok(part)
+    let ahead = match flags & AHEAD {
+        0 => Ahead::default(),
+        _ => Ahead { records: r.u32()?, ops: r.u64()?, bytes: r.u64()? },
+    };
+    let numbers = if flags & NUMBERS == 0 { None } else { Some(numbers(r)?) };
+    let figures = match flags & FIGURES {
+        0 => Figures::default(),
+        _ => Figures { adds: r.u64()?, removes: r.u64()?, bytes: r.u64()? },
+    };
+    Ok(Part { queue, ahead, numbers, figures, works: works(r, within)? })
 }
 
 fn put_numbers(out: &mut Vec<u8>, numbers: &Numbers) {
@@ -432,7 +420,7 @@ fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut 
                     Stored::Body(body) => content.put(out, body),
                     Stored::Large { id, length } => {
                         large.push(*id);
-                        [id.0, *length].into_iter().for_each(|n| put_u64(out, n));
+                        put_u64s(out, &[id.0, *length]);
                     }
                 }
             }
