@@ -28,7 +28,6 @@ use crate::record::{Record, Records, Where};
 use crate::tally::Tally;
 use crate::transactions::{Refused, Transactions};
 use crate::values::Values;
-use backlog::Backlog;
 use bytes::Bytes;
 use packhorse_model::{
     Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings, Resident, Seed,
@@ -287,7 +286,8 @@ pub(crate) struct Index {
     pub(crate) transactions: Transactions,
     pub(crate) lanes: Lanes,
     pub(crate) values: Values,
-    backlog: Backlog,
+    /// The pending operations of transactions, in the order of their records.
+    backlog: VecDeque<backlog::Task>,
     /// Maximum operations of transactions to apply at once.
     slice: usize,
     /// While a checkpoint is being written: the previous key and content of relocated entries, which a replay of the
@@ -435,7 +435,7 @@ impl Index {
                 self.catch_up_for_deduplication(unlinks)?;
                 self.lanes.on_queue_deleted(id);
                 let gone = self.transactions.on_queue_deleted(id);
-                self.discard_parts(gone);
+                self.defer_ended(gone);
                 self.acknowledge(id, once((0, Sequence::MAX)), unlinks);
                 self.take_queue(id);
             }

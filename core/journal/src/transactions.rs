@@ -9,7 +9,6 @@ mod producers;
 mod sessions;
 
 use crate::bytes_io::Malformed;
-use crate::collect::collect_tree;
 use crate::index::{Place, Stored};
 use crate::record::Where;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
@@ -160,11 +159,20 @@ pub(crate) struct Branch {
 pub(crate) struct EndedPart {
     pub(crate) queue: QueueId,
     pub(crate) part: Part,
-    /// The sequences of the messages that it adds. `None` if it is rolled back.
-    pub(crate) numbers: Option<Numbers>,
-    pub(crate) commit: bool,
-    /// The broker time of the decision, in ms.
-    pub(crate) at_ms: u64,
+    pub(crate) resolution: Resolution,
+}
+
+/// What happens to a list of operations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resolution {
+    /// They are committed at this broker time in ms. Added messages get the sequences in `numbers`.
+    Commit { numbers: Option<Numbers>, at_ms: u64 },
+    /// A prepared branch is rolled back: added messages are dropped, and removed entries return.
+    Rollback,
+    /// A transaction that was never prepared is discarded: added messages are dropped.
+    Drop,
+    /// Their branch is prepared: the entries that they remove are held.
+    Hold,
 }
 
 /// The content of a record about a numbered producer.
@@ -176,16 +184,8 @@ pub(crate) struct Numbering {
     pub(crate) at_ms: u64,
 }
 
-/// One queue's part of a commit.
-#[derive(Debug)]
-pub(crate) struct Committed {
-    /// The operations that were written ahead.
-    pub(crate) ahead: Part,
-    /// The broker time of the commit, in ms.
-    pub(crate) at_ms: u64,
-    /// The part as the commit record holds it.
-    pub(crate) recorded: Recorded,
-}
+/// One queue's part of a commit: the operations that were written ahead, and the part as the commit record holds it.
+type Committed = (Part, Recorded);
 
 /// All transactions that have stored state, and what is remembered to detect repeated commits and messages.
 #[derive(Debug, Default)]
@@ -242,8 +242,7 @@ impl Transactions {
         let Commit { txn, parts, token, xid, at_ms } = commit;
         let mut committed = Vec::with_capacity(parts.len());
         for recorded in parts {
-            let ahead = self.close(txn, &recorded, "commit", exists(recorded.queue))?;
-            committed.push(Committed { ahead, at_ms, recorded });
+            committed.push((self.close(txn, &recorded, "commit", exists(recorded.queue))?, recorded));
         }
         if let Some(xid) = xid {
             self.complete(xid, true, at_ms);
@@ -309,8 +308,7 @@ impl Transactions {
 
     /// Removes a part that was written ahead, as a rollback.
     pub(crate) fn drop_open(&mut self, key: &(TxnId, QueueId)) -> Option<EndedPart> {
-        let part = self.open.remove(key)?.part;
-        Some(EndedPart { queue: key.1, part, numbers: None, commit: false, at_ms: 0 })
+        Some(EndedPart { queue: key.1, part: self.open.remove(key)?.part, resolution: Resolution::Drop })
     }
 
     /// Applies the start of a run. Drops the open parts, which can never be committed now, and the removals of entries
@@ -354,8 +352,8 @@ impl Transactions {
             HeuristicOutcome::PartRolledBack(queue) => {
                 let Heuristic { who, reason, wall_ms, .. } = heuristic;
                 branch.lost.push(LostPart { queue, who, reason, wall_ms });
-                let part = branch.parts.remove(&queue).map(|part| (queue, part));
-                ended_parts(collect_tree(part), false, &[], heuristic.at_ms)
+                let resolution = Resolution::Rollback;
+                Vec::from_iter(branch.parts.remove(&queue).map(|part| EndedPart { queue, part, resolution }))
             }
             _ => {
                 let parts = std::mem::take(&mut branch.parts);
@@ -388,7 +386,7 @@ impl Transactions {
         let with: Vec<TxnId> = with.map(|(txn, _)| *txn).collect();
         for txn in with {
             let part = self.branches.get_mut(&txn).and_then(|branch| branch.parts.remove(&queue));
-            gone.extend(part.map(|part| EndedPart { queue, part, numbers: None, commit: false, at_ms: 0 }));
+            gone.extend(part.map(|part| EndedPart { queue, part, resolution: Resolution::Drop }));
         }
         gone
     }
@@ -420,12 +418,7 @@ impl Transactions {
     }
 
     /// Records the producer numbers and duplicate ids among committed operations. The queue must exist.
-    pub(crate) fn record_deduplication<'a>(
-        &mut self,
-        queue: QueueId,
-        works: impl Iterator<Item = &'a StoredWork>,
-        at_ms: u64,
-    ) {
+    pub(crate) fn record_deduplication(&mut self, queue: QueueId, works: &[StoredWork], at_ms: u64) {
         for work in works {
             match *work {
                 Work::Number { producer, number, floor } => {
@@ -481,7 +474,8 @@ fn ended_parts(
     at_ms: u64,
 ) -> Vec<EndedPart> {
     let of = |queue| numbers.iter().find(|(q, _)| *q == queue).map(|(_, numbers)| *numbers);
-    parts.into_iter().map(|(queue, part)| EndedPart { queue, part, numbers: of(queue), commit, at_ms }).collect()
+    let resolve = |queue| if commit { Resolution::Commit { numbers: of(queue), at_ms } } else { Resolution::Rollback };
+    parts.into_iter().map(|(queue, part)| EndedPart { queue, part, resolution: resolve(queue) }).collect()
 }
 
 /// The sequence of the message that a commit adds at this index.

@@ -9,28 +9,15 @@
 
 use super::{Index, QueueIndex};
 use crate::record::transactions::Work;
-use crate::transactions::{Part, Refused, StoredWork};
+use crate::transactions::{Part, Refused, Resolution, StoredWork};
 use packhorse_model::{LargeId, QueueId, Sequence};
 use packhorse_store::{Numbers, Redelivery};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What happens to a list of operations.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Resolution {
-    /// They are committed at this broker time in ms. Added messages get the sequences in `numbers`.
-    Commit { numbers: Option<Numbers>, at_ms: u64 },
-    /// A prepared branch is rolled back: added messages are dropped, and removed entries return.
-    Rollback,
-    /// A transaction that was never prepared is discarded: added messages are dropped.
-    Drop,
-    /// Their branch is prepared: the entries that they remove are held.
-    Hold,
-}
-
 /// The pending operations of one transaction in one queue.
 #[derive(Debug)]
-struct Task {
+pub(super) struct Task {
     queue: QueueId,
     lists: VecDeque<Arc<Vec<StoredWork>>>,
     /// How many operations of the first list are applied.
@@ -42,21 +29,15 @@ struct Task {
     returned: Option<(Sequence, Sequence)>,
 }
 
-/// The pending tasks, in the order of their records.
-#[derive(Debug, Default)]
-pub(super) struct Backlog {
-    tasks: VecDeque<Task>,
-}
-
 impl Index {
     /// Returns whether operations of transactions are still pending.
     pub(crate) fn is_behind(&self) -> bool {
-        !self.backlog.tasks.is_empty()
+        !self.backlog.is_empty()
     }
 
     /// Returns whether pending operations affect this queue.
     pub(crate) fn is_behind_in(&self, queue: QueueId) -> bool {
-        self.backlog.tasks.iter().any(|task| task.queue == queue)
+        self.backlog.iter().any(|task| task.queue == queue)
     }
 
     /// Queues operations after those that are already pending.
@@ -68,7 +49,7 @@ impl Index {
         }
         if !part.is_empty() {
             let Part { lists, numbered, returned } = part;
-            self.backlog.tasks.push_back(Task { queue, lists: lists.into(), done: 0, numbered, resolution, returned });
+            self.backlog.push_back(Task { queue, lists: lists.into(), done: 0, numbered, resolution, returned });
         }
     }
 
@@ -77,7 +58,7 @@ impl Index {
     #[cold]
     pub(crate) fn catch_up(&mut self, mut limit: usize, unlinks: &mut Vec<LargeId>) -> Result<usize, Refused> {
         while limit > 0
-            && let Some(mut task) = self.backlog.tasks.pop_front()
+            && let Some(mut task) = self.backlog.pop_front()
         {
             let Some(list) = task.lists.front() else { continue };
             let end = list.len().min(task.done.saturating_add(limit));
@@ -89,7 +70,7 @@ impl Index {
                 && let Resolution::Commit { at_ms, .. } = task.resolution
                 && self.queues.contains_key(&task.queue)
             {
-                self.transactions.record_deduplication(task.queue, works.iter(), at_ms);
+                self.transactions.record_deduplication(task.queue, works, at_ms);
             }
             task.done = end;
             if last {
@@ -97,9 +78,9 @@ impl Index {
                 task.done = 0;
             }
             if !task.lists.is_empty() {
-                self.backlog.tasks.push_front(task);
+                self.backlog.push_front(task);
             }
-            done.inspect_err(|_| self.backlog.tasks.clear())?;
+            done.inspect_err(|_| self.backlog.clear())?;
         }
         Ok(limit)
     }
@@ -123,7 +104,7 @@ impl Index {
     /// whole queue.
     #[cold]
     pub(super) fn catch_up_for_deduplication(&mut self, unlinks: &mut Vec<LargeId>) -> Result<(), Refused> {
-        if self.backlog.tasks.iter().any(|task| task.numbered) {
+        if self.backlog.iter().any(|task| task.numbered) {
             self.catch_up(usize::MAX, unlinks)?;
         }
         Ok(())
@@ -132,7 +113,7 @@ impl Index {
     /// Returns whether pending operations may add or return an entry in this inclusive range.
     #[cold]
     fn is_pending_for(&self, id: QueueId, first: Sequence, last: Sequence) -> bool {
-        let mut tasks = self.backlog.tasks.iter().filter(|task| task.queue == id);
+        let mut tasks = self.backlog.iter().filter(|task| task.queue == id);
         // The entries that a rollback returns are not in `held` yet if their `Hold` is also pending.
         let holds = tasks.clone().any(|task| matches!(task.resolution, Resolution::Hold));
         let held = |queue: &QueueIndex| first <= last && queue.held.range(first..=last).next().is_some();
@@ -158,21 +139,22 @@ impl Index {
                 self.release_held(id, works);
                 self.add(id, works, numbers, unlinks)?;
                 self.acknowledge(id, gone(works), unlinks);
-                works
-                    .iter()
-                    .filter_map(returns)
-                    .for_each(|(sequence, back)| self.redeliver(id, sequence, back.clone()));
+                for work in works {
+                    if let Work::Remove { sequence, redelivery: Some(back), .. } = work {
+                        self.redeliver(id, *sequence, Redelivery::clone(back));
+                    }
+                }
             }
             Resolution::Rollback => {
                 self.release_held(id, works);
-                self.drop_works(works.iter(), unlinks);
+                self.drop_works(works, unlinks);
                 for work in works {
                     if let Work::Remove { sequence, deliveries, attempts, .. } = *work {
                         self.redeliver(id, sequence, Redelivery { deliveries, attempts, overlay: None });
                     }
                 }
             }
-            Resolution::Drop => self.drop_works(works.iter(), unlinks),
+            Resolution::Drop => self.drop_works(works, unlinks),
             Resolution::Hold => {
                 if let Some(queue) = self.queues.get_mut(&id) {
                     queue.hold(works);
@@ -185,9 +167,7 @@ impl Index {
     /// Stops holding the entries that these operations remove.
     fn release_held(&mut self, id: QueueId, works: &[StoredWork]) {
         if let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.held.is_empty()) {
-            removed(works).for_each(|(sequence, _)| {
-                queue.held.remove(&sequence);
-            });
+            removed(works).for_each(|sequence| _ = queue.held.remove(&sequence));
         }
     }
 }
@@ -195,14 +175,14 @@ impl Index {
 impl QueueIndex {
     /// Holds the entries that a prepared branch removes.
     pub(super) fn hold(&mut self, works: &[StoredWork]) {
-        self.held.extend(removed(works).map(|(sequence, _)| sequence));
+        self.held.extend(removed(works));
     }
 }
 
-/// The entries that these operations remove or return, each as a range.
-fn removed(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
+/// The entries that these operations remove or return.
+fn removed(works: &[StoredWork]) -> impl Iterator<Item = Sequence> {
     works.iter().filter_map(|work| match work {
-        Work::Remove { sequence, .. } => Some((*sequence, *sequence)),
+        Work::Remove { sequence, .. } => Some(*sequence),
         Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
     })
 }
@@ -222,12 +202,4 @@ fn gone(works: &[StoredWork]) -> impl Iterator<Item = (Sequence, Sequence)> {
         }
         Some((first, last))
     })
-}
-
-/// The entry that a commit of this operation returns to its queue, if any.
-fn returns(work: &StoredWork) -> Option<(Sequence, &Redelivery)> {
-    match work {
-        Work::Remove { sequence, redelivery: Some(back), .. } => Some((*sequence, back)),
-        Work::Remove { .. } | Work::Add { .. } | Work::Number { .. } | Work::DuplicateId(_) => None,
-    }
 }

@@ -1,11 +1,10 @@
 //! Applies the records of transactions to the index. An added message counts as live from its record on, so that its
 //! segment is kept.
 
-use super::backlog::Resolution;
 use super::{Index, Place, Stored, refer, release};
 use crate::page::Paged;
 use crate::record::transactions::{Transactional, Work};
-use crate::transactions::{Committed, EndedPart, Part, Refused, StoredWork, Transactions, number, placed};
+use crate::transactions::{EndedPart, Part, Refused, Resolution, StoredWork, Transactions, number, placed};
 use packhorse_model::{LargeId, QueueId};
 use packhorse_store::Numbers;
 
@@ -19,7 +18,7 @@ impl Index {
         batch: Place,
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
-        match record {
+        let ended = match record {
             Transactional::TxOps(ops) => {
                 // Operations that arrive after their queue was deleted are dropped, like messages.
                 let works = placed(ops.works, batch)?;
@@ -27,16 +26,15 @@ impl Index {
                 if self.queues.contains_key(&ops.queue) {
                     self.transactions.ahead(ops.txn, ops.queue, works);
                 } else {
-                    self.drop_works(works.iter(), unlinks);
+                    self.drop_works(&works, unlinks);
                 }
+                Vec::new()
             }
-            Transactional::TxDrop { txn, queue } => {
-                let ended = self.transactions.drop_open(&(txn, queue));
-                ended.into_iter().for_each(|ended| self.defer(queue, ended.part, Resolution::Drop));
-            }
+            Transactional::TxDrop { txn, queue } => Vec::from_iter(self.transactions.drop_open(&(txn, queue))),
             Transactional::Commit(commit) => {
+                let at_ms = commit.at_ms;
                 let (committed, ended) = self.transactions.commit(commit, |id| self.queues.contains_key(&id))?;
-                for Committed { ahead, at_ms, recorded } in committed {
+                for (ahead, recorded) in committed {
                     let (queue, numbers) = (recorded.queue, recorded.numbers);
                     let works = placed(recorded.works, batch)?;
                     self.count(&works);
@@ -45,66 +43,54 @@ impl Index {
                     inline.push(works);
                     self.defer(queue, inline, Resolution::Commit { numbers, at_ms });
                 }
-                self.discard_parts(ended);
+                ended
             }
             Transactional::Prepare(prepare) => {
                 for part in &prepare.parts {
-                    let works: Result<Vec<StoredWork>, _> =
-                        part.works.iter().map(|work| work.clone().at(batch)).collect();
-                    let works = works?;
+                    let works = part.works.iter().map(|work| work.clone().at(batch)).collect::<Result<Vec<_>, _>>()?;
                     self.count(&works);
                     if !self.queues.contains_key(&part.queue) {
-                        self.drop_works(works.iter(), unlinks);
+                        self.drop_works(&works, unlinks);
                     }
                 }
                 let txn = prepare.txn;
                 let ended = self.transactions.prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
-                self.discard_parts(ended);
+                self.defer_ended(ended);
                 let parts = self.transactions.branches.get(&txn).map(|branch| branch.parts.clone());
                 for (queue, part) in parts.into_iter().flatten() {
                     self.defer(queue, part, Resolution::Hold);
                 }
+                Vec::new()
             }
-            Transactional::Decide(decide) => {
-                let ended = self.transactions.decide(decide)?;
-                ended.into_iter().for_each(|ended| self.defer_decided(ended));
-            }
-            Transactional::Heuristic(heuristic) => {
-                let ended = self.transactions.heuristic(heuristic)?;
-                ended.into_iter().for_each(|ended| self.defer_decided(ended));
-            }
-            Transactional::Forget { xid } => self.transactions.forget(&xid)?,
-        }
+            Transactional::Decide(decide) => self.transactions.decide(decide)?,
+            Transactional::Heuristic(heuristic) => self.transactions.heuristic(heuristic)?,
+            Transactional::Forget { xid } => return self.transactions.forget(&xid),
+        };
+        self.defer_ended(ended);
         Ok(())
     }
 
-    /// Drops operations that no decision refers to, or whose queue is deleted.
-    pub(super) fn discard_parts(&mut self, ended: Vec<EndedPart>) {
-        ended.into_iter().for_each(|ended| self.defer(ended.queue, ended.part, Resolution::Drop));
+    /// Queues the resolution of each part.
+    pub(super) fn defer_ended(&mut self, ended: Vec<EndedPart>) {
+        ended.into_iter().for_each(|ended| self.defer(ended.queue, ended.part, ended.resolution));
     }
 
     /// Counts the content that these operations add as live.
     fn count(&mut self, works: &[StoredWork]) {
-        for work in works {
-            match work {
-                Work::Add { content: Stored::Body { place, length, .. }, .. } => {
-                    self.live.add_sized(place.segment, 1, (*length).into())
-                }
-                Work::Add { content: Stored::Large { id, .. }, .. } => refer(&mut self.references, *id),
-                Work::Remove { .. } | Work::Number { .. } | Work::DuplicateId(_) => {}
+        for content in works.iter().filter_map(Work::content) {
+            match content {
+                Stored::Body { place, length, .. } => self.live.add_sized(place.segment, 1, length.into()),
+                Stored::Large { id, .. } => refer(&mut self.references, id),
             }
         }
     }
 
     /// Releases the content that these operations would have added.
-    pub(super) fn drop_works<'a>(&mut self, works: impl Iterator<Item = &'a StoredWork>, unlinks: &mut Vec<LargeId>) {
-        for work in works {
-            match work {
-                Work::Add { content: Stored::Body { place, length, .. }, .. } => {
-                    self.live.take(place.segment, 1, (*length).into())
-                }
-                Work::Add { content: Stored::Large { id, .. }, .. } => release(&mut self.references, *id, unlinks),
-                Work::Remove { .. } | Work::Number { .. } | Work::DuplicateId(_) => {}
+    pub(super) fn drop_works(&mut self, works: &[StoredWork], unlinks: &mut Vec<LargeId>) {
+        for content in works.iter().filter_map(Work::content) {
+            match content {
+                Stored::Body { place, length, .. } => self.live.take(place.segment, 1, length.into()),
+                Stored::Large { id, .. } => release(&mut self.references, id, unlinks),
             }
         }
     }
@@ -118,7 +104,7 @@ impl Index {
         unlinks: &mut Vec<LargeId>,
     ) -> Result<(), Refused> {
         let Some(queue) = self.queues.get_mut(&id) else {
-            self.drop_works(works.iter(), unlinks);
+            self.drop_works(works, unlinks);
             return Ok(());
         };
         for work in works {
@@ -129,13 +115,6 @@ impl Index {
             queue.notes.extend(note.map(|note| (sequence, note)));
         }
         Ok(())
-    }
-
-    /// Queues the commit or rollback of one part of a branch.
-    fn defer_decided(&mut self, ended: EndedPart) {
-        let EndedPart { queue, part, numbers, commit, at_ms } = ended;
-        let resolution = if commit { Resolution::Commit { numbers, at_ms } } else { Resolution::Rollback };
-        self.defer(queue, part, resolution);
     }
 
     /// Adopts the recovered transactions. All queues and entries must have been restored.
