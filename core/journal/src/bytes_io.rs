@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
 }
 
 /// A seeded pseudorandom generator (SplitMix64) for salts and store identities. Not for secrets.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Draw(u64);
 
 impl Draw {

@@ -69,6 +69,10 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
+    pub(crate) fn new(&Header { number, moment, .. }: &Header, slot: Slot, held: BTreeSet<u32>) -> Summary {
+        Summary { number, slot, segment: moment.place.segment, block: moment.block, held }
+    }
+
     /// Returns whether a start from this checkpoint reads the segment.
     pub(crate) fn needs(&self, segment: u32) -> bool {
         segment >= self.segment || self.held.contains(&segment)
@@ -91,20 +95,13 @@ struct Job {
     stage: Stage,
     running: bool,
     walk: Walk,
-    moment: Moment,
-    number: u64,
-    salt: u32,
-    /// The length and checksum of the sections written so far.
-    length: u64,
-    sum: u32,
-    /// The last block that the checkpoint reflects. Known when the walk is complete.
-    seen: Option<u64>,
-    next_queue: u64,
+    /// Covers the sections written so far. `seen` and `next_queue` are set when the walk is complete.
+    header: Header,
     held: BTreeSet<u32>,
 }
 
 /// The schedule of checkpoints, and the one that is being written.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Checkpointer {
     rules: Checkpoints,
     draw: Draw,
@@ -144,13 +141,10 @@ impl Checkpointer {
             newest,
             exist,
             preallocated,
-            requested: false,
-            job: None,
             bytes,
             changed: true,
             begun_us: now_us,
-            not_before_us: 0,
-            last_bytes: 0,
+            ..Checkpointer::default()
         }
     }
 
@@ -199,7 +193,7 @@ impl Checkpointer {
     /// Makes a checkpoint due unless one is running. Returns false if checkpoints are disabled or have just found the disk full.
     pub(crate) fn request(&mut self, now_us: u64) -> bool {
         let failed_recently = self.not_before_us > 0 && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
-        let possible = self.rules.every_us < u64::MAX && !failed_recently;
+        let possible = self.is_enabled() && !failed_recently;
         self.requested |= possible && self.job.is_none();
         possible
     }
@@ -213,13 +207,10 @@ impl Checkpointer {
     /// records changes, or it makes the newest checkpoint the older one, which needs fewer `segments` than its
     /// predecessor.
     pub(crate) fn is_due_for_space(&self, now_us: u64, segments: &BTreeMap<u32, SegmentInfo>) -> bool {
-        let waiting = || match &self.newest {
-            Some(newest) => segments.keys().any(|id| !newest.needs(*id)),
-            None => false,
-        };
+        let waiting = || self.newest.as_ref().is_some_and(|newest| segments.keys().any(|id| !newest.needs(*id)));
         self.job.is_none()
             && now_us >= self.begun_us.saturating_add(FULL_DISK_INTERVAL_US)
-            && self.rules.every_us < u64::MAX
+            && self.is_enabled()
             && (self.changed || waiting())
     }
 
@@ -240,10 +231,9 @@ impl Checkpointer {
 
     /// When a checkpoint becomes due if nothing else happens.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let waits = self.job.is_none() && self.changed && self.rules.every_us < u64::MAX;
         let full = self.bytes >= self.rules.every_bytes;
         let at = if full { 0 } else { self.begun_us.saturating_add(self.rules.every_us) };
-        (waits || (full && self.job.is_none() && self.changed)).then(|| at.max(self.not_before_us))
+        (self.job.is_none() && self.changed && (full || self.is_enabled())).then(|| at.max(self.not_before_us))
     }
 
     /// Returns whether a checkpoint is being written.
@@ -258,19 +248,13 @@ impl Checkpointer {
         self.changed = false;
         self.requested = false;
         self.begun_us = now_us;
-        let salt = self.draw.next() as u32;
+        let (number, salt) = (self.number, self.draw.next() as u32);
         self.job = Some(Job {
             slot,
             stage: if self.exist[slot as usize] { Stage::Slices } else { Stage::Create },
             running: false,
             walk: Walk::new(index, moment.place),
-            moment,
-            number: self.number,
-            salt,
-            length: 0,
-            sum: salt,
-            seen: None,
-            next_queue: 0,
+            header: Header { moment, number, salt, seen: moment.block, next_queue: 0, length: 0, sum: salt },
             held: BTreeSet::new(),
         });
     }
@@ -300,37 +284,28 @@ impl Checkpointer {
                 if job.walk.done() {
                     job.walk.moved(index, &mut section);
                     index.watch(false);
-                    job.seen = Some(next_block - 1);
-                    job.next_queue = index.next_queue();
+                    job.header.seen = next_block - 1;
+                    job.header.next_queue = index.next_queue();
                     let held = job.walk.segments().filter_map(|id| {
                         // An unknown segment can only be that of a body in a block that is not covered.
                         let kept = segments.get(&id)?;
-                        let (listed, whole) = (0, job.walk.held(id));
-                        Some(Held { id, salt: kept.salt, end: kept.end.min(job.moment.block + 1), listed, whole })
+                        let end = kept.end.min(job.header.moment.block + 1);
+                        Some(Held { id, salt: kept.salt, end, listed: 0, whole: job.walk.held(id) })
                     });
                     let held: Vec<Held> = held.collect();
                     job.held = collect_tree(held.iter().map(|held| held.id));
                     put_segments(&mut section, held.into_iter());
                 }
-                job.sum = finish_section(&mut section, job.sum);
-                let offset = UNIT + job.length;
-                job.length += section.len() as u64;
+                job.header.sum = finish_section(&mut section, job.header.sum);
+                let offset = UNIT + job.header.length;
+                job.header.length += section.len() as u64;
                 DiskOp::Write { name, offset, pieces: vec![Bytes::from(section)], sync: false }
             }
             Stage::Sync => DiskOp::Sync { name },
             // The header makes the checkpoint valid, so all blocks that it reflects must be durable first.
-            Stage::Header if job.seen.is_none_or(|seen| seen > durable) => return None,
+            Stage::Header if job.header.seen > durable => return None,
             Stage::Header => {
-                let header = Header {
-                    moment: job.moment,
-                    number: job.number,
-                    salt: job.salt,
-                    seen: job.seen.unwrap_or(job.moment.block),
-                    next_queue: job.next_queue,
-                    length: job.length,
-                    sum: job.sum,
-                };
-                DiskOp::Write { name, offset: 0, pieces: vec![Bytes::from(header.encode())], sync: true }
+                DiskOp::Write { name, offset: 0, pieces: vec![Bytes::from(job.header.encode())], sync: true }
             }
         };
         job.running = true;
@@ -374,15 +349,14 @@ impl Checkpointer {
                 self.exist[job.slot as usize] = true;
                 Stage::Slices
             }
-            Stage::Slices if job.seen.is_none() => Stage::Slices,
+            Stage::Slices if !job.walk.done() => Stage::Slices,
             Stage::Slices => Stage::Sync,
             Stage::Sync => Stage::Header,
             Stage::Header => {
-                let Job { slot, moment, number, held, length, .. } = self.job.take().expect("it was just used");
-                self.last_bytes = length;
-                let (segment, block) = (moment.place.segment, moment.block);
+                let Job { slot, header, held, .. } = self.job.take().expect("it was just used");
+                self.last_bytes = header.length;
                 self.not_before_us = 0;
-                return Ok(self.newest.replace(Summary { number, slot, segment, block, held }));
+                return Ok(self.newest.replace(Summary::new(&header, slot, held)));
             }
         };
         Ok(None)

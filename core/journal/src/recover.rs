@@ -26,7 +26,7 @@ use crate::error::JournalError;
 use crate::fold::Fold;
 use crate::head::LogHead;
 use crate::index::{Index, Place};
-use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, Slot};
+use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError};
 use crate::log::{Beginning, Log};
 use crate::options::Options;
 use crate::page::{Extent, Paging};
@@ -334,7 +334,7 @@ fn replay(
 ) -> Result<Replay, JournalError> {
     let mut kept = Checkpoint::find(disk, store, remember)?;
     let newest = kept.newest.take();
-    let summary = newest.as_ref().map(Newest::summary);
+    let summary = newest.as_ref().map(|newest| newest.summary.clone());
     let found = Files::find(disk, store, summary.as_ref())?;
     kept.check_coverage(&found, summary.as_ref())?;
     let (mut fold, held, covered) = match newest {
@@ -460,17 +460,9 @@ fn find_store(
 /// The checkpoint that a start begins with.
 struct Newest {
     header: Header,
-    slot: Slot,
+    summary: Summary,
     held: Vec<Held>,
     fold: Fold,
-}
-
-impl Newest {
-    fn summary(&self) -> Summary {
-        let Header { number, moment: Moment { place, block, .. }, .. } = self.header;
-        let held = collect_tree(self.held.iter().map(|held| held.id));
-        Summary { number, slot: self.slot, segment: place.segment, block, held }
-    }
 }
 
 /// The state of the two checkpoint files.
@@ -525,7 +517,8 @@ impl Checkpoint {
             let Some(sections) = checkpoint::sections(&header, &bytes) else { continue };
             let mut fold = Fold::new(remember);
             if let Ok(held) = fold.load(header.next_queue, &sections) {
-                found.newest = Some(Newest { header, slot, held, fold });
+                let summary = Summary::new(&header, slot, collect_tree(held.iter().map(|held| held.id)));
+                found.newest = Some(Newest { header, summary, held, fold });
                 break;
             }
         }
