@@ -38,7 +38,7 @@ use bytes::Bytes;
 use files::Files;
 use packhorse_model::{LargeId, Now};
 use packhorse_store::{Predecessor, RESERVE, Remember, UncleanExit};
-use scan::{Scan, SegmentEnd, Window, apply_error, content_at, unknown_record};
+use scan::{LogEnd, Scan, Window, apply_error, content_at, unknown_record};
 use std::collections::BTreeMap;
 
 pub(crate) use bit_flip::{POLYNOMIAL, flipped_bit};
@@ -312,18 +312,6 @@ struct Replay {
     end: LogEnd,
 }
 
-/// The result of a [`Scan`], whose fields these are.
-struct LogEnd {
-    number: u64,
-    chain: u32,
-    time: Option<(u64, i64)>,
-    stopped: bool,
-    torn: Option<(String, u64)>,
-    corrected: Vec<(u32, u64)>,
-    blocks: u64,
-    ends: Vec<SegmentEnd>,
-}
-
 /// Loads the newest checkpoint and replays the log after it. Covered blocks are checked if their segments total at most
 /// `checked_bytes`.
 fn replay(
@@ -358,9 +346,9 @@ fn replay(
     let log_head = verify::read_head(disk, store)?;
     let mut scan = Scan::new(disk, &found.segments[tail_at..], fold, covered.as_ref(), log_head);
     scan.run()?;
-    let Scan { fold, number, chain, time, stopped, torn, corrected, blocks, ends, .. } = scan;
+    let Scan { fold, end, .. } = scan;
     if let Some(Moment { place, block, .. }) = covered.map(|header| header.moment)
-        && ends[0].offset > u64::from(place.offset)
+        && end.ends[0].offset > u64::from(place.offset)
         && held.iter().all(|held| held.id != place.segment)
     {
         // The next checkpoint may list messages in this segment, and a start then reads it from its beginning. Report damage now.
@@ -368,7 +356,6 @@ fn replay(
         let segment = Held { id: place.segment, salt, end: block + 1, listed: 0, whole: 0 };
         find_listed(disk, &found.segments, &segment, true, is_small, &mut Fold::default())?;
     }
-    let end = LogEnd { number, chain, time, stopped, torn, corrected, blocks, ends };
     Ok(Replay { kept, summary, found, held, covered, tail_at, log_head, fold, end })
 }
 
@@ -479,17 +466,17 @@ impl Checkpoint {
         let mut headers = Vec::new();
         // A read error counts like a damaged checkpoint, provided that the other one is usable.
         let mut unread = None;
+        let mut if_readable = |result: Result<Bytes, JournalError>| match result {
+            Err(fault @ JournalError::Fault { .. }) => {
+                unread = Some(fault);
+                Ok(None)
+            }
+            other => other.map(Some),
+        };
         for (name, size) in disk.list(Dir::Root)? {
             let FileName::Checkpoint(slot) = name else { continue };
             found.exist[slot as usize] = true;
-            let bytes = match read_header(disk, name) {
-                Ok(bytes) => bytes,
-                Err(fault @ JournalError::Fault { .. }) => {
-                    unread = Some(fault);
-                    continue;
-                }
-                Err(other) => return Err(other),
-            };
+            let Some(bytes) = if_readable(read_header(disk, name))? else { continue };
             let other = |found| JournalError::other_format(name, found);
             match Header::decode(&bytes) {
                 None => {}
@@ -506,14 +493,8 @@ impl Checkpoint {
             if header.length > size.saturating_sub(UNIT) {
                 continue;
             }
-            let bytes = match read_all(disk, FileName::Checkpoint(slot), UNIT, header.length) {
-                Ok(bytes) => bytes,
-                Err(fault @ JournalError::Fault { .. }) => {
-                    unread = Some(fault);
-                    continue;
-                }
-                Err(other) => return Err(other),
-            };
+            let bytes = read_all(disk, FileName::Checkpoint(slot), UNIT, header.length);
+            let Some(bytes) = if_readable(bytes.map(Bytes::from))? else { continue };
             let Some(sections) = checkpoint::sections(&header, &bytes) else { continue };
             let mut fold = Fold::new(remember);
             if let Ok(held) = fold.load(header.next_queue, &sections) {

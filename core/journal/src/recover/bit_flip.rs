@@ -47,8 +47,8 @@ impl Scan<'_, '_> {
         }
         let is_next = |header: &BlockHeader| {
             header.run == segment.run
-                && header.number == self.number
-                && header.previous == self.chain
+                && header.number == self.end.number
+                && header.previous == self.end.chain
                 && offset + header.padded() <= size
                 && u64::from(header.length) <= UNCONFIRMED_BYTES
         };
@@ -81,8 +81,7 @@ impl Scan<'_, '_> {
             }
         }
         let Some(bit) = bit else { return Ok(false) };
-        let previous = self.chain;
-        let block = Unproved { number: header.number, previous, segment: at, offset, header, meta: Bytes::from(meta) };
+        let block = Unproved { segment: at, offset, header, meta: Bytes::from(meta) };
         if !self.has_intact_bodies(&block)? {
             return Ok(false);
         }
@@ -94,7 +93,7 @@ impl Scan<'_, '_> {
         let pieces = vec![Bytes::from(bytes)];
         self.disk.run(DiskOp::Write { name, offset: unit, pieces, sync: true })?;
         self.window = super::Window::default();
-        self.corrected.push((segment.id, offset));
+        self.end.corrected.push((segment.id, offset));
         Ok(true)
     }
 }

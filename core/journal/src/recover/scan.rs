@@ -60,8 +60,6 @@ impl Window {
 
 /// A block with a valid header and metadata, which is not yet known to have been confirmed.
 pub(super) struct Unproved {
-    pub(super) number: u64,
-    pub(super) previous: u32,
     pub(super) segment: usize,
     pub(super) offset: u64,
     pub(super) header: BlockHeader,
@@ -74,24 +72,30 @@ pub(super) struct Scan<'a, 'd> {
     pub(super) segments: &'a [Found],
     pub(super) window: Window,
     pub(super) fold: Fold,
-    /// The number of the next block, and the header checksum of the block before it.
-    pub(super) number: u64,
-    pub(super) chain: u32,
     /// Blocks up to this number are known to have been confirmed.
     pub(super) durable: u64,
     pub(super) unproved: VecDeque<Unproved>,
+    /// The position in `segments` and the offset at which the next block is expected.
+    pub(super) stop: (usize, u64),
+    pub(super) head: Option<LogHead>,
+    pub(super) end: LogEnd,
+}
+
+/// The end of the log, as far as a [`Scan`] has read it.
+#[derive(Default)]
+pub(super) struct LogEnd {
+    /// The number of the next block, and the header checksum of the block before it.
+    pub(super) number: u64,
+    pub(super) chain: u32,
     /// Broker and wall time of the last block.
     pub(super) time: Option<(u64, i64)>,
     /// The last block records a graceful shutdown.
     pub(super) stopped: bool,
-    /// The position in `segments` and the offset at which block `number` is expected.
-    pub(super) stop: (usize, u64),
     pub(super) torn: Option<(String, u64)>,
     /// The segment and offset of each block in which a flipped bit was corrected.
     pub(super) corrected: Vec<(u32, u64)>,
     pub(super) blocks: u64,
     pub(super) ends: Vec<SegmentEnd>,
-    pub(super) head: Option<LogHead>,
 }
 
 /// Where the readable blocks of a segment end.
@@ -114,25 +118,16 @@ impl<'a, 'd> Scan<'a, 'd> {
         // A start has read all blocks before its cut, and the blocks that a checkpoint reflects are durable.
         let cut = segments.iter().filter(|s| s.header.cut).map(|s| s.header.first - 1).max().unwrap_or(0);
         let moment = checkpoint.map(|h| h.moment);
-        let first = moment.map_or(UNIT, |m| u64::from(m.place.offset));
-        Scan {
-            disk,
-            segments,
-            window: Window::default(),
-            fold,
+        let stop = (0, moment.map_or(UNIT, |m| u64::from(m.place.offset)));
+        let end = LogEnd {
             number: moment.map_or(1, |m| m.block + 1),
             chain: moment.map_or(0, |m| m.chain),
-            durable: cut.max(checkpoint.map_or(0, |h| h.seen)),
-            unproved: VecDeque::new(),
             time: moment.map(|m| (m.broker_ms, m.wall_ms)),
             stopped: moment.is_some_and(|m| m.stopped),
-            stop: (0, first),
-            torn: None,
-            corrected: Vec::new(),
-            blocks: 0,
-            ends: Vec::new(),
-            head,
-        }
+            ..LogEnd::default()
+        };
+        let durable = cut.max(checkpoint.map_or(0, |h| h.seen));
+        Scan { disk, segments, window: Window::default(), fold, durable, unproved: VecDeque::new(), stop, head, end }
     }
 
     pub(super) fn run(&mut self) -> Result<(), JournalError> {
@@ -147,20 +142,20 @@ impl<'a, 'd> Scan<'a, 'd> {
     /// Continues reading blocks at `stop`.
     pub(super) fn read(&mut self) -> Result<(), JournalError> {
         let from = self.stop.0;
-        self.ends.truncate(from);
+        self.end.ends.truncate(from);
         for at in from..self.segments.len() {
             let header = self.segments[at].header;
-            if header.cut && self.number < header.first {
+            if header.cut && self.end.number < header.first {
                 return Err(self.damage("a block that an earlier recovery read is missing"));
             }
             let limit = self.limit(at);
             let mut offset = if at == from { self.stop.1 } else { UNIT };
-            while self.number < limit {
+            while self.end.number < limit {
                 let Some(length) = self.block_at(at, offset)? else { break };
                 offset += length;
                 self.stop = (at, offset);
             }
-            self.ends.push(SegmentEnd { block: self.number, offset });
+            self.end.ends.push(SegmentEnd { block: self.end.number, offset });
         }
         Ok(())
     }
@@ -180,7 +175,7 @@ impl<'a, 'd> Scan<'a, 'd> {
         let segment = self.segments[at];
         let bytes = self.bytes(at, offset, HEADER as u32)?;
         let Some((header, sum)) = BlockHeader::decode(&bytes, segment.header.salt) else { return Ok(None) };
-        if header.run != segment.header.run || header.number != self.number || header.previous != self.chain {
+        if header.run != segment.header.run || header.number != self.end.number || header.previous != self.end.chain {
             return Ok(None);
         }
         let meta = self.bytes(at, offset + HEADER as u64, header.meta)?;
@@ -190,13 +185,11 @@ impl<'a, 'd> Scan<'a, 'd> {
             return Ok(None);
         }
         self.window.adapt_to(&header);
-        let previous = self.chain;
-        self.unproved.push_back(Unproved { number: header.number, previous, segment: at, offset, header, meta });
-        self.number += 1;
-        self.chain = sum;
+        self.unproved.push_back(Unproved { segment: at, offset, header, meta });
+        self.end.number += 1;
+        self.end.chain = sum;
         self.durable = self.durable.max(header.durable);
-        while self.unproved.front().is_some_and(|block| block.number <= self.durable) {
-            let block = self.unproved.pop_front().expect("there is a front");
+        while let Some(block) = self.unproved.pop_front_if(|block| block.header.number <= self.durable) {
             self.apply(&block)?;
         }
         Ok(Some(header.padded()))
@@ -206,24 +199,24 @@ impl<'a, 'd> Scan<'a, 'd> {
         let id = self.segments[block.segment].header.id;
         self.fold
             .apply_with(&block.meta, content_of(id, block), &mut |extent| self.disk.read_page(extent))
-            .map_err(|refused| apply_error(refused, id, block.offset, block.number, &self.fold))?;
-        self.time = Some((block.header.broker_ms, block.header.wall_ms));
-        self.stopped = block.meta == stop_meta();
-        self.blocks += 1;
+            .map_err(|refused| apply_error(refused, id, block.offset, block.header.number, &self.fold))?;
+        self.end.time = Some((block.header.broker_ms, block.header.wall_ms));
+        self.end.stopped = block.meta == stop_meta();
+        self.end.blocks += 1;
         Ok(())
     }
 
     /// Decides whether the first missing block is damage or a torn tail, and applies the last blocks that are complete.
     /// Returns true if it has corrected the missing block instead, so that reading can continue.
     fn check_tail(&mut self) -> Result<bool, JournalError> {
-        if self.number <= self.durable {
+        if self.end.number <= self.durable {
             return Err(self.damage("a confirmed block cannot be read"));
         }
         let (first, from) = self.stop;
         self.window.stride = WINDOW;
         let mut torn = None;
         for at in first..self.segments.len() {
-            if self.number >= self.limit(at) {
+            if self.end.number >= self.limit(at) {
                 continue;
             }
             let Found { header: segment, size, .. } = self.segments[at];
@@ -232,9 +225,9 @@ impl<'a, 'd> Scan<'a, 'd> {
                 let bytes = self.bytes(at, offset, HEADER as u32)?;
                 if let Some((header, _)) = BlockHeader::decode(&bytes, segment.salt)
                     && header.run == segment.run
-                    && header.number >= self.number
+                    && header.number >= self.end.number
                 {
-                    if header.number > self.number && header.durable >= self.number {
+                    if header.number > self.end.number && header.durable >= self.end.number {
                         return Err(self.damage("a block cannot be read, but a later block records it as confirmed"));
                     }
                     torn.get_or_insert((FileName::Segment(segment.id).to_string(), offset));
@@ -243,30 +236,31 @@ impl<'a, 'd> Scan<'a, 'd> {
             }
         }
         for at in first..self.segments.len() {
-            if self.number < self.limit(at) && self.correct_flipped_bit(at, if at == first { from } else { UNIT })? {
+            let offset = if at == first { from } else { UNIT };
+            if self.end.number < self.limit(at) && self.correct_flipped_bit(at, offset)? {
                 return Ok(true);
             }
         }
         self.check_end()?;
         // A block that nothing proves counts only if all its bodies are intact. Otherwise the torn tail begins with it.
         while let Some(block) = self.unproved.pop_front() {
-            if self.was_flushed(block.number) || self.has_intact_bodies(&block)? {
+            if self.was_flushed(block.header.number) || self.has_intact_bodies(&block)? {
                 self.apply(&block)?;
                 continue;
             }
-            self.number = block.number;
-            self.chain = block.previous;
+            self.end.number = block.header.number;
+            self.end.chain = block.header.previous;
             torn = Some((FileName::Segment(self.segments[block.segment].header.id).to_string(), block.offset));
             self.unproved.clear();
         }
-        self.torn = torn;
+        self.end.torn = torn;
         Ok(false)
     }
 
     pub(super) fn has_intact_bodies(&mut self, block: &Unproved) -> Result<bool, JournalError> {
         let id = self.segments[block.segment].header.id;
         let content = content_of(id, block);
-        let bodies = Fold::bodies_of(&block.meta, content).map_err(|_| unknown_record(id, block.number))?;
+        let bodies = Fold::bodies_of(&block.meta, content).map_err(|_| unknown_record(id, block.header.number))?;
         let bytes = self.bytes(block.segment, block.offset, block.header.length)?;
         Ok(bodies.iter().all(|(place, length, sum)| {
             let from = (u64::from(place.offset) - block.offset) as usize;

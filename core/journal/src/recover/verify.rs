@@ -101,13 +101,15 @@ impl Scan<'_, '_> {
 
     /// Fails if the readable log ends before the durable log did.
     pub(super) fn check_end(&self) -> Result<(), JournalError> {
-        if self.was_flushed(self.number) {
+        if self.was_flushed(self.end.number) {
             return Err(self.damage("a block cannot be read, but HEAD records it as flushed"));
         }
         let (at, offset) = self.stop;
         match self.segments.get(at) {
             // A file's size is synced with its header, before the first block is written.
-            Some(last) if self.head.is_none() && last.blocks && last.is_truncated() && self.number < self.limit(at) => {
+            Some(last)
+                if self.head.is_none() && last.blocks && last.is_truncated() && self.end.number < self.limit(at) =>
+            {
                 let what = format!("the file has {} of {} bytes", last.size, last.header.size);
                 Err(damaged(FileName::Segment(last.header.id), offset, what, &self.fold))
             }
@@ -119,18 +121,18 @@ impl Scan<'_, '_> {
     /// segment. Segment ids have gaps, so the error names every candidate.
     pub(super) fn damage(&self, what: &str) -> JournalError {
         let (at, offset) = self.stop;
-        let mut what = format!("block {}: {what}", self.number);
+        let mut what = format!("block {}: {what}", self.end.number);
         let find = |id: u32| self.segments.iter().find(|segment| segment.header.id == id);
-        let head = self.head.filter(|head| head.block >= self.number).map(|head| head.segment);
+        let head = self.head.filter(|head| head.block >= self.end.number).map(|head| head.segment);
         if let Some(id) = head.filter(|id| find(*id).is_none()) {
             let what = format!("the file is missing, blank or replaced; {what}");
             return damaged(FileName::Segment(id), 0, what, &self.fold);
         }
-        let last = self.segments.get(at).filter(|segment| segment.header.first <= self.number);
+        let last = self.segments.get(at).filter(|segment| segment.header.first <= self.end.number);
         let last_id = last.map_or(0, |segment| segment.header.id);
         let next = self.segments.iter().find(|segment| segment.header.id > last_id && segment.blocks);
         let end_id = next.map(|segment| segment.header.id).or(head).unwrap_or(last_id);
-        let later = (last_id + 1..=end_id).filter(|id| find(*id).is_none_or(|s| s.header.first <= self.number));
+        let later = (last_id + 1..=end_id).filter(|id| find(*id).is_none_or(|s| s.header.first <= self.end.number));
         let mut later: Vec<FileName> = later.rev().take(MAX_LISTED).map(FileName::Segment).collect();
         let has_space = last.is_some_and(|last| offset + UNIT <= last.size || last.is_truncated());
         let (name, offset) =
