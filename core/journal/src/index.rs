@@ -22,7 +22,6 @@ mod transactions;
 
 use crate::bytes_io::Malformed;
 use crate::lanes::Lanes;
-use crate::line::Item;
 use crate::page::Paged;
 use crate::record::{Record, Records, Where};
 use crate::tally::Tally;
@@ -110,9 +109,7 @@ pub(crate) struct Entry {
 /// Default number of operations of transactions that [`Index::catch_up`] applies at once: under a millisecond of work.
 pub(crate) const SLICE_OPERATIONS: usize = 1024;
 
-/// A segment id that never exists. It marks a removed entry.
-const DEAD: u32 = u32::MAX - 1;
-/// Another such id. It marks an entry whose content is a large message, which the entry's note names.
+/// A segment id that never exists. It marks an entry whose content is a large message, which the entry's note names.
 const LARGE: u32 = u32::MAX;
 /// Set in the length of an entry that recovery does not restore. The bit is free because a batch holds less than 2 GiB.
 const VOLATILE: u32 = 1 << 31;
@@ -142,20 +139,6 @@ impl Entry {
     pub(crate) fn without_flags(mut self) -> Entry {
         self.length &= !VOLATILE;
         self
-    }
-}
-
-impl Item for Entry {
-    fn sequence(&self) -> Sequence {
-        self.sequence
-    }
-
-    fn live(&self) -> bool {
-        self.place.segment != DEAD
-    }
-
-    fn placeholder(&self, sequence: Sequence) -> Entry {
-        Entry { sequence, place: Place { segment: DEAD, offset: 0 }, ..*self }
     }
 }
 
@@ -509,7 +492,6 @@ impl Index {
                     if !entry.large() {
                         self.live.take(entry.place.segment, 1, entry.without_flags().length.into());
                     }
-                    entry.place.segment = DEAD;
                     self.pager.resident -= 1;
                 });
             }

@@ -1,6 +1,7 @@
-//! A deque of items in ascending order of sequence, optimized for appending at the back and removing at the front. An
-//! entry of the index takes 48 bytes in it, and needs no allocation of its own.
+//! A deque of index entries in ascending order of sequence, optimized for appending at the back and removing at the
+//! front. An entry takes 48 bytes in it, and needs no allocation of its own.
 
+use crate::index::{Entry, Place};
 use packhorse_model::Sequence;
 use std::collections::VecDeque;
 
@@ -8,29 +9,23 @@ use std::collections::VecDeque;
 const MOVES_PER_PLACEHOLDER: usize = 64;
 const MAX_PLACEHOLDERS: usize = 8192;
 
-/// An element of a [`Line`].
-pub(crate) trait Item {
-    fn sequence(&self) -> Sequence;
-    /// Returns false if the item was removed. Removed items stay in place until the line is compacted.
-    fn live(&self) -> bool;
-    /// Returns a removed item with this sequence.
-    fn placeholder(&self, sequence: Sequence) -> Self;
-}
+/// A segment id that never exists. It marks a removed entry, which stays in place until the line is compacted.
+const DEAD: u32 = u32::MAX - 1;
 
-/// Items sorted by sequence. `dead` counts the removed ones that still take a slot.
-#[derive(Debug)]
-pub(crate) struct Line<T> {
-    items: VecDeque<T>,
-    dead: usize,
-}
-
-impl<T> Default for Line<T> {
-    fn default() -> Line<T> {
-        Line { items: VecDeque::new(), dead: 0 }
+impl Entry {
+    fn live(&self) -> bool {
+        self.place.segment != DEAD
     }
 }
 
-impl<T: Item> Line<T> {
+/// Items sorted by sequence. `dead` counts the removed ones that still take a slot.
+#[derive(Debug, Default)]
+pub(crate) struct Line {
+    items: VecDeque<Entry>,
+    dead: usize,
+}
+
+impl Line {
     /// The number of live items.
     pub(crate) fn len(&self) -> usize {
         self.items.len() - self.dead
@@ -44,9 +39,9 @@ impl<T: Item> Line<T> {
     }
 
     /// Inserts an item in order, replacing one with the same sequence.
-    pub(crate) fn insert(&mut self, item: T) {
-        let sequence = item.sequence();
-        if self.items.back().is_none_or(|last| last.sequence() < sequence) {
+    pub(crate) fn insert(&mut self, item: Entry) {
+        let sequence = item.sequence;
+        if self.items.back().is_none_or(|last| last.sequence < sequence) {
             self.items.push_back(item);
             return;
         }
@@ -56,24 +51,25 @@ impl<T: Item> Line<T> {
     /// Inserts before the end. It puts placeholders in the next gaps, so that a backlog that returns over a lane does
     /// not shift the rest of the line once for each message.
     #[cold]
-    fn insert_inside(&mut self, item: T) {
-        let at = self.position(item.sequence());
+    fn insert_inside(&mut self, item: Entry) {
+        let at = self.position(item.sequence);
         let next = &mut self.items[at];
-        if !next.live() || next.sequence() == item.sequence() {
+        if !next.live() || next.sequence == item.sequence {
             self.dead -= usize::from(!next.live());
             *next = item;
             return;
         }
         let length = (at.min(self.items.len() - at) / MOVES_PER_PLACEHOLDER).min(MAX_PLACEHOLDERS);
         self.items.rotate_left(at);
-        let (mut following, mut previous) = (Vec::new(), item.sequence());
+        let (mut following, mut previous) = (Vec::new(), item.sequence);
         while following.len() < length
             && let Some(next) = self.items.pop_front()
         {
-            let gap = (next.sequence() - previous).saturating_sub(1).min(length as u64) as usize;
-            following.extend((0..gap).map(|_| item.placeholder(next.sequence() - 1)));
+            let gap = (next.sequence - previous).saturating_sub(1).min(length as u64) as usize;
+            let place = Place { segment: DEAD, offset: 0 };
+            following.extend((0..gap).map(|_| Entry { sequence: next.sequence - 1, place, ..item }));
             self.dead += gap;
-            previous = next.sequence();
+            previous = next.sequence;
             following.push(next);
         }
         following.into_iter().rev().chain([item]).for_each(|item| self.items.push_front(item));
@@ -83,20 +79,20 @@ impl<T: Item> Line<T> {
     /// Position of the first item at or after `sequence`.
     fn position(&self, sequence: Sequence) -> usize {
         match self.items.front() {
-            Some(front) if front.sequence() < sequence => self.items.partition_point(|i| i.sequence() < sequence),
+            Some(front) if front.sequence < sequence => self.items.partition_point(|i| i.sequence < sequence),
             _ => 0,
         }
     }
 
-    /// Calls `kill` for each live item from `first` to `last`; it must make the item dead.
-    pub(crate) fn remove(&mut self, first: Sequence, last: Sequence, mut kill: impl FnMut(&mut T)) {
+    /// Removes the live items from `first` to `last`, and shows each to `on_removed` before that.
+    pub(crate) fn remove(&mut self, first: Sequence, last: Sequence, mut on_removed: impl FnMut(&Entry)) {
         let mut at = self.position(first);
         while let Some(item) = self.items.get_mut(at)
-            && item.sequence() <= last
+            && item.sequence <= last
         {
             if item.live() {
-                kill(item);
-                debug_assert!(!item.live());
+                on_removed(item);
+                item.place.segment = DEAD;
                 self.dead += 1;
             }
             at += 1;
@@ -106,7 +102,7 @@ impl<T: Item> Line<T> {
             self.dead -= 1;
         }
         if self.dead > 64 && self.dead * 2 > self.items.len() {
-            self.items.retain(Item::live);
+            self.items.retain(Entry::live);
             self.dead = 0;
         }
         if self.items.is_empty() && self.items.capacity() > 512 {
@@ -115,17 +111,17 @@ impl<T: Item> Line<T> {
     }
 
     /// The live item of this sequence.
-    pub(crate) fn get_mut(&mut self, sequence: Sequence) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, sequence: Sequence) -> Option<&mut Entry> {
         let at = self.position(sequence);
-        self.items.get_mut(at).filter(|item| item.sequence() == sequence && item.live())
+        self.items.get_mut(at).filter(|item| item.sequence == sequence && item.live())
     }
 
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
-        self.items.get(self.position(sequence)).is_some_and(|item| item.sequence() == sequence && item.live())
+        self.items.get(self.position(sequence)).is_some_and(|item| item.sequence == sequence && item.live())
     }
 
     /// The live items from `sequence` on.
-    pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &T> {
+    pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &Entry> {
         self.items.range(self.position(sequence)..).filter(|item| item.live())
     }
 }
@@ -134,30 +130,20 @@ impl<T: Item> Line<T> {
 mod tests {
     use super::*;
 
-    struct Thing(u64, bool);
-
-    impl Item for Thing {
-        fn sequence(&self) -> u64 {
-            self.0
-        }
-        fn live(&self) -> bool {
-            self.1
-        }
-        fn placeholder(&self, sequence: u64) -> Thing {
-            Thing(sequence, false)
-        }
+    fn entry(sequence: u64) -> Entry {
+        Entry { sequence, ..crate::page::tests::entry(0) }
     }
 
-    fn line(numbers: impl IntoIterator<Item = u64>) -> Line<Thing> {
+    fn line(numbers: impl IntoIterator<Item = u64>) -> Line {
         let mut line = Line::default();
         for n in numbers {
-            line.insert(Thing(n, true));
+            line.insert(entry(n));
         }
         line
     }
 
-    fn live(line: &Line<Thing>) -> Vec<u64> {
-        line.from(0).map(|t| t.0).collect()
+    fn live(line: &Line) -> Vec<u64> {
+        line.from(0).map(|t| t.sequence).collect()
     }
 
     #[test]
@@ -170,11 +156,11 @@ mod tests {
         let (mut line, mut moves) = (line((0..10_000).chain(30_000..40_000)), 0);
         for n in (10_000..30_000).step_by(2).chain((10_001..30_000).step_by(4)) {
             let before = line.items.len();
-            line.insert(Thing(n, true));
+            line.insert(entry(n));
             moves += usize::from(line.items.len() > before);
         }
         assert!(moves < 200, "{moves}");
-        (10_000..30_000).rev().for_each(|n| line.insert(Thing(n, true)));
+        (10_000..30_000).rev().for_each(|n| line.insert(entry(n)));
         assert!(live(&line).into_iter().eq(0..40_000) && (0..40_000).all(|n| line.get_mut(n).is_some()));
         assert_eq!(line.dead, line.items.len() - 40_000);
     }
@@ -183,17 +169,14 @@ mod tests {
     fn removal_takes_ranges_and_skips_gaps() {
         let mut line = line([1, 2, 5, 6, 9]);
         let mut gone = Vec::new();
-        line.remove(2, 6, |t| {
-            gone.push(t.0);
-            t.1 = false;
-        });
+        line.remove(2, 6, |t| gone.push(t.sequence));
         assert_eq!(gone, [2, 5, 6]);
         assert_eq!(live(&line), [1, 9]);
         assert!(line.get_mut(5).is_none());
         assert!(line.get_mut(9).is_some());
-        line.insert(Thing(5, true));
+        line.insert(entry(5));
         assert_eq!(live(&line), [1, 5, 9]);
-        line.remove(0, u64::MAX, |t| t.1 = false);
+        line.remove(0, u64::MAX, |_| {});
         assert!(live(&line).is_empty() && line.items.is_empty() && line.dead == 0);
     }
 
@@ -201,7 +184,7 @@ mod tests {
     fn removed_items_in_the_middle_are_compacted() {
         let mut line = line(0..1000);
         for n in 1..900 {
-            line.remove(n, n, |t| t.1 = false);
+            line.remove(n, n, |_| {});
         }
         assert!(line.items.len() < 300, "{}", line.items.len());
         assert_eq!(live(&line).len(), 101);

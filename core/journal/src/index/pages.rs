@@ -4,7 +4,7 @@
 //! pages holds an entry that the replay of later blocks adds again.
 
 use super::queue::{Contents, Spares};
-use super::{DEAD, Entry, Index, Note, Place, QueueIndex};
+use super::{Entry, Index, Note, Place, QueueIndex};
 use crate::bytes_io::{Malformed, crc};
 use crate::page::{Encoder, Extent, Page, PageKey, Paging};
 use crate::record::PAGE_BYTES;
@@ -188,10 +188,7 @@ impl QueueIndex {
         let Contents { levels, notes, .. } = &mut **self;
         for (first, last) in page.members.ranges() {
             for (_, line) in levels.iter_mut() {
-                line.remove(first, last, |entry| {
-                    entry.place.segment = DEAD;
-                    notes.remove(&entry.sequence);
-                });
+                line.remove(first, last, |entry| drop(notes.remove(&entry.sequence)));
             }
         }
         levels.iter_mut().for_each(|(_, line)| line.shrink());

@@ -1,6 +1,6 @@
 //! One queue's part of the index. Most queues are empty, so only those with entries have [`Contents`].
 
-use super::{DEAD, Entry, Facts, Note};
+use super::{Entry, Facts, Note};
 use crate::line::Line;
 use crate::page::{Paged, Pages};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ pub(crate) struct QueueIndex {
 
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    pub(crate) levels: Vec<(u8, Line<Entry>)>,
+    pub(crate) levels: Vec<(u8, Line)>,
     pub(crate) notes: BTreeMap<Sequence, Box<Note>>,
     pub(crate) pages: Pages,
     /// Origins of the entries that arrived over a lane.
@@ -135,7 +135,7 @@ impl QueueIndex {
 
     /// A sequence below which no entry is live. An entry that is later reinserted below it comes with its own mark.
     fn floor(&self) -> Sequence {
-        let first = |(_, line): &(u8, Line<Entry>)| line.from(0).next().map(|e| e.sequence);
+        let first = |(_, line): &(u8, Line)| line.from(0).next().map(|e| e.sequence);
         let paged = self.pages.first_in(0, Sequence::MAX, None).map(|(_, page)| page.members.first());
         self.levels.iter().filter_map(first).chain(paged).min().unwrap_or(self.highest)
     }
@@ -146,7 +146,7 @@ impl QueueIndex {
         let Contents { levels, notes, .. } = self.contents()?;
         for (_, line) in levels {
             if let Some(entry) = line.get_mut(sequence).copied() {
-                line.remove(sequence, sequence, |e| e.place.segment = DEAD);
+                line.remove(sequence, sequence, |_| {});
                 return Some(Paged { entry, note: notes.remove(&sequence) });
             }
         }
