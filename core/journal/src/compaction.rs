@@ -149,10 +149,7 @@ impl Pass {
 
     /// Takes the result of a read. What cannot be verified is not copied.
     pub(crate) fn on_read(&mut self, result: IoResult, index: &Index, statistics: &mut Compaction) {
-        let bytes = match result {
-            Ok(IoDone::Read(bytes)) => bytes,
-            _ => bytes::Bytes::new(),
-        };
+        let bytes = result.ok().and_then(IoDone::into_bytes).unwrap_or_default();
         let failed = if self.step.is_open() { self.on_page(&bytes, index) } else { self.step.on_bodies(&bytes) };
         // A segment with nothing live may have been recycled since the search.
         for segment in failed.into_iter().filter(|segment| index.live_in(*segment) > 0) {

@@ -4,6 +4,7 @@
 //! This module must not know about file handles, threads or time. The journal's driver may run the operations in any
 //! order, and reports each completion. The journal issues an operation only after those that must precede it.
 
+use crate::index::Place;
 use bytes::Bytes;
 use std::fmt;
 
@@ -244,6 +245,11 @@ pub enum DiskOp {
 }
 
 impl DiskOp {
+    /// Returns the read of `length` bytes at a place in the journal.
+    pub(crate) fn read_at(place: Place, length: u32) -> DiskOp {
+        DiskOp::Read { name: FileName::Segment(place.segment), offset: place.offset.into(), length }
+    }
+
     /// Returns the operation as a verb, for error messages.
     pub fn verb(&self) -> &'static str {
         match self {
@@ -307,11 +313,12 @@ pub enum IoDone {
 }
 
 impl IoDone {
+    pub(crate) fn into_bytes(self) -> Option<Bytes> {
+        if let IoDone::Read(bytes) = self { Some(bytes) } else { None }
+    }
+
     pub(crate) fn volume(&self) -> Option<Volume> {
-        match self {
-            IoDone::Measured(volume) => Some(*volume),
-            IoDone::Done | IoDone::Read(_) => None,
-        }
+        if let IoDone::Measured(volume) = self { Some(*volume) } else { None }
     }
 }
 

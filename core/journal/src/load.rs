@@ -4,7 +4,7 @@
 
 use crate::bytes_io::crc;
 use crate::index::{Entry, Place};
-use crate::io::{DiskOp, FileName};
+use crate::io::DiskOp;
 use bytes::Bytes;
 use packhorse_store::{Event, Load, Loaded, LoadedBody};
 
@@ -44,17 +44,8 @@ impl LoadJob {
             }
             reads.push((entry.place, entry.length, None));
         }
-        let left = reads.len();
-        let job = LoadJob { shard, load, entries, reads, left };
-        let ops = (0..left).map(|read| job.op(read)).collect();
-        (job, ops)
-    }
-
-    /// The disk operation of the read at this position.
-    pub(crate) fn op(&self, read: usize) -> DiskOp {
-        let (place, length, _) = &self.reads[read];
-        let name = FileName::Segment(place.segment);
-        DiskOp::Read { name, offset: u64::from(place.offset), length: *length }
+        let ops = reads.iter().map(|(place, length, _)| DiskOp::read_at(*place, *length)).collect();
+        (LoadJob { shard, load, entries, left: reads.len(), reads }, ops)
     }
 
     /// Takes the bytes of a read, or `None` if it failed. Returns whether all reads are complete.
@@ -78,14 +69,8 @@ impl LoadJob {
     /// copied.
     pub(crate) fn finish(self) -> Event {
         let wanted: u64 = self.entries.iter().map(|e| u64::from(e.length)).sum();
-        let is_zero_copy = match &self.reads[..] {
-            [(_, length, _)] => u64::from(*length) <= wanted + GAPS_KEPT_BYTES,
-            _ => false,
-        };
-        let mut copies = Vec::new();
-        if !is_zero_copy {
-            copies.reserve_exact(wanted as usize);
-        }
+        let is_zero_copy = matches!(self.reads[..], [(_, length, _)] if u64::from(length) <= wanted + GAPS_KEPT_BYTES);
+        let mut copies = Vec::with_capacity(if is_zero_copy { 0 } else { wanted as usize });
         let mut bodies = Vec::with_capacity(self.entries.len());
         let mut reads = self.reads.iter().peekable();
         for entry in &self.entries {
@@ -132,6 +117,7 @@ fn within(entry: &Entry, place: Place, length: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::FileName;
     use packhorse_model::QueueId;
 
     fn entry(sequence: u64, segment: u32, offset: u32, body: &[u8]) -> Entry {

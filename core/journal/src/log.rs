@@ -507,7 +507,7 @@ impl Log {
             self.reads.retry(read);
             return Ok(());
         }
-        let bytes = |result| if let Ok(IoDone::Read(bytes)) = result { Some(bytes) } else { None };
+        let bytes = |result: IoResult| result.ok()?.into_bytes();
         match read.purpose {
             Purpose::Bodies { job, read } => self.loads.on_read(job, read, bytes(result), &mut self.shards),
             Purpose::Page { queue, extent } => self.on_page_read(queue, extent, result)?,

@@ -375,10 +375,7 @@ impl Disk<'_> {
     }
 
     fn read(&mut self, name: FileName, offset: u64, length: u32) -> Result<Bytes, JournalError> {
-        match self.run(DiskOp::Read { name, offset, length })? {
-            IoDone::Read(bytes) => Ok(bytes),
-            IoDone::Done | IoDone::Measured(_) => Ok(Bytes::new()),
-        }
+        Ok(self.run(DiskOp::Read { name, offset, length })?.into_bytes().unwrap_or_default())
     }
 
     fn read_page(&mut self, Extent { place, length, .. }: Extent) -> Option<Bytes> {

@@ -4,7 +4,7 @@ use super::ColdSegment;
 use crate::block::HEADER;
 use crate::bytes_io::crc;
 use crate::index::{Entry, Index, Place, Reference};
-use crate::io::{DiskOp, FileName};
+use crate::io::DiskOp;
 use crate::page::{Encoder, Extent, Page, PageKey, Paged};
 use crate::record::{BATCH_BYTES, ENQUEUE_BYTES, PAGE_BYTES, copies_meta};
 use packhorse_model::{QueueId, Sequence};
@@ -127,7 +127,7 @@ impl Step {
             return None;
         }
         let Extent { place, length, .. } = *self.page_read.insert(page.extent);
-        Some(DiskOp::Read { name: FileName::Segment(place.segment), offset: place.offset.into(), length })
+        Some(DiskOp::read_at(place, length))
     }
 
     pub(super) fn has_read(&self, page: &Page) -> bool {
@@ -185,8 +185,7 @@ impl Step {
             end = end.max(place.offset + length);
             self.reading.push_back(next.remove());
         }
-        let (name, length) = (FileName::Segment(start.segment), end - start.offset);
-        Some(DiskOp::Read { name, offset: start.offset.into(), length })
+        Some(DiskOp::read_at(start, end - start.offset))
     }
 
     /// Keeps the bodies of a read that match their checksums. Returns the segment of each other one.

@@ -1,7 +1,7 @@
 //! The queue of the read lane, and what waits for index pages.
 
 use crate::index::{Index, Lookup, Place};
-use crate::io::{DiskOp, FileName};
+use crate::io::DiskOp;
 use crate::page::{Extent, PageKey};
 use packhorse_model::{EntryKey, Map, QueueId};
 use packhorse_store::LoadLarge;
@@ -85,12 +85,10 @@ impl Reads {
     }
 
     pub(super) fn await_page(&mut self, queue: QueueId, extent: Extent, waiter: Waiter) {
-        let Extent { place, length, .. } = extent;
-        let waiters = self.waiters.entry(place).or_default();
+        let waiters = self.waiters.entry(extent.place).or_default();
         waiters.push(waiter);
         if waiters.len() == 1 {
-            let op = DiskOp::Read { name: FileName::Segment(place.segment), offset: place.offset.into(), length };
-            self.push(Purpose::Page { queue, extent }, op);
+            self.push(Purpose::Page { queue, extent }, DiskOp::read_at(extent.place, extent.length));
         }
     }
 
