@@ -13,7 +13,7 @@ pub(crate) const HEADER: usize = 64;
 const MAGIC: u32 = u32::from_le_bytes(*b"phBK");
 
 /// A block's header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BlockHeader {
     /// The number of the run that wrote the block.
     pub(crate) run: u32,

@@ -50,7 +50,7 @@ pub(crate) enum Next {
 }
 
 /// One search through the index for everything that lies in the victims.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pass {
     pub(crate) victims: BTreeSet<u32>,
     /// Victims with something that cannot be copied.
@@ -69,17 +69,7 @@ pub(crate) struct Pass {
 
 impl Pass {
     pub(crate) fn new(victims: BTreeSet<u32>, segment_capacity: u64, slice_entries: usize) -> Pass {
-        Pass {
-            victims,
-            stuck: BTreeSet::new(),
-            targets: BTreeSet::new(),
-            segment_capacity,
-            slice_entries,
-            cursor: Cursor::default(),
-            pending: VecDeque::new(),
-            step: Step::default(),
-            copies: Copies::new(),
-        }
+        Pass { victims, segment_capacity, slice_entries, ..Pass::default() }
     }
 
     /// Continues the pass. No operation of it may be running, and `cold` may change only after [`Next::NeedsSegment`].

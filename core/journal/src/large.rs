@@ -75,29 +75,22 @@ impl LargeFiles {
     /// # Panics
     /// If the file was not begun or is begun twice, because its content would be lost.
     pub(crate) fn step(&mut self, shard: u16, op: LargeOp) {
-        let id = match op {
-            LargeOp::Begin { id } => {
+        let (LargeOp::Begin { id } | LargeOp::Chunk { id, .. } | LargeOp::End { id } | LargeOp::Abort { id }) = op;
+        match op {
+            LargeOp::Begin { .. } => {
                 let before = self.files.insert(id, File { shard, ..File::default() });
                 assert!(before.is_none(), "large message {} was begun twice", id.0);
-                id
             }
-            LargeOp::Chunk { id, bytes } => {
-                self.file(id).waiting.push_back(bytes);
-                id
-            }
-            LargeOp::End { id } => {
-                self.file(id).ended = true;
-                id
-            }
-            LargeOp::Abort { id } => {
+            LargeOp::Chunk { bytes, .. } => self.file(id).waiting.push_back(bytes),
+            LargeOp::End { .. } => self.file(id).ended = true,
+            LargeOp::Abort { .. } => {
                 // A complete file is no longer in `files`.
                 let file =
                     self.files.entry(id).or_insert_with(|| File { shard, stage: Stage::Synced, ..File::default() });
                 file.aborted = true;
                 file.waiting.clear();
-                id
             }
-        };
+        }
         self.ready.push_back(id);
     }
 
@@ -126,22 +119,16 @@ impl LargeFiles {
             if file.running.is_some() {
                 continue;
             }
-            match file.retry.take() {
-                Some((op, at)) if !file.aborted && at > now_us => {
-                    file.retry = Some((op, at));
-                    continue;
+            if !file.aborted && file.retry.as_ref().is_some_and(|(_, at)| *at > now_us) {
+                continue;
+            }
+            if let Some((op, _)) = file.retry.take() {
+                self.full -= 1;
+                if !file.aborted {
+                    return Some((id, file.running.insert(op).clone()));
                 }
-                Some((op, _)) if !file.aborted => {
-                    self.full -= 1;
-                    file.running = Some(op.clone());
-                    return Some((id, op));
-                }
-                Some(_) => {
-                    self.full -= 1;
-                    // Even a file that was never created ends with an unlink, which reports the end of the wait.
-                    file.stage = Stage::Open;
-                }
-                None => {}
+                // Even a file that was never created ends with an unlink, which reports the end of the wait.
+                file.stage = Stage::Open;
             }
             let name = FileName::Large(id.0);
             let op = match file.stage {
@@ -159,8 +146,7 @@ impl LargeFiles {
                 Stage::Open => continue,
                 Stage::Synced => DiskOp::SyncDir { dir: Dir::Large },
             };
-            file.running = Some(op.clone());
-            return Some((id, op));
+            return Some((id, file.running.insert(op).clone()));
         }
         None
     }

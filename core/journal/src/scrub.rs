@@ -87,15 +87,8 @@ impl ScrubStep {
                 let Ok(entries) = page.read(&read(file, place.offset.into(), length)) else {
                     let (sequences, messages) =
                         ((page.members.first(), page.members.last()), page.members.len() as u64);
-                    return vec![ScrubDamage {
-                        queue,
-                        file,
-                        sequences,
-                        messages,
-                        branch: None,
-                        id,
-                        page: Some(page.extent),
-                    }];
+                    let page = Some(page.extent);
+                    return vec![ScrubDamage { queue, file, sequences, messages, branch: None, id, page }];
                 };
                 (None, entries.iter().map(|paged| (paged.entry.sequence, paged.entry.stored(None))).collect())
             }
@@ -116,11 +109,9 @@ impl ScrubStep {
             let (file, is_intact) = match stored {
                 Stored::Body { place, .. } => (FileName::Segment(place.segment), is_intact),
                 Stored::Large { id, length } => {
-                    let has_header = content::large_header(read, id, &self.store) == LargeHeader::Intact;
-                    (
-                        FileName::Large(id.0),
-                        has_header && content::large_parts(read, id, length).all(|part| part.is_some()),
-                    )
+                    let is_intact = content::large_header(read, id, &self.store) == LargeHeader::Intact
+                        && content::large_parts(read, id, length).all(|part| part.is_some());
+                    (FileName::Large(id.0), is_intact)
                 }
             };
             if !is_intact {

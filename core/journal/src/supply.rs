@@ -257,20 +257,15 @@ impl Supply {
     /// Takes the ready segment if a block of `bytes` fits in it. One that is too small is recycled, so that a larger
     /// one can be prepared.
     pub(crate) fn take(&mut self, bytes: u64) -> Option<Segment> {
-        match self.next {
-            Next::Ready(segment) if segment.free_bytes() >= bytes => {
-                self.next = Next::Idle;
-                Some(segment)
-            }
-            // This segment's id is never used.
-            Next::Ready(segment) => {
-                self.next = Next::Idle;
-                self.recycle(segment.id, segment.size);
-                self.end_recycling();
-                None
-            }
-            _ => None,
+        let Next::Ready(segment) = self.next else { return None };
+        self.next = Next::Idle;
+        if segment.free_bytes() >= bytes {
+            return Some(segment);
         }
+        // This segment's id is never used.
+        self.recycle(segment.id, segment.size);
+        self.end_recycling();
+        None
     }
 
     pub(crate) fn segment_bytes(&self) -> u64 {
@@ -446,7 +441,6 @@ impl Supply {
     }
 
     fn fill_done(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
-        let idle = Fill::Idle { not_before_us: now_us };
         if result.as_ref().is_err_and(|error| error.kind == IoErrorKind::NotFound) {
             // Somebody has deleted the spare.
             self.fill = Fill::Idle { not_before_us: now_us + FILL_PACE_US };
@@ -480,7 +474,7 @@ impl Supply {
                 result?;
                 if job.steps.is_empty() {
                     self.pool.push_back(*number);
-                    self.fill = idle;
+                    self.fill = Fill::Idle { not_before_us: now_us };
                 }
             }
             Fill::Discarding { job } => {
@@ -496,12 +490,7 @@ impl Supply {
 
 impl Job {
     fn start(&mut self) -> Option<DiskOp> {
-        if self.running {
-            return None;
-        }
-        let op = self.steps.pop_front()?;
-        self.running = true;
-        Some(op)
+        self.steps.pop_front_if(|_| !self.running).inspect(|_| self.running = true)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::record::Where;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
 use crate::watched::Watched;
 use aged::Aged;
-use packhorse_model::{DuplicateId, LargeId, QueueId, QueueName, Sequence, TxnId, Xid};
+use packhorse_model::{DuplicateId, QueueId, QueueName, Sequence, TxnId, Xid};
 use packhorse_store::{Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, Remember};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -458,12 +458,9 @@ impl Transactions {
         open.chain(branches.map(|(queue, part)| (*queue, part, true)))
     }
 
-    /// The large messages that transactions add, with their lengths.
-    pub(crate) fn large(&self) -> impl Iterator<Item = (LargeId, u64)> {
-        self.parts().flat_map(|(_, part, _)| part.works()).filter_map(|work| match work {
-            Work::Add { content: Stored::Large { id, length }, .. } => Some((*id, *length)),
-            _ => None,
-        })
+    /// The content of the messages that transactions add.
+    pub(crate) fn added(&self) -> impl Iterator<Item = Stored> {
+        self.parts().flat_map(|(_, part, _)| part.works()).filter_map(Work::content)
     }
 }
 

@@ -55,13 +55,11 @@ impl ColdSegment {
         let header = BlockHeader {
             run: COLD_RUN,
             number: self.blocks,
-            durable: 0,
-            broker_ms: 0,
-            wall_ms: 0,
             length: length as u32,
             meta: meta.len() as u32,
             count: 1,
             previous: self.chain,
+            ..BlockHeader::default()
         };
         let mut head = [&[0; HEADER], meta].concat();
         self.chain = block::finish(&mut head, &header, self.segment.salt);

@@ -2,6 +2,7 @@
 
 use super::finish::recovered_queue;
 use super::{Fold, ReadPage};
+use crate::collect::collect_tree;
 use crate::index::{Note, QueueIndex, Stored};
 use crate::page::Paged;
 use crate::transactions::{Refused, StoredWork};
@@ -45,7 +46,11 @@ impl Fold {
 
     /// The large messages that entries refer to or transactions add, with their lengths.
     pub(crate) fn large(&self) -> BTreeMap<LargeId, u64> {
-        self.notes().filter_map(|note| note.large).chain(self.index.transactions.large()).collect()
+        let added = self.index.transactions.added().filter_map(|stored| match stored {
+            Stored::Large { id, length } => Some((id, length)),
+            Stored::Body { .. } => None,
+        });
+        collect_tree(self.notes().filter_map(|note| note.large).chain(added))
     }
 
     pub(crate) fn xid(&self, txn: TxnId) -> Option<&Xid> {
@@ -58,14 +63,7 @@ impl Fold {
 
     /// Counts entries and the messages that transactions add.
     pub(crate) fn message_count(&self) -> u64 {
-        let added = self
-            .index
-            .transactions
-            .parts()
-            .flat_map(|(_, part, _)| part.works())
-            .filter_map(StoredWork::content)
-            .count();
-        added as u64 + self.entry_count()
+        self.index.transactions.added().count() as u64 + self.entry_count()
     }
 
     pub(super) fn entry_count(&self) -> u64 {

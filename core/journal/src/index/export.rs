@@ -8,19 +8,6 @@ use packhorse_store::Load;
 impl Index {
     /// See [`crate::Log::export`].
     pub(crate) fn export(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
-        let mut found = self.prepared(load, txn);
-        found.sort_by_cached_key(|entry| entry.sequence);
-        let mut bytes = 0;
-        let fitting = found.iter().take(load.count as usize).take_while(|entry| {
-            bytes += u64::from(entry.length);
-            bytes <= u64::from(load.bytes)
-        });
-        let count = fitting.count().max(1);
-        found.truncate(count);
-        found
-    }
-
-    fn prepared(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
         let part = self.transactions.branches.get(&txn).and_then(|branch| branch.parts.get(&load.queue));
         let adds = part.into_iter().flat_map(|part| part.works()).filter_map(|work| match *work {
             Work::Add { index, content: Stored::Body { place, length, crc }, head } => {
@@ -28,6 +15,16 @@ impl Index {
             }
             _ => None,
         });
-        adds.filter(|entry| entry.sequence >= load.from).take(load.count as usize).collect()
+        let mut found: Vec<Entry> =
+            adds.filter(|entry| entry.sequence >= load.from).take(load.count as usize).collect();
+        found.sort_by_cached_key(|entry| entry.sequence);
+        let mut bytes = 0;
+        let fitting = found.iter().take_while(|entry| {
+            bytes += u64::from(entry.length);
+            bytes <= u64::from(load.bytes)
+        });
+        let count = fitting.count().max(1);
+        found.truncate(count);
+        found
     }
 }

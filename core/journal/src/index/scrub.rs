@@ -2,7 +2,7 @@
 
 use super::{Index, Place};
 use crate::scrub::{Stage, Subject};
-use packhorse_model::{QueueId, ShardId, TxnId};
+use packhorse_model::{QueueId, TxnId};
 
 /// Entries, or queues and pages without work, that one step looks at.
 const STEP: usize = 256;
@@ -38,11 +38,8 @@ impl Index {
                     }
                 }
                 Stage::Branches(after) => {
-                    let branches = &self.transactions.branches;
-                    let from = after.map_or(TxnId { run: 0, number: 0, home: ShardId(0) }, |(txn, _)| txn);
-                    let mut parts = branches.keys_from(from).flat_map(|txn| {
-                        branches.get(txn).into_iter().flat_map(|b| &b.parts).map(|(queue, part)| ((*txn, *queue), part))
-                    });
+                    let branches = self.transactions.branches.iter_from(after.map(|(txn, _)| txn));
+                    let mut parts = branches.flat_map(|(txn, b)| b.parts.iter().map(|(id, part)| ((*txn, *id), part)));
                     let (key, part) = parts.find(|(key, _)| after < Some(*key))?;
                     *stage = Stage::Branches(Some(key));
                     return Some(Some((key.1, Subject::Branch(key.0, part.lists.clone()))));

@@ -80,6 +80,7 @@ impl Block {
 }
 
 /// The end of the chain of blocks, and the batches that are not durable yet.
+#[derive(Default)]
 pub(super) struct Writer {
     store: [u8; 16],
     run: u32,
@@ -115,21 +116,13 @@ impl Writer {
             store: begin.store,
             run: begin.run,
             clock: BrokerClock::new(begin.started_at_ms, begin.now.mono_us),
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            waiting_urgent: 0,
-            in_flight: VecDeque::new(),
-            unflushed_bytes: 0,
             last_block: begin.next_block - 1,
             chain: begin.chain,
             durable_block: begin.next_block - 1,
             durable_end: begin.active.end(),
-            is_proved: false,
-            is_stopped: false,
-            is_closing: false,
             last_flush_us: begin.now.mono_us,
             usual_flush_us: 500,
-            status: StoreStatus::default(),
+            ..Writer::default()
         }
     }
 

@@ -62,12 +62,11 @@ fn replay_once(
     for file in layout.segments.range(start.segment..).map(|(_, file)| file) {
         known = known.max(file.header.filter(|header| header.cut).map_or(0, |header| header.first - 1));
         let offset = if file.id == start.segment { start.offset.into() } else { UNIT };
-        for_each_block(source, layout, file, offset, |source, block| {
+        for_each_block(source, layout, file, offset, &mut |source, block| {
             let header = block.header;
             if header.run == COLD_RUN {
                 let meta = block.meta.filter(|_| use_copies);
-                let result = meta.map_or(Ok(()), |meta| fold.apply_copies(&meta, block.content, &mut tolerance));
-                return result.map_err(|refused| failure(refused, file.name));
+                return meta.map_or(Ok(()), |meta| fold.apply_copies(&meta, block.content, &mut tolerance));
             }
             known = known.max(header.number);
             // A later run repeats the numbers of the blocks that it has discarded.
@@ -82,7 +81,6 @@ fn replay_once(
             (next, chain, run) = (header.number + 1, block.sum, header.run);
             time = Some((header.broker_ms, header.wall_ms));
             fold.apply_tolerantly(&meta, block.content, &mut |extent| layout.read_page(source, extent), &mut tolerance)
-                .map_err(|refused| failure(refused, file.name))
         })?;
     }
     if next <= known || layout.head.is_none() {
@@ -131,7 +129,7 @@ fn for_each_block(
     layout: &Layout,
     file: &SegmentFile,
     offset: u64,
-    mut visit: impl FnMut(&mut Source<'_>, Block) -> Result<(), JournalError>,
+    visit: &mut dyn FnMut(&mut Source<'_>, Block) -> Result<(), Refused>,
 ) -> Result<(), JournalError> {
     let Some(salt) = file.salt(source) else { return Ok(()) };
     let mut later =
@@ -141,7 +139,7 @@ fn for_each_block(
     while let Some(block) =
         blocks.next(source).filter(|block| block.header.run == COLD_RUN || block.header.number < limit)
     {
-        visit(source, block)?;
+        visit(source, block).map_err(|refused| failure(refused, file.name))?;
     }
     Ok(())
 }
@@ -150,9 +148,9 @@ fn for_each_block(
 fn find_listed(source: &mut Source<'_>, layout: &Layout, held: &[Held], fold: &mut Fold) -> Result<(), JournalError> {
     for held in held.iter().filter(|held| held.listed > 0) {
         let Some(file) = layout.segments.get(&held.id) else { continue };
-        for_each_block(source, layout, file, UNIT, |_, block| match block.meta {
+        for_each_block(source, layout, file, UNIT, &mut |_, block| match block.meta {
             Some(meta) if block.header.number < held.end => {
-                fold.fill(&meta, block.content).map(drop).map_err(|error| failure(error.into(), file.name))
+                fold.fill(&meta, block.content).map(drop).map_err(Refused::from)
             }
             _ => Ok(()),
         })?;
@@ -188,13 +186,11 @@ fn rebuild_pages(
     let mut tolerance = Tolerance::new(&history);
     tolerance.on_gap(false);
     for file in segments.iter().map(|id| &layout.segments[id]) {
-        for_each_block(source, layout, file, UNIT, |_, block| match block.meta {
-            Some(meta) if block.header.run == COLD_RUN => history
-                .apply_copies(&meta, block.content, &mut tolerance)
-                .map_err(|refused| failure(refused, file.name)),
-            Some(meta) if block.header.number <= checkpoint.moment.block => history
-                .apply_tolerantly(&meta, block.content, &mut |_| None, &mut tolerance)
-                .map_err(|refused| failure(refused, file.name)),
+        for_each_block(source, layout, file, UNIT, &mut |_, block| match block.meta {
+            Some(meta) if block.header.run == COLD_RUN => history.apply_copies(&meta, block.content, &mut tolerance),
+            Some(meta) if block.header.number <= checkpoint.moment.block => {
+                history.apply_tolerantly(&meta, block.content, &mut |_| None, &mut tolerance)
+            }
             _ => Ok(()),
         })?;
         history.trim_to(&pages);
