@@ -34,7 +34,7 @@ use crate::transactions::{PartItem, Parts, Transactions};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::{Deref, DerefMut, Range};
+use core::ops::{ControlFlow, Deref, DerefMut, Range};
 use packhorse_model::{
     BrokerId, Head, LaneId, Origin, Planted, Policy, QueueId, QueueName, QueueSettings, Reason, Resident, Sequence,
     TxnId, planted,
@@ -98,19 +98,6 @@ pub struct Queue {
 }
 
 const _: () = assert!(size_of::<Queue>() <= 312, "an empty queue must stay small");
-
-/// What is left of a dispatch's work other than deliveries.
-enum PendingWork {
-    Done,
-    /// There is more, and consumers need not wait for it.
-    More,
-    /// There is more, and it must precede any delivery.
-    First,
-    /// Consumers must wait for an answer, which wakes the queue. `more` says that other work can continue at once.
-    Blocked {
-        more: bool,
-    },
-}
 
 impl Deref for Queue {
     type Target = IndexedEntries;
@@ -463,10 +450,8 @@ impl Queue {
             || is_due(self.relocations.expiry_queue().next_deadline())
         {
             match self.run_pending_work(&mut work, contents, turn, out) {
-                PendingWork::Done => {}
-                PendingWork::More => more = true,
-                PendingWork::First => return true,
-                PendingWork::Blocked { more } => return more,
+                ControlFlow::Continue(has_more) => more = has_more,
+                ControlFlow::Break(has_more) => return has_more,
             }
         }
 
@@ -483,6 +468,9 @@ impl Queue {
     }
 
     /// Runs, in this order: decided transactions, timers, last values, operators' commands, overflow and browsers.
+    ///
+    /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes the queue. In both
+    /// variants, the value says whether more can be done at once.
     #[cold]
     fn run_pending_work(
         &mut self,
@@ -490,18 +478,18 @@ impl Queue {
         contents: &mut dyn Contents,
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
-    ) -> PendingWork {
+    ) -> ControlFlow<bool, bool> {
         if self.transactions.has_decided() && !self.parts(turn, out).end_parts(work) {
-            return PendingWork::First;
+            return ControlFlow::Break(true);
         }
         let Queue { entries, marks, relocations, commands, .. } = self;
         let cx = &mut Context::new(entries, turn, out);
         if !run_timers(cx, relocations, work) {
-            return PendingWork::First;
+            return ControlFlow::Break(true);
         }
         match supersede(cx, contents) {
-            Progress::OutOfBudget => return PendingWork::First,
-            Progress::Blocked => return PendingWork::Blocked { more: false },
+            Progress::OutOfBudget => return ControlFlow::Break(true),
+            Progress::Blocked => return ControlFlow::Break(false),
             Progress::Done | Progress::Yielded => {}
         }
         let progress = commands.allocated().map_or(Progress::Done, |commands| {
@@ -513,19 +501,16 @@ impl Queue {
         if progress == Progress::OutOfBudget
             || relocations.may_drop(cx.entries) && !relocations.drop_overflow(cx, marks, work)
         {
-            return PendingWork::First;
+            return ControlFlow::Break(true);
         }
         self.has_pending_work = self.compute_pending_work();
         let (cx, first_drawn) = (Context::new(&mut self.entries, turn, out), self.transactions.first_drawn());
         let mut browsing = Browsing { cx, contents, relocations: &self.relocations, first_drawn };
         let more = self.browsers.allocated().is_some_and(|browsers| browsing.show_all(browsers));
         if self.commands.move_is_open() {
-            PendingWork::Blocked { more }
-        } else if more || progress == Progress::Yielded {
-            PendingWork::More
-        } else {
-            PendingWork::Done
+            return ControlFlow::Break(more);
         }
+        ControlFlow::Continue(more || progress == Progress::Yielded)
     }
 
     /// Returns whether a dispatch has work other than deliveries and timers.
