@@ -14,10 +14,10 @@ use packhorse_model::{Planted, Sequence, planted};
 use slab::Slab;
 
 /// A consumer's id, given by the shard; never used twice for one queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u64);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Consumer {
     pub(crate) id: ConsumerId,
     pub(crate) pre_settled: bool,
@@ -83,18 +83,7 @@ impl Empty for Consumers {
 impl Consumers {
     /// Returns its index.
     pub(crate) fn add(&mut self, id: ConsumerId, pre_settled: bool) -> u32 {
-        let index = self.all.insert(Consumer {
-            id,
-            pre_settled,
-            retains: false,
-            limit: 0,
-            given: 0,
-            chain: Chain::default(),
-            queued: false,
-            refused_below: None,
-            refuses_all: false,
-            leaving: None,
-        });
+        let index = self.all.insert(Consumer { id, pre_settled, ..Consumer::default() });
         let before = self.by_id.insert(id, index as u32);
         assert!(before.is_none(), "a consumer's id is used once");
         index as u32
@@ -177,14 +166,9 @@ impl Consumers {
         }
     }
 
-    /// Another one than this that has credit.
-    pub(crate) fn other(&self, index: u32) -> Option<u32> {
-        self.ring.iter().copied().find(|other| *other != index && self.all[*other as usize].credit() > 0)
-    }
-
-    /// How many others than this have credit.
-    pub(crate) fn others(&self, index: u32) -> usize {
-        self.ring.iter().filter(|other| **other != index && self.all[**other as usize].credit() > 0).count()
+    /// Returns the other consumers that have credit, in the order of their turns.
+    pub(crate) fn others(&self, index: u32) -> impl Iterator<Item = u32> {
+        self.ring.iter().copied().filter(move |other| *other != index && self.get(*other).credit() > 0)
     }
 
     /// Consumers that wait for their turn.

@@ -110,7 +110,7 @@ impl Dispatcher<'_, '_> {
             return Offer::Nothing;
         }
         if packed.has(Flag::Held) {
-            if self.cx.entries.held_by(self.cx.turn) {
+            if self.cx.entries.last_hold() == Some(self.cx.turn.ticket) {
                 self.cx.turn.batch.require_flush();
             }
             return Offer::Nothing;

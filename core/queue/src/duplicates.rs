@@ -131,7 +131,9 @@ impl Duplicates {
 
     /// Returns whether these are exactly the claims.
     pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
-        all.map(|(identity, txn)| (identity.key(), txn)).collect::<BTreeMap<IdentityKey, TxnId>>() == self.claims
+        let mut claims = BTreeMap::new();
+        claims.extend(all.map(|(identity, txn)| (identity.key(), txn)));
+        claims == self.claims
     }
 
     /// Reopens a producer that was forgotten. Its new number is the highest that it has sent.

@@ -630,11 +630,6 @@ impl Entries {
         self.rare.held.push_back((turn.ticket, level, sequence));
     }
 
-    /// Returns whether this turn's batch has a record that a held entry waits for.
-    pub(crate) fn held_by(&self, turn: &Turn<'_>) -> bool {
-        self.last_hold() == Some(turn.ticket)
-    }
-
     /// Whether a body stored for memory's sake may still be on its way into the store.
     pub(crate) fn volatile_pending(&self) -> bool {
         self.volatile > self.durable

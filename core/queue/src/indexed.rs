@@ -65,14 +65,8 @@ impl DerefMut for IndexedEntries {
 
 impl IndexedEntries {
     pub(crate) fn new(entries: Entries) -> IndexedEntries {
-        IndexedEntries {
-            entries,
-            consumers: Lazy::default(),
-            exclusions: Lazy::default(),
-            timers: Lazy::default(),
-            matching: Matching::default(),
-            pager: Lazy::default(),
-        }
+        let (consumers, exclusions, timers, matching, pager) = Default::default();
+        IndexedEntries { entries, consumers, exclusions, timers, matching, pager }
     }
 
     /// Returns the broker time at which the next delay or back-off ends. Visits every page.
@@ -408,6 +402,12 @@ impl IndexedEntries {
         self.matching.add_member(&self.entries, id, index, ConsumerOptions::default());
     }
 
+    pub(crate) fn set_options(&mut self, id: ConsumerId, index: u32, options: ConsumerOptions) {
+        self.matching.require_matcher(&self.entries, &self.consumers);
+        self.matching.remove_member(&self.entries, id);
+        self.matching.add_member(&self.entries, id, index, options);
+    }
+
     pub(crate) fn unsubscribe(&mut self, id: ConsumerId, leaving: Leaving) {
         self.consumers.leave(id, leaving);
         self.matching.remove_member(&self.entries, id);
@@ -517,7 +517,8 @@ impl IndexedEntries {
         steps: &'a mut u32,
     ) -> (Option<&'a mut Matcher>, Scan<'a>) {
         let IndexedEntries { entries, exclusions, matching, pager, .. } = self;
-        let scan = Scan::new(entries, exclusions, pager, matching.seed(), contents, oldest_resident, steps);
+        let (queue, seed, (entries, examined)) = (entries.id(), matching.seed(), entries.counting_reader());
+        let scan = Scan { queue, seed, exclusions, entries, contents, steps, oldest_resident, pager, examined };
         (matching.matcher_mut(), scan)
     }
 
@@ -544,7 +545,10 @@ impl IndexedEntries {
 
     /// Asks for a page that begins below `below`. Returns whether there is one.
     pub(crate) fn want_page_below(&mut self, below: Sequence) -> bool {
-        self.pager.allocated().is_some_and(|pager| pager.want_below(&self.entries, below))
+        let Some(pager) = self.pager.allocated() else { return false };
+        let firsts = self.entries.lists().filter_map(|list| list.pages.summaries().next());
+        let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
+        first.inspect(|&(first, level)| pager.want(level, first)).is_some()
     }
 
     /// The pager, if the queue has one.
@@ -592,45 +596,36 @@ impl IndexedEntries {
         if let Some(pager) = self.pager.allocated() {
             pager.read_ahead(&mut self.entries, level, from);
         }
+        // An unreadable entry is set aside. One that a consumer holds has been read before, and stays with it.
+        let oldest_resident = turn.oldest_resident;
+        let mut on_unreadable = |entries: &mut IndexedEntries, place| {
+            let slot = entries.slot(level, place);
+            match slot.packed.state() {
+                _ if slot.packed.resident(oldest_resident) => {}
+                State::Available => entries.set_aside(level, place, turn, out),
+                State::Acquired => skip(slot.sequence),
+                _ => {}
+            }
+        };
         for body in &loaded.bodies {
             // Some have gone meanwhile.
             let Some(place) = self.entries.find(level, body.sequence) else { continue };
             match body.range {
                 Some((offset, length)) => {
                     let packed = &mut self.entries.slot_mut(level, place).packed;
-                    if !packed.resident(turn.oldest_resident) {
+                    if !packed.resident(oldest_resident) {
                         packed.place(buffer, offset, length);
                     }
                 }
-                None => self.damage(level, place, &mut skip, turn, out),
+                None => on_unreadable(self, place),
             }
         }
         if loaded.bodies.first().is_none_or(|b| b.sequence != from)
             && let Some(place) = self.entries.find(level, from)
-            && !self.entries.slot(level, place).packed.resident(turn.oldest_resident)
             && !self.entries.volatile_pending()
         {
             // The store knows nothing of an entry that is here.
-            self.damage(level, place, &mut skip, turn, out);
-        }
-    }
-
-    /// Sets an entry aside whose body cannot be read. One that a consumer holds has been read before, and stays with it.
-    fn damage(
-        &mut self,
-        level: u8,
-        place: Place,
-        skip: &mut impl FnMut(Sequence),
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        let slot = self.entries.slot(level, place);
-        let sequence = slot.sequence;
-        match slot.packed.state() {
-            _ if slot.packed.resident(turn.oldest_resident) => {}
-            State::Available => self.set_aside(level, place, turn, out),
-            State::Acquired => skip(sequence),
-            _ => {}
+            on_unreadable(self, place);
         }
     }
 

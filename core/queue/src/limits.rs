@@ -56,10 +56,6 @@ impl Default for Limits {
 }
 
 impl Limits {
-    fn any(&self) -> bool {
-        self.messages != u64::MAX || self.bytes != u64::MAX
-    }
-
     fn ceiling(self) -> Limits {
         let raise = |limit: u64| limit.saturating_mul(CEILING_FACTOR);
         Limits { messages: raise(self.messages), bytes: raise(self.bytes), ..self }
@@ -74,12 +70,6 @@ impl Limits {
         } else {
             None
         }
-    }
-
-    /// Returns how many more messages of `mean_bytes` fit, given what is stored already.
-    fn free(&self, (messages, bytes): (u64, u64), mean_bytes: u64) -> u64 {
-        let free = |limit: u64, used, each| if limit == u64::MAX { limit } else { limit.saturating_sub(used) / each };
-        free(self.messages, messages, 1).min(free(self.bytes, bytes, mean_bytes.max(1)))
     }
 
     fn remaining(&self, (messages, bytes): (u64, u64)) -> (Option<u64>, Option<u64>) {
@@ -103,7 +93,7 @@ impl Capacity {
     /// Returns whether the queue has limits, so that producers must ask for their credit.
     #[inline]
     pub fn limited(&self) -> bool {
-        self.limits.any()
+        self.limits.messages != u64::MAX || self.limits.bytes != u64::MAX
     }
 
     /// Returns the limit that is reached, if any.
@@ -233,7 +223,7 @@ impl Capacity {
 
     /// Returns whether the queue drops its oldest entries when it is full.
     pub(crate) fn drops(&self) -> bool {
-        self.limits.any() && self.limits.on_full == OnFull::DropOldest
+        self.limited() && self.limits.on_full == OnFull::DropOldest
     }
 
     /// Returns whether the queue must drop an entry, although so many messages and bytes are already leaving.
@@ -258,7 +248,8 @@ impl Capacity {
         if self.full().is_some() {
             return None;
         }
-        let free = self.limits.free(self.occupancy(), mean_bytes);
+        let (messages, bytes) = self.free_capacity();
+        let free = messages.unwrap_or(u64::MAX).min(bytes.map_or(u64::MAX, |bytes| bytes / mean_bytes.max(1)));
         Some((free / producers.max(1)).max(1))
     }
 }

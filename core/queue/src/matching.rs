@@ -146,18 +146,6 @@ impl Matching {
         Some(&self.matcher.as_ref()?.members.get(id)?.options)
     }
 
-    pub(crate) fn set_options(
-        &mut self,
-        entries: &Entries,
-        consumers: &Consumers,
-        (id, index): (ConsumerId, u32),
-        options: ConsumerOptions,
-    ) {
-        self.require_matcher(entries, consumers);
-        self.remove_member(entries, id);
-        self.add_member(entries, id, index, options);
-    }
-
     pub(crate) fn is_quiet_for(&self, id: ConsumerId) -> bool {
         self.matcher.as_ref().is_none_or(|matcher| matcher.is_quiet_for(id))
     }
@@ -244,7 +232,7 @@ impl Matching {
         }
     }
 
-    fn require_matcher(&mut self, entries: &Entries, consumers: &Consumers) -> &mut Matcher {
+    pub(crate) fn require_matcher(&mut self, entries: &Entries, consumers: &Consumers) -> &mut Matcher {
         self.matcher.get_or_insert_with(|| {
             let mut matcher = Box::new(Matcher { log: ReadyLog::new(entries.next_sequence()), ..Matcher::default() });
             for (id, index) in consumers.indexes() {

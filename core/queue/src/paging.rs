@@ -162,13 +162,6 @@ impl Pager {
         matches!(self.overdue.first(), Some((false, ..)))
     }
 
-    /// Asks for a page that begins below `below`. Returns whether there is one.
-    pub(crate) fn want_below(&mut self, entries: &Entries, below: Sequence) -> bool {
-        let firsts = entries.lists().filter_map(|list| list.pages.summaries().next());
-        let first = firsts.map(|page| (page.first, page.level)).min().filter(|(first, _)| *first < below);
-        first.inspect(|&(first, level)| self.want(level, first)).is_some()
-    }
-
     pub(crate) fn audit(&self, entries: &Entries) -> Result<(), &'static str> {
         let lists = || entries.lists();
         let pages = lists().flat_map(|list| list.pages.summaries());

@@ -48,7 +48,7 @@ pub(crate) fn deliver_twice(entries: &mut IndexedEntries, index: u32, out: &mut 
 #[inline]
 pub(crate) fn deliver_to_two(entries: &mut IndexedEntries, index: u32, out: &mut Vec<Effect>) {
     if planted(Planted::DeliverToTwo)
-        && let Some(other) = entries.consumers().other(index)
+        && let Some(other) = { entries.consumers().others(index).next() }
         && let Some(Effect::Deliver(last)) = out.iter().rev().find(|effect| matches!(effect, Effect::Deliver(_)))
     {
         let second = Deliver { consumer: entries.consumers().get(other).id, ..*last };

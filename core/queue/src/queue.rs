@@ -195,8 +195,7 @@ impl Queue {
             return;
         }
         let Some(index) = self.entries.consumers().index(id) else { return self.browsers.set_options(id, options) };
-        let (matching, entries, consumers) = self.entries.split_matching();
-        matching.set_options(entries, consumers, (id, index), options);
+        self.entries.set_options(id, index, options);
     }
 
     fn configure(&mut self, setting: Setting) {
@@ -258,9 +257,7 @@ impl Queue {
                     self.entries.expect_credit(consumer, 0);
                 }
             }
-            Input::Settle { key, outcome } => {
-                return Answer::Settled(self.settlement(turn, out).settle(key, outcome));
-            }
+            Input::Settle { key, outcome } => return Answer::Settled(self.settlement(turn, out).settle(key, outcome)),
             Input::Retain { consumer } => self.entries.consumers_mut().set_retains(consumer),
             Input::Redelivered { key } => self.settlement(turn, out).count_redelivery(key),
             Input::Expire { key } => self.settlement(turn, out).expire_delivery(key),
@@ -301,7 +298,8 @@ impl Queue {
                 self.has_pending_work = true;
             }
             Input::Move { token, limit, strip_ttl } => {
-                self.commands.begin_move(&self.entries, token, limit, strip_ttl);
+                let (below, count) = (self.entries.next_sequence(), limit.min(self.ready()));
+                self.commands.begin_move(token, below, count, MoveKind::Plain { strip_ttl });
                 self.has_pending_work = true;
             }
             Input::StageEnqueue { txn, head, content, identity } => {
@@ -310,9 +308,7 @@ impl Queue {
             Input::StageSettle { txn, key, outcome } => {
                 return Answer::Settled(self.parts(turn, out).stage_settle(txn, key, outcome));
             }
-            Input::StageAccept { txn, keys } => {
-                return Answer::Settled(self.parts(turn, out).stage_accept(txn, keys));
-            }
+            Input::StageAccept { txn, keys } => return Answer::Settled(self.parts(turn, out).stage_accept(txn, keys)),
             Input::ReturnUnstaged { key } => self.parts(turn, out).return_unstaged(key),
             Input::StageRefused { txn } => self.parts(turn, out).stage_refused(txn),
             Input::StageDuplicate { txn, identity, bytes } => {
@@ -731,7 +727,7 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        self.commands.begin_listed_move(token, kind);
+        self.commands.begin_move(token, 0, 0, kind);
         self.has_pending_work = true;
         let cx = &mut Context::new(&mut self.entries, turn, out);
         for &sequence in sequences {

@@ -186,12 +186,8 @@ impl Suspects {
     /// Whether the mark of a group is on its way.
     fn marking_group(&self, entries: &IndexedEntries) -> bool {
         // One that went meanwhile, purged or moved, keeps nobody waiting.
-        let held = |level: u8, sequence| {
-            entries
-                .slot_at(level, sequence)
-                .is_some_and(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
-        };
-        self.group.iter().any(|(level, sequence)| held(*level, *sequence))
+        let mut slots = self.group.iter().filter_map(|&(level, sequence)| entries.slot_at(level, sequence));
+        slots.any(|slot| slot.packed.has(Flag::Held) && slot.packed.state() != State::Gone)
     }
 
     /// Marks the suspects from this one on, as many as there is credit for: those that were never blamed, or a group of those that
@@ -244,7 +240,7 @@ impl Suspects {
         let h = cx.entries.histories().get(slot.packed.history);
         if h.crashes > 0 {
             let probation_us = if h.passed == 1 { LONG_PROBATION_US } else { PROBATION_US };
-            let share_us = ROUND_US / (1 + cx.entries.consumers().others(h.consumer) as u64);
+            let share_us = ROUND_US / (1 + cx.entries.consumers().others(h.consumer).count() as u64);
             self.out.push((slot.packed.level(), slot.sequence, cx.turn.broker_ms));
             self.until_us = cx.turn.now.mono_us + probation_us.min(share_us);
             self.over = false;

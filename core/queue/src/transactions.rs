@@ -209,7 +209,7 @@ impl Transactions {
 
     /// Files that nobody knows when the queue is gone.
     pub(crate) fn discard_files(&self, out: &mut Vec<Effect>) {
-        let undecided = self.parts.values().flat_map(Part::unknown_files);
+        let undecided = self.parts.values().flat_map(|part| part.adds.iter().filter_map(|add| part.unknown_file(add)));
         let ending = self.ending.iter().flat_map(Ending::unknown_files);
         out.extend(undecided.chain(ending).map(Effect::Discard));
     }
@@ -217,16 +217,13 @@ impl Transactions {
     /// Checks the parts against the lists; a sentence if they differ. Answer: how many are staged here.
     pub(crate) fn audit(&self, entries: &Entries, duplicates: &Duplicates) -> Result<u64, &'static str> {
         let (mut staged, mut removing) = (0, 0);
-        let undecided = self.parts.values().map(|part| (part, 0, 0));
-        let ending = self.ending.iter().map(|e| {
-            let (adds, removes) = e.left();
-            (&e.part, e.part.adds.len() - adds, e.part.removes.len() - removes)
-        });
+        let undecided = self.parts.values().map(|part| (part, (part.adds.len(), part.removes.len())));
+        let ending = self.ending.iter().map(|ending| (&ending.part, ending.left()));
         let mut firsts = BTreeSet::new();
-        for (part, adds, removes) in undecided.chain(ending) {
+        for (part, (adds, removes)) in undecided.chain(ending) {
             firsts.extend(part.numbers.map(|numbers| numbers.first));
-            staged += (part.adds.len() - adds) as u64;
-            for Remove { level, sequence, .. } in &part.removes[removes..] {
+            staged += adds as u64;
+            for Remove { level, sequence, .. } in &part.removes[part.removes.len() - removes..] {
                 let slot = entries.slot_at(*level, *sequence);
                 if slot.is_none_or(|slot| slot.packed.state() != State::Removing) {
                     return Err("a transaction removes an entry that is not being removed");
@@ -411,10 +408,8 @@ impl<'t> Parts<'_, 't> {
         let count = part.numbers_needed();
         if purpose != Purpose::Prepare && part.numbers.is_none() && count > 0 {
             let (first, reservation) = self.cx.entries.draw(u64::from(count), self.cx.turn);
+            part.numbers = Some(Numbers { first, count });
             self.transactions.drawn.insert(first);
-            if let Some(part) = self.transactions.parts.get_mut(&txn) {
-                part.numbers = Some(Numbers { first, count });
-            }
             // Its record is in another shard's batch, and must not be durable before the numbers are.
             if let Some(ticket) = reservation {
                 self.transactions.wait(txn, ticket);

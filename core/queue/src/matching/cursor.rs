@@ -104,7 +104,7 @@ impl Cursor {
         let returned = self.first_returned(scan)?;
         for level in (0..10).rev() {
             let (from, end) = (&mut self.from[usize::from(level)], log.end[usize::from(level)]);
-            if let Some(list) = scan.list(level).filter(|list| *from < end && list.may_have_ready()) {
+            if let Some(list) = scan.entries.list(level).filter(|list| *from < end && list.may_have_ready()) {
                 let barrier = list.pages.barrier_from(*from).filter(|barrier| *barrier < end);
                 for slot in list.from(*from).take_while(|slot| slot.sequence < barrier.unwrap_or(end)) {
                     if slot.packed.state() == State::Available {

@@ -1,10 +1,9 @@
 //! Read access to entries and to the fields of their messages, within a budget.
 
 use super::cursor::Position;
-use crate::entries::{Entries, Reader};
+use crate::entries::Reader;
 use crate::exclusions::Exclusions;
 use crate::footprint::Lazy;
-use crate::list::List;
 use crate::paging::Pager;
 use crate::slot::Slot;
 use packhorse_model::{BrokerId, Content, EntryKey, Head, Origin, Overlay, QueueId, Seed};
@@ -77,31 +76,18 @@ pub(super) enum Pause {
 }
 
 pub(crate) struct Scan<'a> {
-    pub(super) queue: QueueId,
-    pub(super) seed: Seed,
-    pub(super) exclusions: &'a Exclusions,
-    pub(super) entries: Reader<'a>,
-    pub(super) contents: &'a mut dyn Contents,
-    pub(super) steps: &'a mut u32,
-    oldest_resident: u64,
-    pager: &'a mut Lazy<Pager>,
-    examined: &'a mut u64,
+    pub(crate) queue: QueueId,
+    pub(crate) seed: Seed,
+    pub(crate) exclusions: &'a Exclusions,
+    pub(crate) entries: Reader<'a>,
+    pub(crate) contents: &'a mut dyn Contents,
+    pub(crate) steps: &'a mut u32,
+    pub(crate) oldest_resident: u64,
+    pub(crate) pager: &'a mut Lazy<Pager>,
+    pub(crate) examined: &'a mut u64,
 }
 
 impl<'a> Scan<'a> {
-    pub(crate) fn new(
-        entries: &'a mut Entries,
-        exclusions: &'a Exclusions,
-        pager: &'a mut Lazy<Pager>,
-        seed: Seed,
-        contents: &'a mut dyn Contents,
-        oldest_resident: u64,
-        steps: &'a mut u32,
-    ) -> Scan<'a> {
-        let (queue, (entries, examined)) = (entries.id(), entries.counting_reader());
-        Scan { queue, seed, exclusions, entries, contents, steps, oldest_resident, pager, examined }
-    }
-
     /// Evaluates a browser's selector for a resident entry. `None` means that its file is being read.
     /// A browser's steps count entries, and a long selector takes further ones.
     pub(crate) fn evaluate(&mut self, selector: &Selector, slot: &Slot) -> Option<bool> {
@@ -110,18 +96,14 @@ impl<'a> Scan<'a> {
         Some(is_match)
     }
 
-    pub(super) fn list(&self, level: u8) -> Option<&'a List> {
-        self.entries.list(level)
-    }
-
     pub(super) fn ready(&self, position: Position) -> Option<&'a Slot> {
-        let list = self.list(position.level())?;
+        let list = self.entries.list(position.level())?;
         Some(list.slot(list.ready_at(position.sequence())?))
     }
 
     pub(super) fn may_be_ready(&self, position: Position) -> bool {
         self.ready(position).is_some()
-            || self.list(position.level()).is_some_and(|list| list.pages.may_be_ready(position.sequence()))
+            || self.entries.list(position.level()).is_some_and(|list| list.pages.may_be_ready(position.sequence()))
     }
 
     pub(super) fn want_page(&mut self, position: Position) -> Pause {

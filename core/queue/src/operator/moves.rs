@@ -7,8 +7,6 @@
 use super::Commands;
 use crate::context::Context;
 use crate::dispatch::Progress;
-use crate::entries::Entries;
-use crate::entry::State;
 use crate::footprint::Lazy;
 use crate::input::Effect;
 use crate::marks::Marks;
@@ -51,18 +49,10 @@ pub(super) struct Mover {
 }
 
 impl Commands {
+    /// Begins to move up to `left` ready entries below `below`. The caller may offer others itself.
     #[cold]
-    pub(crate) fn begin_move(&mut self, entries: &Entries, token: u64, limit: u64, strip_ttl: bool) {
-        let left = limit.min(entries.counts().of(State::Available));
-        self.moves.push_back(Mover {
-            token,
-            below: entries.next_sequence(),
-            left,
-            window: left.min(WINDOW),
-            under_way: 0,
-            moved: 0,
-            kind: MoveKind::Plain { strip_ttl },
-        });
+    pub(crate) fn begin_move(&mut self, token: u64, below: Sequence, left: u64, kind: MoveKind) {
+        self.moves.push_back(Mover { token, below, left, window: left.min(WINDOW), under_way: 0, moved: 0, kind });
     }
 
     /// Goes on with moves as far as `work` goes.
@@ -125,11 +115,6 @@ impl Commands {
         if !moved {
             mover.left = 0;
         }
-    }
-
-    /// Begins a move whose entries the caller offers itself.
-    pub(crate) fn begin_listed_move(&mut self, token: u64, kind: MoveKind) {
-        self.moves.push_back(Mover { token, below: 0, left: 0, window: 0, under_way: 0, moved: 0, kind });
     }
 
     pub(crate) fn on_offered(&mut self, token: u64) {

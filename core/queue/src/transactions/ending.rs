@@ -122,10 +122,7 @@ impl Parts<'_, '_> {
                 self.cx.entries.counts_mut().changed(&gone, slot.packed.length(), 0);
                 self.cx.out.extend(part.unknown_file(add).map(Effect::Discard));
             }
-            None => {
-                let remove = &part.removes[ending.done - adds];
-                self.end_remove(remove, ending.commit, prepared);
-            }
+            None => self.end_remove(&part.removes[ending.done - adds], ending.commit, prepared),
         }
     }
 

@@ -309,11 +309,6 @@ impl Part {
         Resident { buffer: found.map_or(0, |at| self.places[at].1), ..body }
     }
 
-    /// Its files that no store knows.
-    pub(super) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
-        self.adds.iter().filter_map(|add| self.unknown_file(add))
-    }
-
     /// Of what is persistent and went ahead, or is a branch's in doubt, the store keeps the files, and drops them itself.
     pub(super) fn unknown_file(&self, add: &Add) -> Option<LargeId> {
         let known = add.packed.persistent() && (self.prepared || add.index < self.index_ahead);
