@@ -211,8 +211,7 @@ impl<P> Home<P> {
             Input::Gathered { txn, queue, answer } => self.gathered(txn, queue, answer, turn, out),
             Input::Admitted { txn, granted } => self.admitted(txn, granted, turn, out),
             Input::Durable { up_to } => {
-                while self.flushing.front().is_some_and(|(ticket, _)| *ticket <= up_to) {
-                    let Some((_, txn)) = self.flushing.pop_front() else { break };
+                while let Some((_, txn)) = self.flushing.pop_front_if(|(ticket, _)| *ticket <= up_to) {
                     self.finish(txn, turn, out);
                 }
             }
@@ -250,21 +249,23 @@ impl<P> Home<P> {
         }
     }
 
-    /// Allocates the next transaction id.
-    fn next_txn_id(&mut self) -> TxnId {
+    /// Adds a transaction that `control` is associated with. Its timeout runs unless it is 0 or the state is `Starting`.
+    fn open(&mut self, mut txn: Txn<P>, control: Control, timeout_ms: u64, turn: &Turn) -> TxnId {
         self.last += 1;
-        TxnId { run: self.config.run, number: self.last, home: self.config.shard }
+        let id = TxnId { run: self.config.run, number: self.last, home: self.config.shard };
+        txn.controls.push((control, true));
+        txn.connections.push(control.connection);
+        txn.deadline = (timeout_ms > 0).then(|| turn.now.mono_us.saturating_add(timeout_ms.saturating_mul(1000)));
+        self.deadlines.extend(txn.deadline.filter(|_| txn.state != State::Starting).map(|at| (at, id)));
+        self.owners.insert((control.connection, id));
+        self.txns.insert(id, txn);
+        id
     }
 
     /// Checks that `connection` may open one more transaction.
     fn check_open_limit(&self, connection: ConnectionId) -> Result<(), Reply> {
-        let value = u64::from(self.config.open_per_connection_max);
-        let wanted = of_connection(&self.owners, connection).count() as u64 + 1;
-        let limit = Limit::OpenPerConnection;
-        if wanted > value {
-            return Err(Reply::Refused(Box::new(Refusal { limit, value, wanted, txn: None })));
-        }
-        Ok(())
+        let open = of_connection(&self.owners, connection).count();
+        check_limit(Limit::OpenPerConnection, self.config.open_per_connection_max, open, None)
     }
 
     /// Fast path for the common case of work that causes no effects. If it returns false, nothing has changed and the
@@ -410,12 +411,8 @@ impl<P> Home<P> {
         for id in ids {
             let Some(txn) = self.txns.get_mut(&id) else { continue };
             txn.waiting.retain(|request| request.joining_control().is_none_or(|control| !lost.covers(&control)));
-            let another = txn
-                .waiting
-                .iter()
-                .filter_map(BranchRequest::joining_control)
-                .any(|control| control.connection == connection);
-            if !another {
+            let mut joining = txn.waiting.iter().filter_map(BranchRequest::joining_control);
+            if !joining.any(|control| control.connection == connection) {
                 self.waiting_joins.remove(&(connection, id));
             }
         }
@@ -436,32 +433,30 @@ impl<P> Home<P> {
 
     fn recovered(&mut self, recovered: Recovered) {
         match recovered {
-            Recovered::Completed { xid, decision, at_ms } => {
-                self.memory.put(xid, decision.into(), at_ms, true);
-            }
+            Recovered::Completed { xid, decision, at_ms } => self.memory.put(xid, decision.into(), at_ms, true),
             Recovered::Branch(branch) => {
                 let RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided } = branch;
-                let (state, decided) = match decided {
-                    None => (State::Prepared, None),
-                    Some((Heuristic::PartRolledBack(_), audit)) => (State::Prepared, Some(audit)),
-                    Some((Heuristic::Committed, audit)) => (State::HeuristicCommitted, Some(audit)),
-                    Some((Heuristic::RolledBack, audit)) => (State::HeuristicRolledBack, Some(audit)),
-                    Some((Heuristic::Mixed, audit)) => (State::HeuristicMixed, Some(audit)),
+                let (outcome, decided) = decided.unzip();
+                let state = match outcome {
+                    None | Some(Heuristic::PartRolledBack(_)) => State::Prepared,
+                    Some(Heuristic::Committed) => State::HeuristicCommitted,
+                    Some(Heuristic::RolledBack) => State::HeuristicRolledBack,
+                    Some(Heuristic::Mixed) => State::HeuristicMixed,
                 };
                 self.names.insert(xid.clone(), txn);
-                let branch = Txn {
-                    xid: Some(xid),
-                    parts: parts.into_iter().collect(),
-                    lost,
-                    volatile,
-                    recovered: true,
-                    decided,
-                    ..Txn::new(None, client, state, wall_ms, at_ms)
-                };
+                let new = Txn::new(Some(xid), client, state, wall_ms, at_ms);
+                let mut branch = Txn { lost, volatile, recovered: true, decided, ..new };
+                branch.parts.extend(parts);
                 self.txns.insert(txn, branch);
             }
         }
     }
+}
+
+/// Checks that one more than `count` is within a limit.
+fn check_limit(limit: Limit, max: u32, count: usize, txn: Option<TxnId>) -> Result<(), Reply> {
+    let (value, wanted) = (u64::from(max), count as u64 + 1);
+    if wanted > value { Err(Reply::Refused(Box::new(Refusal { limit, value, wanted, txn }))) } else { Ok(()) }
 }
 
 /// Returns the transactions that `pairs` lists for `connection`.
@@ -516,12 +511,9 @@ fn undo<P>(id: TxnId, txn: &mut Txn<P>, out: &mut Vec<Effect<P>>) {
 }
 
 fn apply<P>(txn: TxnId, parts: Parts, resolution: Resolution, out: &mut Vec<Effect<P>>) {
-    out.extend(parts.into_iter().map(|(queue, part)| Effect::Apply {
-        txn,
-        queue,
-        operations: part.operations(),
-        resolution,
-    }));
+    for (queue, part) in parts {
+        out.push(Effect::Apply { txn, queue, operations: part.operations(), resolution });
+    }
 }
 
 fn answer<P>(to: ReplyTo, code: crate::Code, out: &mut Vec<Effect<P>>) {

@@ -192,7 +192,9 @@ impl Sessions {
                 s.answer(out);
             }
             SessionInput::Recovered { session, floor, runs, used_ms } => {
-                self.touch(session, floor, used_ms).runs = runs.into_iter().collect();
+                let known = &mut self.touch(session, floor, used_ms).runs;
+                known.clear();
+                known.extend(runs);
             }
         }
     }

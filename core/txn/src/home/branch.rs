@@ -1,8 +1,8 @@
 //! Handles requests for XA branches: looks up the transition and carries it out.
 
-use super::{BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, undo};
+use super::{BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, check_limit, undo};
 use crate::state::{Deed, Facts, Mine, State, Step, Verb, transition};
-use crate::{Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Refusal, Reply, ReplyTo, Scan, Start, Turn};
+use crate::{Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Reply, ReplyTo, Scan, Start, Turn};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
@@ -32,13 +32,6 @@ impl BranchRequest {
             BranchRequest::Xa { to, .. } => *to,
             BranchRequest::Operate { to, .. } => Some(*to),
             BranchRequest::Lose(_) | BranchRequest::Timeout => None,
-        }
-    }
-
-    fn control(&self) -> Option<Control> {
-        match self {
-            BranchRequest::Xa { control, .. } => Some(*control),
-            _ => None,
         }
     }
 
@@ -83,10 +76,11 @@ impl<P> Home<P> {
             None => {
                 let Some(id) = id else { return };
                 let Some(txn) = self.txns.get_mut(&id) else { return };
-                let (value, wanted) = (u64::from(self.config.waiting_max), txn.waiting.len() as u64 + 1);
-                if let (Some(to), true) = (request.to(), wanted > value) {
-                    let refusal = Refusal { limit: Limit::Waiting, value, wanted, txn: Some(id) };
-                    out.push(Effect::Reply { to, reply: Reply::Refused(Box::new(refusal)) });
+                if let Some(to) = request.to()
+                    && let Err(reply) =
+                        check_limit(Limit::Waiting, self.config.waiting_max, txn.waiting.len(), Some(id))
+                {
+                    out.push(Effect::Reply { to, reply });
                 } else {
                     self.waiting_joins.extend(request.joining_control().map(|control| (control.connection, id)));
                     txn.waiting.push_back(request);
@@ -109,11 +103,7 @@ impl<P> Home<P> {
         if begins || joins {
             self.check_open_limit(control.connection)?;
         }
-        let (value, wanted) = (u64::from(self.config.branches_max), self.names.len() as u64 + 1);
-        if begins && wanted > value {
-            return Err(Reply::Refused(Box::new(Refusal { limit: Limit::Branches, value, wanted, txn: None })));
-        }
-        Ok(())
+        if begins { check_limit(Limit::Branches, self.config.branches_max, self.names.len(), None) } else { Ok(()) }
     }
 
     /// Removes a lost connection or control from the branch. Returns whether it had taken part in the branch.
@@ -137,7 +127,8 @@ impl<P> Home<P> {
     /// Returns the association that a verb applies to: the caller's own or, if it has none and the branch is suspended,
     /// the first one.
     fn association(&self, id: TxnId, request: &BranchRequest) -> Option<(Control, bool)> {
-        let (txn, control) = (self.txns.get(&id)?, request.control()?);
+        let BranchRequest::Xa { control, .. } = *request else { return None };
+        let txn = self.txns.get(&id)?;
         let own = txn.controls.iter().find(|(c, _)| *c == control);
         let any_suspended = || txn.controls.first().filter(|_| txn.state == State::Suspended);
         own.or_else(any_suspended).copied()
@@ -188,7 +179,15 @@ impl<P> Home<P> {
         let (verb, to) = (request.verb(), request.to());
         let Some(id) = id else {
             if let (Deed::Begin, BranchRequest::Xa { control, start: Some(start), .. }) = (step.deed, request) {
-                self.begin(xid, to, control, &start, step.to, turn, out);
+                let id = self.begin(xid, control, start, step.to, turn);
+                if step.to == State::Starting
+                    && let Some(txn) = self.txns.get_mut(&id)
+                {
+                    txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
+                    self.write(id, turn, out);
+                } else {
+                    out.extend(to.map(|to| Effect::Reply { to, reply: Reply::Started(id) }));
+                }
             } else if let (Some(to), Some(code)) = (to, step.code) {
                 answer(to, code, out);
             }
@@ -199,7 +198,7 @@ impl<P> Home<P> {
         match step.deed {
             Deed::Nothing | Deed::Begin => {}
             Deed::Associate => {
-                if let Some(control) = request.control() {
+                if let BranchRequest::Xa { control, .. } = request {
                     // The new association replaces the caller's existing one or, for a resume, the suspended one.
                     let replaced = chosen.map_or(control, |(chosen, _)| chosen);
                     txn.controls.retain(|(c, _)| *c != replaced);
@@ -275,21 +274,8 @@ impl<P> Home<P> {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "one caller, which has just found all of it out")]
-    fn begin(
-        &mut self,
-        xid: Xid,
-        to: Option<ReplyTo>,
-        control: Control,
-        start: &Start,
-        state: State,
-        turn: &Turn,
-        out: &mut Vec<Effect<P>>,
-    ) {
-        let id = self.next_txn_id();
-        let mut txn = Txn::new(Some(xid.clone()), start.client.clone(), state, turn.now.wall_ms, turn.broker_ms);
-        txn.controls.push((control, true));
-        txn.connections.push(control.connection);
+    /// Creates a branch. In the state `Starting`, the caller must write its record.
+    fn begin(&mut self, xid: Xid, control: Control, start: Start, state: State, turn: &Turn) -> TxnId {
         let longest = self.config.branch_timeout_max_ms;
         let asked = if start.timeout_ms > 0 { start.timeout_ms } else { self.config.branch_timeout_ms };
         let timeout = match (asked, longest) {
@@ -297,25 +283,12 @@ impl<P> Home<P> {
             (0, longest) => longest,
             (asked, longest) => asked.min(longest),
         };
-        if timeout > 0 {
-            let at = turn.now.mono_us.saturating_add(timeout.saturating_mul(1000));
-            txn.deadline = Some(at);
-            if state != State::Starting {
-                self.deadlines.insert((at, id));
-            }
-        }
+        let txn = Txn::new(Some(xid.clone()), start.client, state, turn.now.wall_ms, turn.broker_ms);
+        let id = self.open(txn, control, timeout, turn);
         self.active.insert(control, id);
-        self.owners.insert((control.connection, id));
-        self.names.insert(xid.clone(), id);
         self.memory.remove(&xid);
-        if state == State::Starting {
-            txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
-            self.txns.insert(id, txn);
-            self.write(id, turn, out);
-        } else {
-            self.txns.insert(id, txn);
-            out.extend(to.map(|to| Effect::Reply { to, reply: Reply::Started(id) }));
-        }
+        self.names.insert(xid, id);
+        id
     }
 
     pub(super) fn recover(&mut self, to: ReplyTo, scan: Scan, max: u32, out: &mut Vec<Effect<P>>) {

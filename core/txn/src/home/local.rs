@@ -14,17 +14,8 @@ impl<P> Home<P> {
             out.push(Effect::Reply { to, reply });
             return;
         }
-        let id = self.next_txn_id();
-        let mut txn = Txn::new(None, client, State::Associated, turn.now.wall_ms, turn.broker_ms);
-        txn.controls.push((to.control, true));
-        txn.connections.push(to.control.connection);
-        if self.config.local_timeout_ms > 0 {
-            let at = turn.now.mono_us.saturating_add(self.config.local_timeout_ms.saturating_mul(1000));
-            txn.deadline = Some(at);
-            self.deadlines.insert((at, id));
-        }
-        self.txns.insert(id, txn);
-        self.owners.insert((to.control.connection, id));
+        let txn = Txn::new(None, client, State::Associated, turn.now.wall_ms, turn.broker_ms);
+        let id = self.open(txn, to.control, self.config.local_timeout_ms, turn);
         out.push(Effect::Reply { to, reply: Reply::Declared(id) });
     }
 

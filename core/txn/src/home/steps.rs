@@ -1,6 +1,6 @@
 //! The three steps of a decision: gather the parts, write one record, apply.
 
-use super::{BranchRequest, Completion, Goal, Home, Parts, Txn, apply, undo};
+use super::{BranchRequest, Completion, Goal, Home, Txn, apply, undo};
 use crate::state::State;
 use crate::{
     Act, Audit, Cause, Code, Completed, Decision, Effect, Gathered, Heuristic, LostPart, Purpose, Record, Reply,
@@ -40,13 +40,10 @@ impl<P> Home<P> {
     pub(super) fn gather(&mut self, id: TxnId, purpose: Purpose, turn: &Turn, out: &mut Vec<Effect<P>>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(completion) = txn.completion.as_mut() else { return };
-        completion.pending = txn.parts.keys().copied().collect();
-        out.extend(txn.parts.iter().map(|(queue, part)| Effect::Gather {
-            txn: id,
-            queue: *queue,
-            operations: part.operations(),
-            purpose,
-        }));
+        for (&queue, part) in &txn.parts {
+            completion.pending.insert(queue);
+            out.push(Effect::Gather { txn: id, queue, operations: part.operations(), purpose });
+        }
         self.gathered_all(id, turn, out);
     }
 
@@ -101,7 +98,7 @@ impl<P> Home<P> {
         if !completion.pending.is_empty() || completion.admission || completion.written {
             return;
         }
-        completion.parts.sort_by_key(|(queue, _)| *queue);
+        completion.parts.sort_unstable_by_key(|(queue, _)| *queue);
         if completion.goal == Goal::Prepare {
             txn.volatile = completion.volatile;
         }
@@ -110,10 +107,8 @@ impl<P> Home<P> {
             let to = completion.to;
             let Some(mut txn) = self.take(id) else { return };
             undo(id, &mut txn, out);
-            out.extend(to.map(|to| match txn.xid {
-                Some(_) => Effect::Reply { to, reply: Reply::Code(cause.code()) },
-                None => Effect::Reply { to, reply: Reply::RolledBack(cause) },
-            }));
+            let reply = if txn.xid.is_some() { Reply::Code(cause.code()) } else { Reply::RolledBack(cause) };
+            out.extend(to.map(|to| Effect::Reply { to, reply }));
             if let Some(xid) = &txn.xid {
                 self.memory.put(xid.clone(), Completed::RolledBack(cause), turn.broker_ms, false);
             }
@@ -184,8 +179,8 @@ impl<P> Home<P> {
                 }
             }
             Goal::Force(queue) => {
-                let part = txn.parts.remove(queue).unwrap_or_default();
-                apply(id, Parts::from([(*queue, part)]), Resolution::Rollback, out);
+                let operations = txn.parts.remove(queue).unwrap_or_default().operations();
+                out.push(Effect::Apply { txn: id, queue: *queue, operations, resolution: Resolution::Rollback });
                 txn.state = if txn.parts.is_empty() { State::HeuristicRolledBack } else { State::Prepared };
                 if let Some(audit) = by {
                     let Audit { who, reason, wall_ms, .. } = (**audit).clone();
@@ -194,15 +189,13 @@ impl<P> Home<P> {
             }
             Goal::Forget => txn.state = State::None,
         }
-        if let Some(audit) = completion.by.clone() {
+        let Completion { to, goal, by, .. } = *completion;
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        if let Some(audit) = by {
             self.heuristics += u64::from(audit.act != Act::Forget);
             out.push(Effect::Audit(audit.clone()));
-            if let Some(txn) = self.txns.get_mut(&id) {
-                txn.decided = Some(audit);
-            }
+            txn.decided = Some(audit);
         }
-        let (to, goal) = (completion.to, completion.goal);
-        let Some(txn) = self.txns.get(&id) else { return };
         let local = txn.xid.is_none();
         if txn.state != State::Prepared {
             self.watches.resolve(id, matches!(goal, Goal::Commit | Goal::DecideCommit));
