@@ -36,7 +36,7 @@ cargo xtask TASK
   dist [--verify]        build the tarball and the Debian package
 
   tidy                   check repository rules: documents, dependencies, licenses, headers
-  codegen [--check]      regenerate (or verify) the AMQP definitions and the durability report;
+  codegen [--check]      regenerate (or verify) the durability report;
                          without --check also the references of commands, settings and metrics
   durability [--check]   regenerate (or verify) the tables of docs/durability-report.md
   crash-points [ARGS…]   crash the journal at each disk operation and verify recovery

@@ -24,7 +24,7 @@ pub struct ControllerOptions<'a> {
     pub token: u64,
 }
 
-/// Artemis fails unless `fail` is present, which the generated encoder omits when it is false.
+/// Artemis fails unless `fail` is present, which the derived encoder omits when it is false.
 pub(crate) fn encode_commit(out: &mut Vec<u8>, txn_id: &[u8]) {
     write_value(out, |out| {
         codec::put_descriptor(out, Discharge::CODE);

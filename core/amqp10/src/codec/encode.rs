@@ -275,16 +275,13 @@ pub(crate) struct FieldsWriter<'v> {
 impl<'v> FieldsWriter<'v> {
     /// Begins a composite.
     #[inline]
-    pub(crate) fn begin(out: &'v mut Vec<u8>, descriptor: u8) -> Self {
-        out.extend_from_slice(&[code::DESCRIBED, code::ULONG8, descriptor, code::LIST8, 0, 0]);
-        let start = out.len() - 3;
-        Self { out, start, count: 0, nulls: 0 }
-    }
-
-    /// Begins a composite whose descriptor is not the standard's.
-    pub(crate) fn begin_wide(out: &'v mut Vec<u8>, descriptor: u64) -> Self {
-        put_descriptor(out, descriptor);
-        out.extend_from_slice(&[code::LIST8, 0, 0]);
+    pub(crate) fn begin(out: &'v mut Vec<u8>, descriptor: u64) -> Self {
+        if let Ok(short) = u8::try_from(descriptor) {
+            out.extend_from_slice(&[code::DESCRIBED, code::ULONG8, short, code::LIST8, 0, 0]);
+        } else {
+            put_descriptor(out, descriptor);
+            out.extend_from_slice(&[code::LIST8, 0, 0]);
+        }
         let start = out.len() - 3;
         Self { out, start, count: 0, nulls: 0 }
     }

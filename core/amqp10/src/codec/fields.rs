@@ -1,4 +1,4 @@
-//! Reads the fields of a composite type in order, for the generated code. It knows the types of fields, but not the
+//! Reads the fields of a composite type in order, for the derived codecs. It knows the types of fields, but not the
 //! composite types that contain them.
 
 use super::cursor::{self, Bounds, Cursor, Descriptor};
@@ -6,38 +6,12 @@ use super::error::{DecodeError, Fault};
 use super::union::MessageId;
 use super::value::{List, Map, Symbols, Value};
 
-/// Declares the public constants and the `decode` function that every composite type has, in an `impl` that also has
-/// `read_fields`. They are inherent items, so callers need not import a trait.
-///
-/// A type that borrows from its input passes its lifetime as the last argument.
-macro_rules! composite_items {
-    ($name:literal, $code:literal, $symbol:literal) => {
-        composite_items!($name, $code, $symbol, 'input, <'input>);
-    };
-    ($name:literal, $code:literal, $symbol:literal, $input:lifetime $(, <$generic:lifetime>)?) => {
-        /// Its name in the specification.
-        pub const NAME: &'static str = $name;
-        /// Its numeric descriptor.
-        pub const CODE: u64 = $code;
-        /// Its symbolic descriptor.
-        pub const SYMBOL: &'static str = $symbol;
+/// A restricted type, whose values are a fixed set of primitives.
+pub(crate) trait Choice: Sized {
+    fn read(fields: &mut Fields<'_>) -> Result<Option<Self>, Fault>;
 
-        /// Decodes it from the start of `bytes`; returns what follows it too.
-        ///
-        /// # Errors
-        /// The bytes are invalid. The error names the field.
-        pub fn decode$(<$generic>)?(
-            bytes: &$input [u8],
-            limits: &$crate::Limits,
-        ) -> Result<(Self, &$input [u8]), DecodeError> {
-            let mut cursor = Cursor::new(bytes);
-            $crate::codec::fields::described(&mut cursor, Self::CODE, Self::SYMBOL, Self::NAME)?;
-            let value = Self::read_fields(&mut cursor, Bounds::parsed(limits))?;
-            Ok((value, cursor.rest()))
-        }
-    };
+    fn encode(self, out: &mut alloc::vec::Vec<u8>);
 }
-pub(crate) use composite_items;
 
 /// The unread fields of one composite value.
 pub(crate) struct Fields<'a> {
@@ -270,6 +244,11 @@ impl<'a> Fields<'a> {
             }
             _ => return Err(Fault::WrongType { expected: "message-id (ulong, uuid, binary, string)", constructor }),
         }))
+    }
+
+    #[inline]
+    pub(crate) fn choice<T: Choice>(&mut self) -> Result<Option<T>, Fault> {
+        T::read(self)
     }
 
     /// A value of any type, validated.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::cursor::{Bounds, Cursor};
 use super::error::DecodeError;
-use super::generated::{Performative, SaslPerformative};
+use super::types::{Performative, SaslPerformative};
 use crate::limits::Limits;
 
 /// The eight bytes that a connection opens with: `AMQP`, protocol id, version.

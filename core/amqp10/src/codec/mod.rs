@@ -4,11 +4,12 @@
 //! frames; the engine decides what a frame means.
 
 pub(crate) mod cursor;
+pub(crate) mod derive;
 pub(crate) mod encode;
 mod error;
 pub(crate) mod fields;
 mod frame;
-mod generated;
+mod types;
 mod union;
 mod value;
 
@@ -16,7 +17,7 @@ pub use cursor::Descriptor;
 pub use encode::*;
 pub use error::{DecodeError, Fault};
 pub use frame::{FrameHeader, FrameKind, PROTOCOL_HEADER, SASL_PROTOCOL_HEADER};
-pub use generated::*;
+pub use types::*;
 pub use union::{AttachTarget, DeliveryState, MessageId, Outcome};
 pub use value::{Array, Data, List, Map, Symbols, Value};
 

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::cursor::{BINARY8, Bounds, Cursor, DESCRIBED, Descriptor, LIST0, LIST8, ULONG8};
 use super::encode;
 use super::error::{DecodeError, Fault};
-use super::generated::{
+use super::types::{
     Accepted, Coordinator, Declared, Modified, Received, Rejected, Released, Target, TransactionalState,
 };
 use super::value::Value;

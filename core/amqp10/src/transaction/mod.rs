@@ -3,9 +3,9 @@
 //!
 //! This module only encodes and decodes. It knows nothing of transactions, clients or how a request is decided.
 
-mod generated;
 #[cfg(test)]
 mod tests;
+mod types;
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -14,7 +14,7 @@ use crate::codec::{Declare, DecodeError, DeliveryState, Descriptor, Discharge, E
 use crate::limits::Limits;
 use crate::message::{BodySection, MessageView, Section, write_value};
 
-pub use generated::*;
+pub use types::*;
 
 /// The capability of a coordinator that supports this version of the XA requests.
 pub const XA_CAPABILITY: &str = "packhorse:xa-1";

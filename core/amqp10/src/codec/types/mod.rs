@@ -1,4 +1,4 @@
-//! The composite and restricted types of the standard, a file for each of its parts; all but this one are made by `cargo xtask codegen`.
+//! The composite and restricted types of the standard, with a file for each of its parts.
 
 mod choices;
 mod messaging;
