@@ -4,10 +4,10 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::emit::{Emit, Kind};
+use super::emit::Emit;
 use super::event::{DeliveryOutcome, Event, Fault, Told};
 use super::frame::{FrameWriter, MIN_MAX_FRAME_SIZE};
-use super::input::{Extent, Input};
+use super::input::{Input, frame_body};
 use super::link::Links;
 use super::output::Chunks;
 use super::params::{ClientConfig, Misuse, ServerConfig};
@@ -238,7 +238,7 @@ impl Connection {
                     })
                 }
             };
-            let extent: Extent<'_> = match found {
+            let extent = match found {
                 Ok(Some(extent)) => extent,
                 Ok(None) => return Ok(None),
                 Err(fault) => return self.fail_framing(fault, input, now_ms),
@@ -354,12 +354,7 @@ impl Connection {
     }
 
     fn on_frame(&mut self, bytes: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
-        let header = match FrameHeader::parse(bytes, u32::MAX, FrameKind::Amqp) {
-            Ok(Some(header)) => header,
-            Ok(None) => return Ok(None),
-            Err(error) => return Err(decode_fault(&error)),
-        };
-        let body = header.body(bytes);
+        let (channel, body) = (u16::from_be_bytes([bytes[6], bytes[7]]), frame_body(bytes));
         // Nearly all frames are transfers. Decoding them directly avoids copying the much larger `Performative`.
         if let [0x00, 0x53, TRANSFER, ..] = body
             && self.open_seen
@@ -367,7 +362,7 @@ impl Connection {
             && !self.close_seen
         {
             return match Transfer::decode(body, &self.settings.limits) {
-                Ok((transfer, payload)) => self.on_transfer(header.channel, &transfer, payload, bytes, body),
+                Ok((transfer, payload)) => self.on_transfer(channel, &transfer, payload, bytes),
                 Err(error) => Err(decode_fault(&error)),
             };
         }
@@ -375,7 +370,7 @@ impl Connection {
         if self.close_sent {
             //= amqp10 2.4.6 (after our `close` the peer's input is discarded until its own)
             return Ok(match decoded {
-                Ok(Some((Performative::Close(_), _))) => self.on_close(bytes, body),
+                Ok(Some((Performative::Close(_), _))) => self.on_close(),
                 _ => None,
             });
         }
@@ -391,7 +386,7 @@ impl Connection {
         };
         if !self.open_seen {
             return match performative {
-                Performative::Open(open) => self.on_open(&open, header.channel, bytes, body, now_ms),
+                Performative::Open(open) => self.on_open(&open, channel, now_ms),
                 //= amqp10 2.4.1
                 other => Err(Fault::new(
                     "amqp:illegal-state",
@@ -399,35 +394,22 @@ impl Connection {
                 )),
             };
         }
-        let channel = header.channel;
         match performative {
             //= amqp10 2.4.1
             Performative::Open(_) => Err(Fault::new("amqp:illegal-state", "received a second open frame")),
-            Performative::Close(_) => Ok(self.on_close(bytes, body)),
-            Performative::Begin(begin) => {
-                let kind = self.sessions.on_begin(channel, &begin, &self.settings, &mut self.out)?;
-                Ok(kind.map(|kind| Emit::framed(kind, bytes, body)))
-            }
-            Performative::End(_) => {
-                Ok(Some(Emit::framed(self.sessions.on_end(channel, &self.settings.limits)?, bytes, body)))
-            }
-            Performative::Attach(attach) => self.on_attach(channel, &attach, bytes, body),
-            Performative::Detach(detach) => self.on_detach(channel, &detach, bytes, body),
-            Performative::Flow(flow) => self.on_flow(channel, &flow, bytes, body),
-            Performative::Transfer(transfer) => self.on_transfer(channel, &transfer, payload, bytes, body),
-            Performative::Disposition(disposition) => self.on_disposition(channel, &disposition, bytes, body),
+            Performative::Close(_) => Ok(self.on_close()),
+            Performative::Begin(begin) => self.sessions.on_begin(channel, &begin, &self.settings, &mut self.out),
+            Performative::End(_) => self.sessions.on_end(channel, &self.settings.limits).map(Some),
+            Performative::Attach(attach) => self.on_attach(channel, &attach),
+            Performative::Detach(detach) => self.on_detach(channel, &detach),
+            Performative::Flow(flow) => self.on_flow(channel, &flow),
+            Performative::Transfer(transfer) => self.on_transfer(channel, &transfer, payload, bytes),
+            Performative::Disposition(disposition) => self.on_disposition(channel, &disposition),
         }
     }
 
     //= amqp10 2.4.1, 2.7.1
-    fn on_open(
-        &mut self,
-        open: &Open<'_>,
-        channel: u16,
-        frame: &[u8],
-        body: &[u8],
-        now_ms: u64,
-    ) -> Result<Option<Emit>, Fault> {
+    fn on_open(&mut self, open: &Open<'_>, channel: u16, now_ms: u64) -> Result<Option<Emit>, Fault> {
         self.open_seen = true;
         if channel != 0 {
             return Err(Fault::new(
@@ -456,15 +438,15 @@ impl Connection {
         } else {
             self.awaits_caller = true;
         }
-        Ok(Some(Emit::framed(Kind::Opened, frame, body)))
+        Ok(Some(Emit::Opened))
     }
 
-    fn on_close(&mut self, frame: &[u8], body: &[u8]) -> Option<Emit> {
+    fn on_close(&mut self) -> Option<Emit> {
         self.close_seen = true;
         if self.close_sent {
             self.ended = true;
         }
-        Some(Emit::framed(Kind::Closed { answered: self.close_sent }, frame, body))
+        Some(Emit::Closed { answered: self.close_sent })
     }
 
     /// Sends our `open`. A server calls it after [`Event::Opened`]; a client any time after `sasl_init`.

@@ -6,6 +6,7 @@
 use super::event::{
     AttachEvent, AttachFrame, BeginFrame, Event, Fault, FlowFrame, MechanismsFrame, OpenFrame, TransferEvent,
 };
+use super::input::frame_body;
 use super::{LinkId, SessionId};
 use crate::codec::{
     Close, DeliveryState, Detach, Disposition, End, Role, SaslChallenge, SaslInit, SaslOutcome, SaslResponse,
@@ -36,15 +37,9 @@ impl Part {
     }
 }
 
-/// An event, and the range of the performative that caused it.
+/// An [`Event`] without the fields that come from its frame.
 #[derive(Debug)]
-pub(crate) struct Emit {
-    kind: Kind,
-    body: Part,
-}
-
-#[derive(Debug)]
-pub(crate) enum Kind {
+pub(crate) enum Emit {
     SaslInit,
     SaslResponse,
     SaslMechanisms,
@@ -108,7 +103,7 @@ pub(crate) enum Kind {
         token: u64,
         window_opened: bool,
     },
-    Transfer(TransferKind),
+    Transfer(EmitTransfer),
     Disposition {
         session: SessionId,
         ours: bool,
@@ -121,7 +116,7 @@ pub(crate) enum Kind {
 
 /// The fields of a [`TransferEvent`], with ranges in place of slices.
 #[derive(Debug)]
-pub(crate) struct TransferKind {
+pub(crate) struct EmitTransfer {
     pub(crate) link: LinkId,
     pub(crate) token: u64,
     pub(crate) delivery_id: u32,
@@ -163,50 +158,40 @@ impl TransferState {
 }
 
 impl Emit {
-    /// Creates an event caused by `frame`, whose body is `body`.
-    pub(crate) fn framed(kind: Kind, frame: &[u8], body: &[u8]) -> Self {
-        Self { kind, body: Part::of(frame, body) }
-    }
-
-    /// An event that needs no frame.
-    pub(crate) fn bare(kind: Kind) -> Self {
-        Self { kind, body: Part::default() }
-    }
-
-    /// Builds the event. `frame` must be the frame that caused it.
+    /// Builds the event. `frame` must be the frame that caused it, and may be empty for a failure or a drain.
     pub(crate) fn event<'i>(self, frame: &'i [u8], limits: &Limits) -> Event<'i> {
+        let body = frame_body(frame);
         /// Decodes a performative that has already been decoded successfully.
         macro_rules! decode_again {
-            ($of:ident, $body:expr) => {
-                $of::decode($body, limits).expect("decoded before the event was made").0
+            ($of:ident) => {
+                $of::decode(body, limits).expect("decoded before the event was made").0
             };
         }
-        let body = self.body.get(frame);
-        match self.kind {
-            Kind::SaslInit => {
-                let init = decode_again!(SaslInit, body);
+        match self {
+            Emit::SaslInit => {
+                let init = decode_again!(SaslInit);
                 Event::SaslInit {
                     mechanism: init.mechanism,
                     initial_response: init.initial_response,
                     hostname: init.hostname,
                 }
             }
-            Kind::SaslResponse => Event::SaslResponse(decode_again!(SaslResponse, body).response),
-            Kind::SaslMechanisms => Event::SaslMechanisms(MechanismsFrame::new(body, limits)),
-            Kind::SaslChallenge => Event::SaslChallenge(decode_again!(SaslChallenge, body).challenge),
-            Kind::SaslOutcome => {
-                let outcome = decode_again!(SaslOutcome, body);
+            Emit::SaslResponse => Event::SaslResponse(decode_again!(SaslResponse).response),
+            Emit::SaslMechanisms => Event::SaslMechanisms(MechanismsFrame::new(body, limits)),
+            Emit::SaslChallenge => Event::SaslChallenge(decode_again!(SaslChallenge).challenge),
+            Emit::SaslOutcome => {
+                let outcome = decode_again!(SaslOutcome);
                 Event::SaslOutcome { code: outcome.code, additional_data: outcome.additional_data }
             }
-            Kind::Opened => Event::Opened(OpenFrame::new(body, limits)),
-            Kind::SessionBegun { session, by_peer } => {
+            Emit::Opened => Event::Opened(OpenFrame::new(body, limits)),
+            Emit::SessionBegun { session, by_peer } => {
                 Event::SessionBegun { session, by_peer, frame: BeginFrame::new(body, limits) }
             }
-            Kind::SessionEnded { session, token, answered } => {
-                Event::SessionEnded { session, token, error: decode_again!(End, body).error, answered }
+            Emit::SessionEnded { session, token, answered } => {
+                Event::SessionEnded { session, token, error: decode_again!(End).error, answered }
             }
-            Kind::SessionFailed { session, token, fault } => Event::SessionFailed { session, token, fault },
-            Kind::Attach { session, link, token, role, answer, refused, stolen } => Event::Attach(AttachEvent {
+            Emit::SessionFailed { session, token, fault } => Event::SessionFailed { session, token, fault },
+            Emit::Attach { session, link, token, role, answer, refused, stolen } => Event::Attach(AttachEvent {
                 session,
                 link,
                 token,
@@ -216,15 +201,15 @@ impl Emit {
                 stolen,
                 frame: AttachFrame::new(body, limits),
             }),
-            Kind::Detached { link, token, answered, midway } => {
-                let detach = decode_again!(Detach, body);
+            Emit::Detached { link, token, answered, midway } => {
+                let detach = decode_again!(Detach);
                 Event::Detached { link, token, closed: detach.closed, error: detach.error, answered, midway }
             }
-            Kind::LinkFailed { link, token, fault } => Event::LinkFailed { link, token, fault },
-            Kind::Credit { link, token, credit, drain, window_opened } => {
+            Emit::LinkFailed { link, token, fault } => Event::LinkFailed { link, token, fault },
+            Emit::Credit { link, token, credit, drain, window_opened } => {
                 Event::Credit { link, token, credit, drain, window_opened, frame: FlowFrame::new(body, limits) }
             }
-            Kind::SenderFlow { link, token, available, drained, window_opened } => Event::SenderFlow {
+            Emit::SenderFlow { link, token, available, drained, window_opened } => Event::SenderFlow {
                 link,
                 token,
                 available,
@@ -232,11 +217,11 @@ impl Emit {
                 window_opened,
                 frame: FlowFrame::new(body, limits),
             },
-            Kind::Drained { link, token } => Event::Drained { link, token },
-            Kind::SessionFlow { session, token, window_opened } => {
+            Emit::Drained { link, token } => Event::Drained { link, token },
+            Emit::SessionFlow { session, token, window_opened } => {
                 Event::SessionFlow { session, token, window_opened, frame: FlowFrame::new(body, limits) }
             }
-            Kind::Transfer(t) => Event::Transfer(TransferEvent {
+            Emit::Transfer(t) => Event::Transfer(TransferEvent {
                 link: t.link,
                 token: t.token,
                 delivery_id: t.delivery_id,
@@ -255,14 +240,14 @@ impl Emit {
                         let state = TransactionalState { txn_id: id.get(frame), outcome: None };
                         Some(DeliveryState::Transactional(state))
                     }
-                    TransferState::Other => decode_again!(Transfer, body).state,
+                    TransferState::Other => decode_again!(Transfer).state,
                 },
                 payload: t.payload.get(frame),
             }),
-            Kind::Disposition { session, ours, count } => {
-                Event::Disposition { session, ours, state: decode_again!(Disposition, body).state, count }
+            Emit::Disposition { session, ours, count } => {
+                Event::Disposition { session, ours, state: decode_again!(Disposition).state, count }
             }
-            Kind::Closed { answered } => Event::Closed { error: decode_again!(Close, body).error, answered },
+            Emit::Closed { answered } => Event::Closed { error: decode_again!(Close).error, answered },
         }
     }
 }

@@ -17,6 +17,12 @@ pub struct Input<'b> {
 /// The capacity that an empty `partial` may keep.
 const KEEP_BYTES: usize = 4096;
 
+/// Returns the body of a complete frame whose header has been checked. Byte 4 is the data offset.
+#[inline]
+pub(crate) fn frame_body(frame: &[u8]) -> &[u8] {
+    frame.get(4).and_then(|doff| frame.get(usize::from(*doff) * 4..)).unwrap_or_default()
+}
+
 /// The location of one frame. Offsets into `partial` include the `taken` bytes at its front that are already consumed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Extent<'b> {

@@ -14,7 +14,7 @@ use self::sending::Outgoing;
 pub(crate) use self::table::Links;
 use self::transfer::Incoming;
 use super::connection::Connection;
-use super::emit::{Emit, Kind};
+use super::emit::Emit;
 use super::event::Fault;
 use super::params::{LinkReply, Misuse};
 use super::serial::Serial;
@@ -468,7 +468,7 @@ impl Connection {
         let token = link.token;
         let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
         self.send_detach(id, true, Some(&error));
-        Some(Emit::bare(Kind::LinkFailed { link: id, token, fault }))
+        Some(Emit::LinkFailed { link: id, token, fault })
     }
 
     /// Forgets the deliveries of a link that was detached without being closed. Until this call, the peer's
@@ -480,13 +480,7 @@ impl Connection {
     }
 
     //= amqp10 2.6.3, 2.7.3
-    pub(crate) fn on_attach(
-        &mut self,
-        channel: u16,
-        attach: &Attach<'_>,
-        frame: &[u8],
-        body: &[u8],
-    ) -> Result<Option<Emit>, Fault> {
+    pub(crate) fn on_attach(&mut self, channel: u16, attach: &Attach<'_>) -> Result<Option<Emit>, Fault> {
         let Some(owner) = self.sessions.recipient(channel, "attach", &self.settings.limits)? else { return Ok(None) };
         let (session, handle) = (owner.id(), attach.handle);
         if handle > self.settings.limits.handle_max {
@@ -511,7 +505,7 @@ impl Connection {
             && self.links.get(id).is_some_and(answers)
         {
             owner.peer_handles.insert(handle, id);
-            return Ok(self.on_answer(id, attach, frame, body));
+            return Ok(self.on_answer(id, attach));
         }
         let stolen = known;
         if let Some(old) = known {
@@ -544,11 +538,10 @@ impl Connection {
             }
             return Ok(None);
         }
-        let kind = Kind::Attach { session, link: id, token: 0, role, answer: false, refused: false, stolen };
-        Ok(Some(Emit::framed(kind, frame, body)))
+        Ok(Some(Emit::Attach { session, link: id, token: 0, role, answer: false, refused: false, stolen }))
     }
 
-    fn on_answer(&mut self, id: LinkId, attach: &Attach<'_>, frame: &[u8], body: &[u8]) -> Option<Emit> {
+    fn on_answer(&mut self, id: LinkId, attach: &Attach<'_>) -> Option<Emit> {
         let link = self.links.get_mut(id)?;
         link.state = LinkState::Attached;
         link.peer_attached(attach);
@@ -574,18 +567,11 @@ impl Connection {
         if due && !refused {
             self.links.schedule_flow(id);
         }
-        let kind = Kind::Attach { session, link: id, token, role, answer: true, refused, stolen: None };
-        Some(Emit::framed(kind, frame, body))
+        Some(Emit::Attach { session, link: id, token, role, answer: true, refused, stolen: None })
     }
 
     //= amqp10 2.6.6, 2.7.7
-    pub(crate) fn on_detach(
-        &mut self,
-        channel: u16,
-        detach: &Detach<'_>,
-        frame: &[u8],
-        body: &[u8],
-    ) -> Result<Option<Emit>, Fault> {
+    pub(crate) fn on_detach(&mut self, channel: u16, detach: &Detach<'_>) -> Result<Option<Emit>, Fault> {
         let Some(session) = self.sessions.recipient(channel, "detach", &self.settings.limits)? else { return Ok(None) };
         let id = match (session.link_on(detach.handle, "detach"), session.id()) {
             (Ok(id), _) => id,
@@ -605,7 +591,7 @@ impl Connection {
         } else {
             self.links.release_name(id);
         }
-        Ok(Some(Emit::framed(Kind::Detached { link: id, token, answered, midway }, frame, body)))
+        Ok(Some(Emit::Detached { link: id, token, answered, midway }))
     }
 }
 

@@ -5,14 +5,14 @@
 use alloc::vec::Vec;
 
 use super::connection::{Connection, Expect, sasl_fault};
-use super::emit::{Emit, Kind};
+use super::emit::Emit;
 use super::event::{Fault, Told};
 use super::frame::FrameWriter;
+use super::input::frame_body;
 use super::params::Misuse;
 use super::timer::Wait;
 use crate::codec::{
-    FrameHeader, FrameKind, SaslChallenge, SaslCode, SaslInit, SaslMechanisms, SaslOutcome, SaslPerformative,
-    SaslResponse, Symbols,
+    SaslChallenge, SaslCode, SaslInit, SaslMechanisms, SaslOutcome, SaslPerformative, SaslResponse, Symbols,
 };
 
 /// The progress of the SASL exchange.
@@ -68,12 +68,7 @@ impl Connection {
     }
 
     pub(crate) fn on_sasl(&mut self, frame: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
-        let header = match FrameHeader::parse(frame, u32::MAX, FrameKind::Sasl) {
-            Ok(Some(header)) => header,
-            Ok(None) => return Ok(None),
-            Err(error) => return Err(sasl_fault(&error)),
-        };
-        let body = header.body(frame);
+        let body = frame_body(frame);
         //= amqp10 5.3.1 (exactly one body, never empty)
         let performative = SaslPerformative::decode(body, &self.settings.limits).map_err(|error| sasl_fault(&error))?;
         let begun = self.sasl.begun;
@@ -81,16 +76,16 @@ impl Connection {
             (SaslPerformative::SaslInit(_), true) if !begun => {
                 self.sasl.begun = true;
                 self.awaits_caller = true;
-                Kind::SaslInit
+                Emit::SaslInit
             }
             (SaslPerformative::SaslResponse(_), true) if begun => {
                 self.awaits_caller = true;
-                Kind::SaslResponse
+                Emit::SaslResponse
             }
             (SaslPerformative::SaslMechanisms(_), false) if !begun => {
                 self.sasl.begun = true;
                 self.awaits_caller = !self.sasl.init_sent;
-                Kind::SaslMechanisms
+                Emit::SaslMechanisms
             }
             (SaslPerformative::SaslChallenge(_), false) if begun && self.sasl.init_sent => {
                 self.sasl.rounds = self.sasl.rounds.saturating_add(1);
@@ -98,7 +93,7 @@ impl Connection {
                     return Err(too_many_rounds(self.settings.limits.sasl_rounds));
                 }
                 self.awaits_caller = true;
-                Kind::SaslChallenge
+                Emit::SaslChallenge
             }
             (SaslPerformative::SaslOutcome(outcome), false) if begun && self.sasl.init_sent => {
                 if outcome.code == SaslCode::Ok {
@@ -109,11 +104,11 @@ impl Connection {
                 } else {
                     self.ended = true;
                 }
-                Kind::SaslOutcome
+                Emit::SaslOutcome
             }
             (other, _) => return Err(unexpected_frame(other.name())),
         };
-        Ok(Some(Emit::framed(kind, frame, body)))
+        Ok(Some(kind))
     }
 
     /// Server: sends a challenge, in answer to [`super::Event::SaslInit`] or [`super::Event::SaslResponse`].

@@ -8,7 +8,7 @@ use alloc::format;
 
 pub(crate) use self::table::Sessions;
 use super::connection::Connection;
-use super::emit::{Emit, Kind};
+use super::emit::Emit;
 use super::event::Fault;
 use super::frame::{FrameWriter, Pieces};
 use super::link::Link;
@@ -322,17 +322,11 @@ impl Connection {
         let token = self.sessions.get(id)?.token;
         let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
         self.end_session(id, Some(&error));
-        Some(Emit::bare(Kind::SessionFailed { session: id, token, fault }))
+        Some(Emit::SessionFailed { session: id, token, fault })
     }
 
     //= amqp10 2.7.4
-    pub(crate) fn on_flow(
-        &mut self,
-        channel: u16,
-        flow: &Flow<'_>,
-        frame: &[u8],
-        body: &[u8],
-    ) -> Result<Option<Emit>, Fault> {
+    pub(crate) fn on_flow(&mut self, channel: u16, flow: &Flow<'_>) -> Result<Option<Emit>, Fault> {
         let Some(session) = self.sessions.recipient(channel, "flow", &self.settings.limits)? else { return Ok(None) };
         let (id, token) = (session.id, session.token);
         let link = match flow.handle.map(|handle| session.link_on(handle, "flow")).transpose() {
@@ -347,10 +341,9 @@ impl Connection {
             self.sessions.mark_dirty(id);
         }
         // A `flow` for a link that we have detached may still open the window.
-        let kind = link.and_then(|link| self.links.on_flow(link, flow, window_opened)).or_else(|| {
-            (link.is_none() || window_opened).then_some(Kind::SessionFlow { session: id, token, window_opened })
-        });
-        Ok(kind.map(|kind| Emit::framed(kind, frame, body)))
+        Ok(link.and_then(|link| self.links.on_flow(link, flow, window_opened)).or_else(|| {
+            (link.is_none() || window_opened).then_some(Emit::SessionFlow { session: id, token, window_opened })
+        }))
     }
 }
 

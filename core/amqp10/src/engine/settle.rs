@@ -3,7 +3,7 @@
 use alloc::format;
 
 use super::connection::Connection;
-use super::emit::{Emit, Kind};
+use super::emit::Emit;
 use super::event::{Decision, Fault};
 use super::params::Misuse;
 use super::ranges::Settlement;
@@ -18,8 +18,6 @@ impl Connection {
         &mut self,
         channel: u16,
         disposition: &Disposition<'_>,
-        frame: &[u8],
-        body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
         let Some(session) = self.sessions.recipient(channel, "disposition", &self.settings.limits)? else {
             return Ok(None);
@@ -62,7 +60,7 @@ impl Connection {
         if count == 0 && !stale {
             return Ok(self.pending.pop_front());
         }
-        Ok(Some(Emit::framed(Kind::Disposition { session: id, ours, count }, frame, body)))
+        Ok(Some(Emit::Disposition { session: id, ours, count }))
     }
 
     /// Sets the caller's token for an incoming delivery. It is returned in the outcome when the peer settles.

@@ -6,7 +6,7 @@ use super::{Link, LinkState};
 use crate::codec::{Flow, Role};
 use crate::engine::LinkId;
 use crate::engine::connection::Connection;
-use crate::engine::emit::Kind;
+use crate::engine::emit::Emit;
 use crate::engine::params::Misuse;
 use crate::engine::serial::Serial;
 
@@ -15,7 +15,7 @@ const CREDIT_MAX: u32 = 0x7fff_ffff;
 
 impl Link {
     /// Applies the link fields of a `flow`.
-    pub(super) fn on_flow(&mut self, flow: &Flow<'_>, window_opened: bool) -> Kind {
+    pub(super) fn on_flow(&mut self, flow: &Flow<'_>, window_opened: bool) -> Emit {
         match self.role {
             Role::Sender => {
                 if let Some(credit) = flow.link_credit {
@@ -24,7 +24,7 @@ impl Link {
                     self.credit = i64::from(credit) - i64::from(self.delivery_count.distance(counted));
                 }
                 self.drain = flow.drain;
-                Kind::Credit {
+                Emit::Credit {
                     link: self.id,
                     token: self.token,
                     credit: self.credit_left(),
@@ -44,7 +44,7 @@ impl Link {
                 }
                 let drained = self.drain_answered();
                 let available = flow.available.unwrap_or(0);
-                Kind::SenderFlow { link: self.id, token: self.token, available, drained, window_opened }
+                Emit::SenderFlow { link: self.id, token: self.token, available, drained, window_opened }
             }
         }
     }

@@ -8,7 +8,7 @@ use super::Link;
 use crate::codec::{Flow, Role};
 use crate::engine::LinkId;
 use crate::engine::connection::role_index;
-use crate::engine::emit::Kind;
+use crate::engine::emit::Emit;
 use crate::engine::frame::FrameWriter;
 use crate::engine::session::{Session, Sessions};
 use crate::engine::slab::Slab;
@@ -93,7 +93,7 @@ impl Links {
     }
 
     /// Applies the link fields of a `flow`. Returns `None` if we have detached the link.
-    pub(crate) fn on_flow(&mut self, id: LinkId, flow: &Flow<'_>, window_opened: bool) -> Option<Kind> {
+    pub(crate) fn on_flow(&mut self, id: LinkId, flow: &Flow<'_>, window_opened: bool) -> Option<Emit> {
         let kind = self.get_mut(id).filter(|link| link.detach_sent.is_none())?.on_flow(flow, window_opened);
         if flow.echo {
             self.schedule_flow(id);

@@ -7,7 +7,7 @@ use alloc::format;
 use super::{Link, LinkState, clip_name};
 use crate::codec::{ReceiverSettleMode, Role, SenderSettleMode, Transfer};
 use crate::engine::connection::Connection;
-use crate::engine::emit::{Emit, Kind, Part, TransferKind, TransferState};
+use crate::engine::emit::{Emit, EmitTransfer, Part, TransferState};
 use crate::engine::event::Fault;
 use crate::engine::serial::Serial;
 use crate::engine::tags::{TAG_MAX, Tag};
@@ -42,7 +42,6 @@ impl Connection {
         transfer: &Transfer<'_>,
         payload: &[u8],
         frame: &[u8],
-        body: &[u8],
     ) -> Result<Option<Emit>, Fault> {
         let Some(session) = self.sessions.recipient(channel, "transfer", &self.settings.limits)? else {
             return Ok(None);
@@ -67,13 +66,13 @@ impl Connection {
         };
         if link.incoming.is_none() {
             if link.drain_answered() {
-                self.pending.push_back(Emit::bare(Kind::Drained { link: id, token: link.token }));
+                self.pending.push_back(Emit::Drained { link: id, token: link.token });
             }
             if link.flow_due {
                 self.links.schedule_flow(id);
             }
         }
-        Ok(kind.map(|kind| Emit::framed(Kind::Transfer(kind), frame, body)))
+        Ok(kind.map(Emit::Transfer))
     }
 }
 
@@ -87,7 +86,7 @@ impl Link {
         transfer: &Transfer<'_>,
         payload: &[u8],
         frame: &[u8],
-    ) -> Checked<Option<TransferKind>> {
+    ) -> Checked<Option<EmitTransfer>> {
         if self.role == Role::Sender {
             return Err(Fault::new("amqp:not-allowed", "received a transfer from the link's receiver"));
         }
@@ -127,7 +126,7 @@ impl Link {
         // On a fault the link is closed, and its deliveries are forgotten with it.
         delivery.check_frame(transfer, payload, last, self.snd_mode, self.our_max)?;
         let ignored = delivery.ignored;
-        let kind = TransferKind {
+        let kind = EmitTransfer {
             link: self.id,
             token: self.token,
             delivery_id: delivery.id.0,

@@ -7,7 +7,7 @@ use super::Session;
 use crate::codec::Begin;
 use crate::engine::SessionId;
 use crate::engine::connection::Settings;
-use crate::engine::emit::Kind;
+use crate::engine::emit::Emit;
 use crate::engine::event::Fault;
 use crate::engine::frame::FrameWriter;
 use crate::engine::ranges::Settlement;
@@ -106,7 +106,7 @@ impl Sessions {
         begin: &Begin<'_>,
         settings: &Settings,
         out: &mut FrameWriter,
-    ) -> Result<Option<Kind>, Fault> {
+    ) -> Result<Option<Emit>, Fault> {
         if channel > settings.limits.channel_max {
             return Err(channel_too_high(channel, settings.limits.channel_max));
         }
@@ -139,11 +139,11 @@ impl Sessions {
         }
         let (id, ended) = (session.id, session.end_sent);
         self.by_peer_channel.insert(channel.into(), id);
-        Ok((!ended).then_some(Kind::SessionBegun { session: id, by_peer }))
+        Ok((!ended).then_some(Emit::SessionBegun { session: id, by_peer }))
     }
 
     //= amqp10 2.5.2
-    pub(crate) fn on_end(&mut self, channel: u16, limits: &Limits) -> Result<Kind, Fault> {
+    pub(crate) fn on_end(&mut self, channel: u16, limits: &Limits) -> Result<Emit, Fault> {
         let session = self.on_channel(channel, "end", limits)?;
         if core::mem::replace(&mut session.end_seen, true) {
             return Err(after_end(channel, "end"));
@@ -153,7 +153,7 @@ impl Sessions {
             // This `end` answers or has crossed ours, so it gets no reply.
             self.remove(id);
         }
-        Ok(Kind::SessionEnded { session: id, token, answered })
+        Ok(Emit::SessionEnded { session: id, token, answered })
     }
 
     /// Lists a session for the next `flush`.
