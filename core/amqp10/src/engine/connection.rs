@@ -17,7 +17,6 @@ use crate::codec::{
     Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role, SASL_PROTOCOL_HEADER,
     Transfer,
 };
-use crate::limits::Limits;
 
 /// The stage of a connection's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,26 +52,14 @@ pub(crate) enum Expect {
     Frames,
 }
 
-/// The settings of a client or server connection.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    pub(crate) server: bool,
-    pub(crate) limits: Limits,
-    pub(crate) container_id: Arc<str>,
-    pub(crate) idle_ms: u32,
-    pub(crate) incoming_window: u32,
-    pub(crate) seed: u64,
-    pub(crate) allow_bare: bool,
-    pub(crate) sasl: bool,
-    pub(crate) sasl_ms: u32,
-    pub(crate) open_ms: u32,
-    pub(crate) close_ms: u32,
-}
-
 /// One AMQP 1.0 connection, as client or server. The [module documentation](super) shows how to drive it.
 #[derive(Debug)]
 pub struct Connection {
-    pub(crate) settings: Settings,
+    /// The settings of either role. A client has one timeout for all steps of the handshake.
+    pub(crate) settings: ServerConfig,
+    pub(crate) is_server: bool,
+    /// False for a client that skips the login.
+    pub(crate) uses_sasl: bool,
     pub(crate) expect: Expect,
     /// Input is paused until the caller answers a SASL frame or the peer's `open`.
     pub(crate) awaits_caller: bool,
@@ -107,58 +94,11 @@ impl Connection {
     /// only connections without SASL are allowed.
     #[must_use]
     pub fn server(config: ServerConfig, now_ms: u64) -> Self {
-        let timer = Timer::new(now_ms, config.idle_timeout_ms, Wait::Header, config.header_ms);
-        Self::new(
-            Settings {
-                server: true,
-                limits: config.limits,
-                container_id: config.container_id,
-                idle_ms: config.idle_timeout_ms,
-                incoming_window: config.incoming_window.max(1),
-                seed: config.seed,
-                allow_bare: config.allow_bare,
-                sasl: true,
-                sasl_ms: config.sasl_ms,
-                open_ms: config.open_ms,
-                close_ms: config.close_ms,
-            },
-            timer,
-        )
-    }
-
-    /// Creates the client side of a connection and queues its first protocol header. With SASL, answer
-    /// [`Event::SaslMechanisms`] with `sasl_init`, or call that at once to save a round trip. Call `open` after the
-    /// login, or pipeline it.
-    #[must_use]
-    pub fn client(config: ClientConfig, now_ms: u64) -> Self {
-        let timer = Timer::new(now_ms, config.idle_timeout_ms, Wait::Header, config.handshake_ms);
-        let mut conn = Self::new(
-            Settings {
-                server: false,
-                limits: config.limits,
-                container_id: config.container_id,
-                idle_ms: config.idle_timeout_ms,
-                incoming_window: config.incoming_window.max(1),
-                seed: config.seed,
-                allow_bare: true,
-                sasl: config.sasl,
-                sasl_ms: config.handshake_ms,
-                open_ms: config.handshake_ms,
-                close_ms: config.close_ms,
-            },
-            timer,
-        );
-        if config.sasl {
-            conn.out.header(&SASL_PROTOCOL_HEADER);
-        } else {
-            conn.out.amqp_header();
-        }
-        conn
-    }
-
-    fn new(settings: Settings, timer: Timer) -> Self {
         Self {
-            settings,
+            timer: Timer::new(now_ms, config.idle_timeout_ms, Wait::Header, config.header_ms),
+            settings: ServerConfig { incoming_window: config.incoming_window.max(1), ..config },
+            is_server: true,
+            uses_sasl: true,
             expect: Expect::FirstHeader,
             awaits_caller: false,
             ended: false,
@@ -170,12 +110,37 @@ impl Connection {
             close_seen: false,
             taken: 0,
             out: FrameWriter::new(),
-            timer,
             sessions: Sessions::new(),
             links: Links::default(),
             outcomes: Vec::new(),
             pending: VecDeque::new(),
         }
+    }
+
+    /// Creates the client side of a connection and queues its first protocol header. With SASL, answer
+    /// [`Event::SaslMechanisms`] with `sasl_init`, or call that at once to save a round trip. Call `open` after the
+    /// login, or pipeline it.
+    #[must_use]
+    pub fn client(config: ClientConfig, now_ms: u64) -> Self {
+        let settings = ServerConfig {
+            container_id: config.container_id,
+            limits: config.limits,
+            idle_timeout_ms: config.idle_timeout_ms,
+            allow_bare: true,
+            incoming_window: config.incoming_window,
+            header_ms: config.handshake_ms,
+            sasl_ms: config.handshake_ms,
+            open_ms: config.handshake_ms,
+            close_ms: config.close_ms,
+            seed: config.seed,
+        };
+        let mut conn = Self { is_server: false, uses_sasl: config.sasl, ..Self::server(settings, now_ms) };
+        if config.sasl {
+            conn.out.header(&SASL_PROTOCOL_HEADER);
+        } else {
+            conn.out.amqp_header();
+        }
+        conn
     }
 
     /// Returns the next event. After each read, call it until it returns `None`. That means that the input is used up,
@@ -219,7 +184,7 @@ impl Connection {
             let found = match self.expect {
                 Expect::FirstHeader | Expect::AmqpHeader => {
                     let wanted = self.expect;
-                    input.next_unit(&mut self.taken, |bytes| header_size(bytes, wanted, self.settings.sasl))
+                    input.next_unit(&mut self.taken, |bytes| header_size(bytes, wanted, self.uses_sasl))
                 }
                 Expect::Sasl => {
                     let limit = self.settings.limits.sasl_frame_bytes;
@@ -277,7 +242,7 @@ impl Connection {
         match fault.told {
             Told::Silence => self.ended = true,
             Told::Header | Told::TlsHello => {
-                if self.settings.server && !self.out.has_sent_amqp_header() {
+                if self.is_server && !self.out.has_sent_amqp_header() {
                     let wanted =
                         if self.expect == Expect::FirstHeader { SASL_PROTOCOL_HEADER } else { PROTOCOL_HEADER };
                     self.out.header(&wanted);
@@ -323,13 +288,13 @@ impl Connection {
             if bytes != PROTOCOL_HEADER {
                 return Err(wrong_header(bytes, "AMQP 1.0"));
             }
-            if self.expect == Expect::FirstHeader && self.settings.server && !self.settings.allow_bare {
+            if self.expect == Expect::FirstHeader && self.is_server && !self.settings.allow_bare {
                 return Err(Fault::told("amqp:unauthorized-access", "SASL authentication is required", Told::Header));
             }
-            if self.expect == Expect::FirstHeader && !self.settings.server && self.settings.sasl {
+            if self.expect == Expect::FirstHeader && !self.is_server && self.uses_sasl {
                 return Err(wrong_header(bytes, "SASL"));
             }
-            if self.settings.server {
+            if self.is_server {
                 self.out.amqp_header();
             }
             self.expect = Expect::Frames;
@@ -341,12 +306,12 @@ impl Connection {
             }
             return Ok(());
         }
-        if !self.settings.sasl || (self.settings.server && !self.sasl.has_mechanisms()) {
+        if !self.uses_sasl || (self.is_server && !self.sasl.has_mechanisms()) {
             return Err(wrong_header(bytes, "AMQP 1.0"));
         }
         self.expect = Expect::Sasl;
         self.timer.wait(now_ms, Wait::Sasl, self.settings.sasl_ms);
-        if self.settings.server {
+        if self.is_server {
             self.out.header(&SASL_PROTOCOL_HEADER);
             self.sasl.send_mechanisms(&mut self.out);
         }
@@ -473,12 +438,12 @@ impl Connection {
         if self.open_sent || self.ended {
             return Err(Misuse::WrongState);
         }
-        if self.settings.server {
+        if self.is_server {
             if self.expect != Expect::Frames {
                 return Err(Misuse::WrongState);
             }
         } else {
-            if self.settings.sasl && !self.sasl.has_sent_init() {
+            if self.uses_sasl && !self.sasl.has_sent_init() {
                 return Err(Misuse::WrongState);
             }
             self.out.amqp_header();
@@ -500,7 +465,7 @@ impl Connection {
         Open {
             max_frame_size: self.settings.limits.frame_bytes,
             channel_max: self.settings.limits.channel_max,
-            idle_time_out: Some(self.settings.idle_ms).filter(|ms| *ms > 0),
+            idle_time_out: Some(self.settings.idle_timeout_ms).filter(|ms| *ms > 0),
             ..*open
         }
     }

@@ -72,7 +72,7 @@ impl Connection {
         //= amqp10 5.3.1 (exactly one body, never empty)
         let performative = SaslPerformative::decode(body, &self.settings.limits).map_err(|error| sasl_fault(&error))?;
         let begun = self.sasl.begun;
-        let kind = match (&performative, self.settings.server) {
+        let kind = match (&performative, self.is_server) {
             (SaslPerformative::SaslInit(_), true) if !begun => {
                 self.sasl.begun = true;
                 self.awaits_caller = true;
@@ -160,7 +160,7 @@ impl Connection {
         initial_response: Option<&[u8]>,
         hostname: Option<&str>,
     ) -> Result<(), Misuse> {
-        if self.settings.server || !self.settings.sasl || self.ended || self.sasl.init_sent {
+        if self.is_server || !self.uses_sasl || self.ended || self.sasl.init_sent {
             return Err(Misuse::WrongState);
         }
         self.out.sasl_frame(|out| SaslInit { mechanism, initial_response, hostname }.encode(out));
@@ -182,7 +182,7 @@ impl Connection {
     }
 
     fn sasl_turn(&self, server: bool) -> Result<(), Misuse> {
-        let ours = self.settings.server == server && self.expect == Expect::Sasl && self.awaits_caller && !self.ended;
+        let ours = self.is_server == server && self.expect == Expect::Sasl && self.awaits_caller && !self.ended;
         if ours { Ok(()) } else { Err(Misuse::WrongState) }
     }
 }

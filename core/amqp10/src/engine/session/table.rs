@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use super::Session;
 use crate::codec::Begin;
 use crate::engine::SessionId;
-use crate::engine::connection::Settings;
 use crate::engine::emit::Emit;
 use crate::engine::event::Fault;
 use crate::engine::frame::FrameWriter;
+use crate::engine::params::ServerConfig;
 use crate::engine::ranges::Settlement;
 use crate::engine::slab::{Slab, SmallMap};
 use crate::limits::Limits;
@@ -77,7 +77,7 @@ impl Sessions {
     }
 
     /// Adds a session on our lowest free channel. Returns `None` if a limit is reached.
-    pub(super) fn insert(&mut self, token: u64, settings: &Settings) -> Option<&mut Session> {
+    pub(super) fn insert(&mut self, token: u64, settings: &ServerConfig) -> Option<&mut Session> {
         if self.slab.len() >= settings.limits.sessions as usize {
             return None;
         }
@@ -104,7 +104,7 @@ impl Sessions {
         &mut self,
         channel: u16,
         begin: &Begin<'_>,
-        settings: &Settings,
+        settings: &ServerConfig,
         out: &mut FrameWriter,
     ) -> Result<Option<Emit>, Fault> {
         if channel > settings.limits.channel_max {
