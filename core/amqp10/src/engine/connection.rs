@@ -1,6 +1,7 @@
 //! The connection: protocol headers, `open`, `close`, frame dispatch and connection errors.
 
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -172,7 +173,7 @@ impl Connection {
             if self.awaits_caller {
                 let held = input.buffer_all(&mut self.taken);
                 if held > self.settings.limits.held_bytes {
-                    let text = alloc::format!(
+                    let text = format!(
                         "received {held} bytes before the SASL outcome; the limit is {}",
                         self.settings.limits.held_bytes
                     );
@@ -206,15 +207,19 @@ impl Connection {
             let extent = match found {
                 Ok(Some(extent)) => extent,
                 Ok(None) => return Ok(None),
-                Err(fault) => return self.fail_framing(fault, input, now_ms),
-            };
-            let step = {
-                let bytes = extent.bytes(input);
-                match self.expect {
-                    Expect::FirstHeader | Expect::AmqpHeader => self.on_header(bytes, now_ms).map(|()| None),
-                    Expect::Sasl => self.on_sasl(bytes, now_ms),
-                    Expect::Frames => self.on_frame(bytes, now_ms),
+                Err(fault) => {
+                    // Frame boundaries are lost. The socket stays open for a while, so that the peer reads our `close`
+                    // before it sees the end of the stream.
+                    self.discards_input = true;
+                    input.drop_all(&mut self.taken);
+                    return if self.close_sent { Ok(None) } else { Err(self.fail(fault, now_ms)) };
                 }
+            };
+            let bytes = extent.bytes(input);
+            let step = match self.expect {
+                Expect::FirstHeader | Expect::AmqpHeader => self.on_header(bytes, now_ms).map(|()| None),
+                Expect::Sasl => self.on_sasl(bytes, now_ms),
+                Expect::Frames => self.on_frame(bytes, now_ms),
             };
             match step {
                 Ok(None) => {}
@@ -222,19 +227,6 @@ impl Connection {
                 Err(fault) => return Err(self.fail(fault, now_ms)),
             }
         }
-    }
-
-    /// Handles a framing error. Frame boundaries are lost, so no further input can be parsed.
-    fn fail_framing<'i>(
-        &mut self,
-        fault: Fault,
-        input: &mut Input<'_>,
-        now_ms: u64,
-    ) -> Result<Option<Event<'i>>, Fault> {
-        // The socket stays open for a while, so that the peer reads our `close` before it sees the end of the stream.
-        self.discards_input = true;
-        input.drop_all(&mut self.taken);
-        if self.close_sent { Ok(None) } else { Err(self.fail(fault, now_ms)) }
     }
 
     /// Queues the response to a connection error, and returns the error.
@@ -276,9 +268,7 @@ impl Connection {
         self.flush_pending();
         self.out.frame_with_error(0, error, |error, out| Close { error }.encode(out));
         self.close_sent = true;
-        if self.close_seen {
-            self.ended = true;
-        }
+        self.ended |= self.close_seen;
     }
 
     //= amqp10 2.2
@@ -353,10 +343,9 @@ impl Connection {
             return match performative {
                 Performative::Open(open) => self.on_open(&open, channel, now_ms),
                 //= amqp10 2.4.1
-                other => Err(Fault::new(
-                    "amqp:illegal-state",
-                    alloc::format!("the first frame must be open, got {}", other.name()),
-                )),
+                other => {
+                    Err(Fault::new("amqp:illegal-state", format!("the first frame must be open, got {}", other.name())))
+                }
             };
         }
         match performative {
@@ -377,23 +366,14 @@ impl Connection {
     fn on_open(&mut self, open: &Open<'_>, channel: u16, now_ms: u64) -> Result<Option<Emit>, Fault> {
         self.open_seen = true;
         if channel != 0 {
-            return Err(Fault::new(
-                "amqp:connection:framing-error",
-                alloc::format!("open must be sent on channel 0, got channel {channel}"),
-            ));
+            return Err(Fault::framing(format!("open must be sent on channel 0, got channel {channel}")));
         }
         if open.max_frame_size < MIN_MAX_FRAME_SIZE {
-            return Err(Fault::new(
-                "amqp:connection:framing-error",
-                alloc::format!("max-frame-size must be at least 512, got {}", open.max_frame_size),
-            ));
+            return Err(Fault::framing(format!("max-frame-size must be at least 512, got {}", open.max_frame_size)));
         }
         let idle = open.idle_time_out.unwrap_or(0);
         if idle > 0 && idle < 1000 {
-            return Err(Fault::new(
-                "amqp:not-allowed",
-                alloc::format!("idle-time-out must be at least 1000 ms, got {idle}"),
-            ));
+            return Err(Fault::not_allowed(format!("idle-time-out must be at least 1000 ms, got {idle}")));
         }
         self.out.set_max_frame(open.max_frame_size);
         self.sessions.set_peer_channel_max(open.channel_max);
@@ -408,9 +388,7 @@ impl Connection {
 
     fn on_close(&mut self) -> Option<Emit> {
         self.close_seen = true;
-        if self.close_sent {
-            self.ended = true;
-        }
+        self.ended |= self.close_sent;
         Some(Emit::Closed { answered: self.close_sent })
     }
 
@@ -538,6 +516,11 @@ impl Connection {
         self.open_sent && !self.close_sent && !self.ended
     }
 
+    #[inline]
+    pub(crate) fn check_open(&self) -> Result<(), Misuse> {
+        if self.accepts_commands() { Ok(()) } else { Err(Misuse::NotOpen) }
+    }
+
     /// Returns the peer's `max-frame-size` in bytes, or 512 before its `open`.
     #[must_use]
     pub fn peer_max_frame_size(&self) -> u32 {
@@ -546,9 +529,7 @@ impl Connection {
 
     /// Moves pending dispositions and flows to the output. Call it before writing.
     pub fn flush(&mut self, now_ms: u64) {
-        if self.accepts_commands() {
-            self.flush_pending();
-        }
+        self.settle_now();
         if self.out.take_wrote() {
             self.timer.on_output(now_ms);
         }
@@ -680,23 +661,19 @@ fn wrong_header(bytes: &[u8], wanted: &str) -> Fault {
     } else {
         let text = match *bytes {
             [b'A', b'M', b'Q', b'P', id, major, minor, revision, ..] => {
-                alloc::format!("protocol header of AMQP {major}.{minor}.{revision}, protocol {id}")
+                format!("protocol header of AMQP {major}.{minor}.{revision}, protocol {id}")
             }
             [0x15, 3, ..] => "the peer answered with a TLS alert (use amqps:// for this port)".into(),
-            _ => alloc::format!("protocol header \"{}\"", bytes[..bytes.len().min(8)].escape_ascii()),
+            _ => format!("protocol header \"{}\"", bytes[..bytes.len().min(8)].escape_ascii()),
         };
-        Fault::told(
-            "amqp:connection:framing-error",
-            alloc::format!("{text}: expected the {wanted} header"),
-            Told::Header,
-        )
+        Fault::told("amqp:connection:framing-error", format!("{text}: expected the {wanted} header"), Told::Header)
     }
 }
 
 /// Converts an error in a SASL frame. The SASL layer has no frame that could report it to the peer.
 #[cold]
 pub(crate) fn sasl_fault(error: &DecodeError) -> Fault {
-    Fault::told("amqp:decode-error", alloc::format!("SASL: {error}"), Told::Silence)
+    Fault::told("amqp:decode-error", format!("SASL: {error}"), Told::Silence)
 }
 
 /// Converts an error in an AMQP frame.
@@ -706,5 +683,5 @@ pub(crate) fn decode_fault(error: &DecodeError) -> Fault {
         "amqp:connection:framing-error" => "amqp:connection:framing-error",
         _ => "amqp:decode-error",
     };
-    Fault::new(condition, alloc::format!("{error}"))
+    Fault::new(condition, format!("{error}"))
 }

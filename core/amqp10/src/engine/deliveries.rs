@@ -71,7 +71,9 @@ impl<T> Deliveries<T> {
         if gap > SLACK {
             // Pre-settled deliveries have used the ids in between, or the peer has skipped them, so the ring restarts
             // here. Each delivery moves to the tree at most once.
-            self.ring_to_outliers(0);
+            while !self.ring.is_empty() {
+                self.pop_front();
+            }
             self.base = id;
         } else {
             self.ring.extend(core::iter::repeat_with(|| None).take(gap));
@@ -100,11 +102,12 @@ impl<T> Deliveries<T> {
     pub(crate) fn visit(&mut self, first: Serial, last: Serial, mut keep: impl FnMut(Serial, &mut T) -> bool) {
         // Outliers go first, because compacting the ring turns visited deliveries into outliers.
         if !self.outliers.is_empty() {
+            let mut visit = |ids| self.outliers.extract_if(ids, |id, value| !keep(Serial(*id), value)).for_each(drop);
             if first.0 <= last.0 {
-                self.visit_outliers(first.0, last.0, &mut keep);
+                visit(first.0..=last.0);
             } else {
-                self.visit_outliers(first.0, u32::MAX, &mut keep);
-                self.visit_outliers(0, last.0, &mut keep);
+                visit(first.0..=u32::MAX);
+                visit(0..=last.0);
             }
         }
         let start = i64::from(first.distance(self.base));
@@ -124,20 +127,6 @@ impl<T> Deliveries<T> {
         }
         if removed {
             self.compact();
-        }
-    }
-
-    fn visit_outliers(&mut self, from: u32, to: u32, keep: &mut impl FnMut(Serial, &mut T) -> bool) {
-        let mut at = from;
-        while let Some((id, value)) = self.outliers.range_mut(at..=to).next() {
-            let id = *id;
-            if !keep(Serial(id), value) {
-                self.outliers.remove(&id);
-            }
-            match id.checked_add(1) {
-                Some(next) if next <= to => at = next,
-                _ => break,
-            }
         }
     }
 
@@ -161,12 +150,6 @@ impl<T> Deliveries<T> {
         if let Some(Some(value)) = self.ring.pop_front() {
             self.in_ring -= 1;
             self.outliers.insert(id.0, value);
-        }
-    }
-
-    fn ring_to_outliers(&mut self, leave: usize) {
-        while self.ring.len() > leave {
-            self.pop_front();
         }
     }
 

@@ -314,6 +314,18 @@ impl Fault {
         Self { condition, sentence: sentence.into(), told: Told::Frame }
     }
 
+    pub(crate) fn framing(sentence: impl Into<Cow<'static, str>>) -> Self {
+        Self::new("amqp:connection:framing-error", sentence)
+    }
+
+    pub(crate) fn invalid(sentence: impl Into<Cow<'static, str>>) -> Self {
+        Self::new("amqp:invalid-field", sentence)
+    }
+
+    pub(crate) fn not_allowed(sentence: impl Into<Cow<'static, str>>) -> Self {
+        Self::new("amqp:not-allowed", sentence)
+    }
+
     pub(crate) fn told(condition: &'static str, sentence: impl Into<Cow<'static, str>>, told: Told) -> Self {
         Self { condition, sentence: sentence.into(), told }
     }

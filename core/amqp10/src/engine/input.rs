@@ -80,10 +80,7 @@ impl<'b> Input<'b> {
                 // Eight bytes are always enough to know the size.
                 None => 8usize.saturating_sub(held).max(1),
             };
-            if *taken > 0 {
-                self.partial.drain(..*taken);
-                *taken = 0;
-            }
+            self.partial.drain(..core::mem::take(taken));
             if self.fresh.is_empty() {
                 return Ok(None);
             }
@@ -95,10 +92,7 @@ impl<'b> Input<'b> {
 
     /// Moves `fresh` to `partial` for later, and returns the number of buffered bytes.
     pub(crate) fn buffer_all(&mut self, taken: &mut usize) -> usize {
-        if *taken > 0 {
-            self.partial.drain(..*taken);
-            *taken = 0;
-        }
+        self.partial.drain(..core::mem::take(taken));
         self.partial.extend_from_slice(self.fresh);
         self.fresh = &[];
         self.partial.len()

@@ -215,9 +215,7 @@ impl Link {
 impl Connection {
     /// Returns a link that still accepts commands.
     fn usable_link(&mut self, id: LinkId) -> Result<&mut Link, Misuse> {
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         let link = self.links.get_mut(id).ok_or(Misuse::NoLink)?;
         if link.detach_sent.is_some() { Err(Misuse::NoLink) } else { Ok(link) }
     }
@@ -296,9 +294,7 @@ impl Connection {
     ///
     /// [`Misuse::NotOpen`], [`Misuse::NoSession`], [`Misuse::NameInUse`], [`Misuse::Full`], [`Misuse::FrameTooSmall`].
     pub fn attach(&mut self, session: SessionId, attach: &Attach<'_>, token: u64) -> Result<LinkId, Misuse> {
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         let owner = self.sessions.get_mut(session).filter(|session| !session.is_ending()).ok_or(Misuse::NoSession)?;
         if self.links.by_name(attach.role, attach.name).is_some() {
             return Err(Misuse::NameInUse);
@@ -461,11 +457,7 @@ impl Connection {
 
     /// Detaches a link because of a protocol violation by the peer.
     pub(crate) fn fail_link(&mut self, id: LinkId, fault: Fault) -> Option<Emit> {
-        let link = self.links.get(id)?;
-        if link.detach_sent.is_some() {
-            return None;
-        }
-        let token = link.token;
+        let token = self.links.get(id).filter(|link| link.detach_sent.is_none())?.token;
         let error = Error { condition: fault.condition, description: Some(&fault.sentence), info: None };
         self.send_detach(id, true, Some(&error));
         Some(Emit::LinkFailed { link: id, token, fault })
@@ -484,10 +476,10 @@ impl Connection {
         let Some(owner) = self.sessions.recipient(channel, "attach", &self.settings.limits)? else { return Ok(None) };
         let (session, handle) = (owner.id(), attach.handle);
         if handle > self.settings.limits.handle_max {
-            return Err(Fault::new(
-                "amqp:connection:framing-error",
-                format!("attach on handle {handle} exceeds the handle-max of {}", self.settings.limits.handle_max),
-            ));
+            return Err(Fault::framing(format!(
+                "attach on handle {handle} exceeds the handle-max of {}",
+                self.settings.limits.handle_max
+            )));
         }
         if owner.peer_handles.get(handle).is_some() {
             return Err(Fault::new(
@@ -499,16 +491,15 @@ impl Connection {
             Role::Sender => Role::Receiver,
             Role::Receiver => Role::Sender,
         };
-        let known = self.links.by_name(role, attach.name);
+        let namesake = self.links.by_name(role, attach.name);
         let answers = |link: &Link| link.state == LinkState::AttachSent && link.session == session;
-        if let Some(id) = known
+        if let Some(id) = namesake
             && self.links.get(id).is_some_and(answers)
         {
             owner.peer_handles.insert(handle, id);
             return Ok(self.on_answer(id, attach));
         }
-        let stolen = known;
-        if let Some(old) = known {
+        if let Some(old) = namesake {
             self.send_detach(old, true, Some(&STOLEN));
             self.links.release_name(old);
         }
@@ -525,7 +516,7 @@ impl Connection {
         if role == Role::Receiver && attach.initial_delivery_count.is_none() {
             // The link is refused without an event for the caller.
             let text = format!("attach of sender \"{}\" must set initial-delivery-count", clip_name(attach.name));
-            self.fail_link(id, Fault::new("amqp:invalid-field", text));
+            self.fail_link(id, Fault::invalid(text));
             return Ok(None);
         }
         if attach.name.len() > self.settings.limits.link_name_bytes {
@@ -538,7 +529,7 @@ impl Connection {
             }
             return Ok(None);
         }
-        Ok(Some(Emit::Attach { session, link: id, token: 0, role, answer: false, refused: false, stolen }))
+        Ok(Some(Emit::Attach { session, link: id, token: 0, role, answer: false, refused: false, stolen: namesake }))
     }
 
     fn on_answer(&mut self, id: LinkId, attach: &Attach<'_>) -> Option<Emit> {
@@ -562,7 +553,7 @@ impl Connection {
         }
         if role == Role::Receiver && attach.initial_delivery_count.is_none() && !refused {
             let text = format!("attach of sender \"{}\" must set initial-delivery-count", clip_name(attach.name));
-            return self.fail_link(id, Fault::new("amqp:invalid-field", text));
+            return self.fail_link(id, Fault::invalid(text));
         }
         if due && !refused {
             self.links.schedule_flow(id);
@@ -603,8 +594,5 @@ const STOLEN: Error<'static> = Error {
 
 /// Shortens a peer's link name for an error description.
 fn clip_name(name: &str) -> &str {
-    match name.char_indices().nth(64) {
-        Some((end, _)) => &name[..end],
-        None => name,
-    }
+    name.char_indices().nth(64).map_or(name, |(end, _)| &name[..end])
 }

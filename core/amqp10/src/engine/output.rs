@@ -128,23 +128,16 @@ impl<'a> Iterator for Chunks<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
-        match self.out.shared.get(self.next_shared) {
+        let end = match self.out.shared.get(self.next_shared) {
             Some((at, bytes)) if *at == self.at => {
                 self.next_shared += 1;
-                Some(bytes)
+                return Some(bytes);
             }
-            Some((at, _)) => {
-                let chunk = &self.out.copied[self.at..*at];
-                self.at = *at;
-                Some(chunk)
-            }
-            None if self.at < self.out.copied.len() => {
-                let chunk = &self.out.copied[self.at..];
-                self.at = self.out.copied.len();
-                Some(chunk)
-            }
-            None => None,
-        }
+            Some((at, _)) => *at,
+            None => self.out.copied.len(),
+        };
+        let start = core::mem::replace(&mut self.at, end);
+        (start < end).then(|| &self.out.copied[start..end])
     }
 }
 

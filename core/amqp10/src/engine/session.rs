@@ -228,9 +228,7 @@ impl Connection {
     /// [`Misuse::NotOpen`], [`Misuse::Full`] (no free channel within both sides' `channel-max`, or `Limits::sessions`
     /// is reached).
     pub fn begin(&mut self, token: u64) -> Result<SessionId, Misuse> {
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         let session = self.sessions.insert(token, &self.settings).ok_or(Misuse::Full)?;
         session.send_begin(&self.settings.limits, &mut self.out);
         Ok(session.id)
@@ -297,9 +295,7 @@ impl Connection {
         if self.sessions.get(session).is_none_or(|session| session.end_sent) {
             return Err(Misuse::NoSession);
         }
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         self.end_session(session, error);
         Ok(())
     }

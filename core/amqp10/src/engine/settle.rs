@@ -27,7 +27,7 @@ impl Connection {
         let last = Serial(disposition.last.unwrap_or(disposition.first));
         if first.after(last) {
             let text = format!("invalid disposition range: first ({}) is after last ({})", first.0, last.0);
-            return Ok(self.fail_session(id, Fault::new("amqp:invalid-field", text)));
+            return Ok(self.fail_session(id, Fault::invalid(text)));
         }
         let decision = decision_of(disposition.state.as_ref());
         if !disposition.settled && matches!(decision, Decision::None | Decision::Received) {
@@ -48,7 +48,7 @@ impl Connection {
                 session.unsettled.on_outcome((first, last), settled, decision, inner, &self.links, outcomes);
             if let Some(link) = forbidden {
                 let text = format!("outcome {inner:?} is not among the source's outcomes");
-                let failed = self.fail_link(link, Fault::new("amqp:not-allowed", text));
+                let failed = self.fail_link(link, Fault::not_allowed(text));
                 self.pending.extend(failed);
             }
         } else if disposition.settled {
@@ -109,9 +109,7 @@ impl Connection {
         settled: bool,
         number: u64,
     ) -> Result<bool, Misuse> {
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         let id = self.links.get(link).and_then(|link| link.session_until_detach()).ok_or(Misuse::NoLink)?;
         let (unsettled, delivery) =
             (&mut self.sessions.get_mut(id).ok_or(Misuse::NoLink)?.unsettled, Serial(delivery_id));
@@ -135,9 +133,7 @@ impl Connection {
     ///
     /// [`Misuse::NotOpen`], [`Misuse::NoSession`].
     pub fn settle_outgoing(&mut self, session: SessionId, delivery_id: u32) -> Result<bool, Misuse> {
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         let owner =
             self.sessions.get_mut(session).filter(|session| !session.has_sent_end()).ok_or(Misuse::NoSession)?;
         let delivery = Serial(delivery_id);

@@ -63,13 +63,13 @@ impl Unsettled {
     #[inline]
     pub(crate) fn check_unique(&self, id: Serial, link: LinkId, tag: &Tag, seed: u64) -> Result<u32, Fault> {
         if self.incoming.get(id).is_some() {
-            return Err(Fault::new("amqp:invalid-field", format!("delivery-id {} is in use", id.0)));
+            return Err(Fault::invalid(format!("delivery-id {} is in use", id.0)));
         }
         let hash = tags::hash(seed, link.index, tag.bytes());
         let same =
             |id| self.incoming.get(id).is_some_and(|other| other.link == link && other.tag.bytes() == tag.bytes());
         if self.tags.find(hash, same).is_some() {
-            return Err(Fault::new("amqp:not-allowed", "delivery-tag is already in use by an unsettled delivery"));
+            return Err(Fault::not_allowed("delivery-tag is already in use by an unsettled delivery"));
         }
         Ok(hash)
     }

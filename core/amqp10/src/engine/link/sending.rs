@@ -133,9 +133,7 @@ impl Link {
 
 impl Connection {
     fn sending(&self, id: LinkId) -> Result<(&Link, &Session), Misuse> {
-        if !self.accepts_commands() {
-            return Err(Misuse::NotOpen);
-        }
+        self.check_open()?;
         let link = self.links.get(id).filter(|link| link.detach_sent.is_none()).ok_or(Misuse::NoLink)?;
         if link.role != Role::Sender {
             return Err(Misuse::WrongRole);

@@ -30,10 +30,6 @@ pub(super) struct Incoming {
 /// The result of checking a transfer. An error detaches the link.
 type Checked<T> = Result<T, Fault>;
 
-fn invalid(text: impl Into<alloc::borrow::Cow<'static, str>>) -> Fault {
-    Fault::new("amqp:invalid-field", text)
-}
-
 impl Connection {
     //= amqp10 2.7.5
     pub(crate) fn on_transfer(
@@ -88,7 +84,7 @@ impl Link {
         frame: &[u8],
     ) -> Checked<Option<EmitTransfer>> {
         if self.role == Role::Sender {
-            return Err(Fault::new("amqp:not-allowed", "received a transfer from the link's receiver"));
+            return Err(Fault::not_allowed("received a transfer from the link's receiver"));
         }
         let last = transfer.aborted || !transfer.more;
         let first = self.incoming.is_none();
@@ -107,8 +103,7 @@ impl Link {
                 }
                 if self.peer_incomplete && !transfer.resume {
                     //= amqp10 2.7.3 (incomplete-unsettled: only resumes)
-                    return Err(Fault::new(
-                        "amqp:not-allowed",
+                    return Err(Fault::not_allowed(
                         "a link attached with incomplete-unsettled must not start a new delivery",
                     ));
                 }
@@ -159,14 +154,15 @@ impl Link {
 
 impl Incoming {
     fn begin(transfer: &Transfer<'_>, mode: ReceiverSettleMode) -> Checked<Self> {
-        let id =
-            transfer.delivery_id.ok_or_else(|| invalid("the first transfer of a delivery must have a delivery-id"))?;
+        let id = transfer
+            .delivery_id
+            .ok_or_else(|| Fault::invalid("the first transfer of a delivery must have a delivery-id"))?;
         let given = transfer
             .delivery_tag
-            .ok_or_else(|| invalid("the first transfer of a delivery must have a delivery-tag"))?;
+            .ok_or_else(|| Fault::invalid("the first transfer of a delivery must have a delivery-tag"))?;
         if given.len() > TAG_MAX {
             let text = format!("delivery-tag must be at most {TAG_MAX} bytes, got {}", given.len());
-            return Err(Fault::new("amqp:not-allowed", text));
+            return Err(Fault::not_allowed(text));
         }
         let mut delivery = Self {
             id: Serial(id),
@@ -187,15 +183,15 @@ impl Incoming {
         if let Some(id) = transfer.delivery_id
             && Serial(id) != self.id
         {
-            return Err(invalid(format!("delivery-id changed to {id} during delivery {}", self.id.0)));
+            return Err(Fault::invalid(format!("delivery-id changed to {id} during delivery {}", self.id.0)));
         }
         if transfer.delivery_tag.is_some_and(|tag| tag != self.tag.bytes()) {
-            return Err(invalid(format!("delivery-tag changed during delivery {}", self.id.0)));
+            return Err(Fault::invalid(format!("delivery-tag changed during delivery {}", self.id.0)));
         }
         if let Some(format) = transfer.message_format
             && format != self.format
         {
-            return Err(invalid(format!(
+            return Err(Fault::invalid(format!(
                 "message-format changed to {format} during a delivery with format {}",
                 self.format
             )));
@@ -207,14 +203,16 @@ impl Incoming {
         match transfer.settled {
             Some(true) => self.settled = true,
             Some(false) if self.settled && !transfer.aborted => {
-                return Err(invalid(format!("delivery {} changed from settled to unsettled", self.id.0)));
+                return Err(Fault::invalid(format!("delivery {} changed from settled to unsettled", self.id.0)));
             }
             _ => {}
         }
         match transfer.rcv_settle_mode {
             Some(ReceiverSettleMode::First) => self.settle_first = true,
             Some(ReceiverSettleMode::Second) if self.settle_first => {
-                return Err(invalid("rcv-settle-mode second is not allowed on a link or delivery with mode first"));
+                return Err(Fault::invalid(
+                    "rcv-settle-mode second is not allowed on a link or delivery with mode first",
+                ));
             }
             _ => {}
         }
@@ -234,10 +232,14 @@ impl Incoming {
         }
         match mode {
             SenderSettleMode::Unsettled if self.settled => {
-                return Err(invalid("a settled transfer is not allowed on a link with snd-settle-mode unsettled"));
+                return Err(Fault::invalid(
+                    "a settled transfer is not allowed on a link with snd-settle-mode unsettled",
+                ));
             }
             SenderSettleMode::Settled if last && !self.settled => {
-                return Err(invalid("an unsettled delivery is not allowed on a link with snd-settle-mode settled"));
+                return Err(Fault::invalid(
+                    "an unsettled delivery is not allowed on a link with snd-settle-mode settled",
+                ));
             }
             _ => {}
         }

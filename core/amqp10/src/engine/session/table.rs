@@ -57,7 +57,7 @@ impl Sessions {
             if channel > limits.channel_max {
                 return channel_too_high(channel, limits.channel_max);
             }
-            Fault::new("amqp:not-allowed", format!("{performative} on channel {channel}, which has no session"))
+            Fault::not_allowed(format!("{performative} on channel {channel}, which has no session"))
         })
     }
 
@@ -124,7 +124,7 @@ impl Sessions {
             let ours = self.by_our_channel.get(remote.into()).and_then(|id| self.get_mut(id));
             ours.filter(|session| session.next_in.is_none()).ok_or_else(|| {
                 let text = format!("begin names remote-channel {remote}, which has no pending begin");
-                Fault::new("amqp:invalid-field", text)
+                Fault::invalid(text)
             })?
         } else {
             self.insert(0, settings).ok_or_else(|| {
@@ -204,11 +204,11 @@ impl Sessions {
 
 #[cold]
 fn channel_too_high(channel: u16, max: u16) -> Fault {
-    Fault::new("amqp:connection:framing-error", format!("channel {channel} exceeds the channel-max of {max}"))
+    Fault::framing(format!("channel {channel} exceeds the channel-max of {max}"))
 }
 
 /// The fault for a frame that follows the peer's own `end`.
 #[cold]
 fn after_end(channel: u16, performative: &str) -> Fault {
-    Fault::new("amqp:not-allowed", format!("{performative} on channel {channel}, whose session has already ended"))
+    Fault::not_allowed(format!("{performative} on channel {channel}, whose session has already ended"))
 }
