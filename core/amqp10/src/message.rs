@@ -66,17 +66,8 @@ impl Section {
     /// Its numeric descriptor.
     #[must_use]
     pub fn code(self) -> u8 {
-        match self {
-            Self::Header => 0x70,
-            Self::DeliveryAnnotations => 0x71,
-            Self::MessageAnnotations => 0x72,
-            Self::Properties => 0x73,
-            Self::ApplicationProperties => 0x74,
-            Self::Data => 0x75,
-            Self::Sequence => 0x76,
-            Self::Value => 0x77,
-            Self::Footer => 0x78,
-        }
+        // The variants are in the order of their descriptors.
+        0x70 + self as u8
     }
 
     /// Recognizes the usual encoding of a section's descriptor: `0x00 0x53 code`.
@@ -453,7 +444,7 @@ impl<'a> MessageView<'a> {
         self.bytes
             .get(self.layout.properties.value())
             .filter(|bytes| !bytes.is_empty())
-            .and_then(|bytes| Properties::read_fields(&mut Cursor::new(bytes), body::TRUSTED).ok())
+            .and_then(|bytes| Properties::read_fields(&mut Cursor::new(bytes), Bounds::TRUSTED).ok())
             .unwrap_or_default()
     }
 
@@ -581,7 +572,7 @@ fn trusted(bytes: &[u8]) -> Option<Value<'_>> {
     if bytes.is_empty() {
         return None;
     }
-    Value::read(&mut Cursor::new(bytes), body::TRUSTED).ok()
+    Value::read(&mut Cursor::new(bytes), Bounds::TRUSTED).ok()
 }
 
 /// Writes a header section in its shortest form; nothing at all when every field is `None`.

@@ -57,6 +57,9 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
+    /// The bounds for bytes that have already been validated against the real limits.
+    pub(crate) const TRUSTED: Self = Self { depth: Limits::MAX_DEPTH, zero_width: u32::MAX, content: false };
+
     /// Returns the bounds for a value that the broker interprets.
     pub(crate) fn parsed(limits: &Limits) -> Self {
         Self {
@@ -303,7 +306,6 @@ impl<'a> Cursor<'a> {
                     inner.descriptor()?;
                 },
             };
-            let mut pushed = false;
             match code {
                 LIST8 | LIST32 | MAP8 | MAP32 | ARRAY8 | ARRAY32 => {
                     let (count, mut body) = inner.compound(code)?;
@@ -314,27 +316,18 @@ impl<'a> Cursor<'a> {
                     if matches!(code, ARRAY8 | ARRAY32) {
                         level.left = body.array_header(count, bounds, &mut level.depth, &mut level.element)?;
                     }
-                    if level.left == 0 {
-                        if !body.is_empty() {
-                            return Err(Fault::SizeMismatch);
-                        }
-                    } else {
-                        // Rewind to the first element. `body` ends where `inner` continues.
-                        inner.rest = self
-                            .rest
-                            .get(self.rest.len() - end - inner.rest.len() - body.rest.len()..)
-                            .unwrap_or_default();
-                        let slot = stack.get_mut(open).ok_or(Fault::TooDeep { limit: bounds.depth })?;
-                        *slot = level;
+                    if level.left > 0 {
+                        *stack.get_mut(open).ok_or(Fault::TooDeep { limit: bounds.depth })? = level;
                         open += 1;
-                        pushed = true;
-                        self.rest = inner.rest;
+                        // Continue at the first element. `body` ends where the compound value does.
+                        self.rest = self.rest.get(self.rest.len() - level.end - body.rest.len()..).unwrap_or_default();
+                        continue;
+                    }
+                    if !body.is_empty() {
+                        return Err(Fault::SizeMismatch);
                     }
                 }
                 _ => inner.skip_scalar(code, bounds.content)?,
-            }
-            if pushed {
-                continue;
             }
             // `inner` is `self` without the last `end` bytes.
             let read = self.rest.len() - end - inner.rest.len();

@@ -298,16 +298,13 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
     })
 }
 
-/// Bounds for bytes that have already been validated against the real limits.
-const TRUSTED: Bounds = Bounds { depth: Limits::MAX_DEPTH, zero_width: u32::MAX, content: false };
-
 /// The next value of validated bytes.
 fn next_value<'a>(items: &mut &'a [u8]) -> Option<Value<'a>> {
     if items.is_empty() {
         return None;
     }
     let mut cursor = Cursor::new(items);
-    let value = Value::read(&mut cursor, TRUSTED).ok()?;
+    let value = Value::read(&mut cursor, Bounds::TRUSTED).ok()?;
     *items = cursor.rest();
     Some(value)
 }
@@ -406,11 +403,11 @@ impl<'a> Map<'a> {
                     found
                 }
                 _ => {
-                    cursor.value(TRUSTED).ok()?;
+                    cursor.value(Bounds::TRUSTED).ok()?;
                     false
                 }
             };
-            let value = Value::read(&mut cursor, TRUSTED).ok()?;
+            let value = Value::read(&mut cursor, Bounds::TRUSTED).ok()?;
             if found {
                 return Some(value);
             }
@@ -525,11 +522,9 @@ impl<'a> Symbols<'a> {
         match value.data() {
             Data::Null => Ok(Self(Repr::Empty)),
             Data::Symbol(symbol) => Ok(Self(Repr::One(symbol))),
-            Data::Array(array)
-                if array.is_empty()
-                    || (array.descriptor.is_none() && matches!(array.element, cursor::SYMBOL8 | cursor::SYMBOL32)) =>
-            {
-                Ok(Self(if array.is_empty() { Repr::Empty } else { Repr::Wire(array) }))
+            Data::Array(array) if array.is_empty() => Ok(Self(Repr::Empty)),
+            Data::Array(array @ Array { descriptor: None, element: cursor::SYMBOL8 | cursor::SYMBOL32, .. }) => {
+                Ok(Self(Repr::Wire(array)))
             }
             Data::Array(array) => Err(Fault::WrongType { expected: "symbol", constructor: array.element }),
             _ => Err(Fault::WrongType { expected: "symbol or array of symbol", constructor: value.constructor() }),
@@ -555,12 +550,7 @@ impl<'a> Symbols<'a> {
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        match self.0 {
-            Repr::Empty => true,
-            Repr::One(_) => false,
-            Repr::Slice(slice) => slice.is_empty(),
-            Repr::Wire(array) => array.is_empty(),
-        }
+        self.len() == 0
     }
 
     /// How many there are.

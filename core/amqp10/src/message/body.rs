@@ -9,9 +9,6 @@ use crate::codec::cursor::{self, Bounds, Cursor, fixed_width};
 use crate::codec::{DecodeError, Fault, List, Value, ValueWriter, put_binary, put_descriptor};
 use crate::limits::Limits;
 
-/// Bounds for bytes that have already been validated against the real limits.
-pub(super) const TRUSTED: Bounds = Bounds { depth: Limits::MAX_DEPTH, zero_width: u32::MAX, content: false };
-
 /// A section of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodySection<'a> {
@@ -113,10 +110,10 @@ pub(super) fn sections<'a>(bytes: &'a [u8]) -> impl Iterator<Item = BodySection<
     core::iter::from_fn(move || {
         let mut section = Section::of(section_descriptor(&mut cursor).ok()?).ok()?;
         if section == Section::Footer {
-            cursor.value(TRUSTED).ok()?;
+            cursor.value(Bounds::TRUSTED).ok()?;
             section = Section::of(section_descriptor(&mut cursor).ok()?).ok()?;
         }
-        let value = Value::read(&mut cursor, TRUSTED).ok()?;
+        let value = Value::read(&mut cursor, Bounds::TRUSTED).ok()?;
         match section {
             Section::Data => value.as_binary().map(BodySection::Data),
             Section::Sequence => value.as_list().map(BodySection::Sequence),
