@@ -1,6 +1,7 @@
 //! Writes message-annotations: new ones, or a message's own merged with those of a `modified` outcome.
 
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use super::Section;
 use super::keys::Key;
@@ -19,35 +20,27 @@ pub fn merge_annotations(out: &mut Vec<u8>, current: Option<Map<'_>>, changes: &
     let current = current.unwrap_or_default();
     // The changes are sorted for look-up, because the peer controls the size of both maps. The flag marks a change that
     // has been written. If `changes` has a key twice, the last one wins.
-    let mut sorted: Vec<(Key<'_>, usize, bool)> =
-        changes.iter().enumerate().map(|(index, (key, _))| (Key::of(key), index, false)).collect();
+    let mut sorted: Vec<_> =
+        changes.iter().enumerate().map(|(index, (key, _))| (Key::of(key), Reverse(index), false)).collect();
     sorted.sort_unstable();
-    sorted.dedup_by(|later, earlier| {
-        let same = later.0 == earlier.0;
-        if same {
-            earlier.1 = later.1;
-        }
-        same
-    });
+    sorted.dedup_by_key(|change| change.0);
     let values: Vec<_> = changes.iter().map(|(_, value)| value).collect();
     write_annotations(out, |map| {
         for (key, value) in current.iter() {
             let change = sorted.binary_search_by(|probe| probe.0.cmp(&Key::of(key))).ok();
             let change = change.and_then(|at| sorted.get_mut(at));
             let value = match change {
-                Some(change) => {
-                    change.2 = true;
-                    values.get(change.1).copied().unwrap_or(value)
+                Some((_, Reverse(index), written)) => {
+                    *written = true;
+                    values[*index]
                 }
                 None => value,
             };
             map.next().extend_from_slice(key.as_bytes());
             map.next().extend_from_slice(value.as_bytes());
         }
-        sorted.sort_unstable_by_key(|change| change.1);
-        let mut added = sorted.iter().filter(|change| !change.2).map(|change| change.1).peekable();
         for (index, (key, value)) in changes.iter().enumerate() {
-            if added.next_if_eq(&index).is_some() {
+            if sorted.binary_search(&(Key::of(key), Reverse(index), false)).is_ok() {
                 map.next().extend_from_slice(key.as_bytes());
                 map.next().extend_from_slice(value.as_bytes());
             }
