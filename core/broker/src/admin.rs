@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AdminMail, Body, PeersMail, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
+use crate::sorted::SortedMap;
 use crate::storage::Due;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
@@ -34,14 +35,14 @@ use std::collections::BTreeMap;
 /// Commands that take more than one step. Keys are command ids unless stated otherwise.
 #[derive(Debug, Default)]
 pub(crate) struct Admin {
-    awaiting_queue: BTreeMap<u64, AwaitingQueue>,
+    awaiting_queue: SortedMap<u64, AwaitingQueue>,
     /// Purges and moves, with the queue that each empties.
-    emptying: BTreeMap<u64, QueueId>,
+    emptying: SortedMap<u64, QueueId>,
     /// Deletions that wait for a transaction record that names their queue.
-    deletions: BTreeMap<u64, (QueueId, Command)>,
-    forced: BTreeMap<u64, Forced>,
-    readings: BTreeMap<u64, Reading>,
-    insertions: BTreeMap<u64, Insertion>,
+    deletions: SortedMap<u64, (QueueId, Command)>,
+    forced: SortedMap<u64, Forced>,
+    readings: SortedMap<u64, Reading>,
+    insertions: SortedMap<u64, Insertion>,
     /// Decisions that the home has not answered, by question number.
     questions: BTreeMap<u32, Question>,
     last_question: u32,
@@ -55,7 +56,7 @@ impl Admin {
     }
 
     pub(crate) fn resume_deletions(&mut self, cx: &mut Context, queues: &QueueSet) {
-        for (id, (_, command)) in self.deletions.extract_if(.., |_, (queue, _)| !queues.has_record_in_flight(*queue)) {
+        for (id, (_, command)) in self.deletions.extract_if(|_, (queue, _)| !queues.has_record_in_flight(*queue)) {
             cx.outbox.post(Body::Admin(AdminMail::Command { id, command }));
         }
     }
@@ -65,8 +66,8 @@ impl Admin {
         use std::mem::take;
         self.stopping = true;
         let decisions = take(&mut self.questions).into_values().filter_map(|question| question.deciding_command());
-        let waiting = take(&mut self.deletions).into_keys().chain(take(&mut self.forced).into_keys());
-        let purges = self.emptying.iter().filter_map(|(&id, &queue)| {
+        let waiting = Vec::from_iter(take(&mut self.deletions).keys().chain(take(&mut self.forced).keys()).copied());
+        let purges = self.emptying.iter().filter_map(|&(id, queue)| {
             queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true))?.map(|purged| (id, purged))
         });
         for (id, purged) in purges.collect::<Vec<_>>() {
@@ -74,7 +75,7 @@ impl Admin {
             let detail = format!("the broker is stopping; {purged} messages were purged");
             cx.outbox.reply(id, Reply::Refused(Refusal { detail, ..stopping(None) }));
         }
-        for id in take(&mut self.emptying).into_keys().chain(waiting).chain(decisions) {
+        for id in take(&mut self.emptying).keys().copied().chain(waiting).chain(decisions) {
             cx.outbox
                 .reply(id, Reply::Refused(stopping(queues.operator().end_move(id).map(|progress| progress.moved))));
         }

@@ -26,6 +26,7 @@ pub use survey::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, Sur
 pub use topics::{SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals};
 pub use transactions::{By, TxAct, TxContents, TxFigures, TxLost, TxMessage, TxPage, TxPart, TxReport};
 
+use crate::sorted::sort_by;
 use packhorse_access::Principal;
 use packhorse_model::{AddressRule, QueueId, QueueLimits, QueueSettings, TxnId, Xid};
 use packhorse_queue::{Discards, Limit};
@@ -434,7 +435,7 @@ pub struct QueueInDoubt {
 impl QueueInDoubt {
     /// Keeps the queues with most, in the order of how much, then of names.
     pub fn keep_most(queues: &mut Vec<QueueInDoubt>) {
-        queues.sort_by(|a, b| {
+        sort_by(queues, |a, b| {
             let most = |queue: &QueueInDoubt| queue.prepared_in + queue.prepared_out;
             most(b).cmp(&most(a)).then_with(|| a.name.cmp(&b.name))
         });

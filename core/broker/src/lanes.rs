@@ -33,6 +33,7 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
+use crate::sorted::SortedMap;
 use crate::storage::{Due, Pressure};
 use crate::topology::Topology;
 use agenda::Agenda;
@@ -59,7 +60,7 @@ const STREAM_WINDOW_BYTES: u64 = 4 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     /// The incoming streams of this shard's connections.
-    inlets: BTreeMap<SessionRef, Inlet>,
+    inlets: SortedMap<SessionRef, Inlet>,
     stations: BTreeMap<QueueId, Box<Station>>,
     shared: Shared,
     topics: TopicExchange,
@@ -80,7 +81,7 @@ struct Shared {
     /// Queues whose credit is withheld because of the store.
     starved: BTreeSet<QueueId>,
     /// The totals of lanes that no longer exist.
-    retired: BTreeMap<Arc<Label>, Traffic>,
+    retired: SortedMap<Arc<Label>, Traffic>,
 }
 
 /// What the lanes of one queue work with.
@@ -143,7 +144,7 @@ struct Meter {
 impl Meter {
     fn retire(&self, env: &mut Env<'_>) {
         if let Some(label) = self.label.clone().filter(|_| self.totals != Traffic::default()) {
-            env.shared.retired.entry(label).or_default().add(&self.totals);
+            env.shared.retired.get_or_default(label).add(&self.totals);
         }
     }
 }
@@ -212,7 +213,7 @@ impl Lanes {
                 }
             }
             LanesMail::Ending(session) => {
-                self.shared.outlets.end(cx, session, self.stations.keys().copied().collect());
+                self.shared.outlets.end(cx, session, self.stations.keys());
                 self.review();
             }
             LanesMail::Resolved(session, advert) => self.on_resolved(cx, topology, queues, session, *advert),

@@ -24,6 +24,7 @@ mod publish;
 mod queues;
 mod session;
 mod shard;
+mod sorted;
 mod storage;
 mod topology;
 mod transactions;

@@ -27,6 +27,7 @@ pub(crate) use topics::{Binding, ClientKey, Join, MAX_MEMBERS, SubscriptionKey, 
 
 use crate::command::{Command, Reply};
 use crate::error::Error;
+use crate::sorted::SortedMap;
 use bytes::Bytes;
 use packhorse_access::{Access, Verdict};
 use packhorse_model::{
@@ -350,4 +351,4 @@ pub(crate) enum FrontendMail {
 
 /// Who chose a queue's dead-letter or expiry queue, by setting. The name is empty for the broker itself.
 /// Without an entry, it was the creator of the queue.
-pub(crate) type Choosers = std::collections::BTreeMap<&'static str, Arc<str>>;
+pub(crate) type Choosers = SortedMap<&'static str, Arc<str>>;

@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Body, Defined, DialPlan, LanesMail, PeerEvent, PeersMail, SessionRef};
 use crate::options::HostPort;
+use crate::sorted::{SortedMap, SortedSet};
 use bridges::Bridges;
 use connection::{Connection, Stage};
 use dials::{DialKey, Dials};
@@ -26,7 +27,6 @@ use packhorse_lane::Lineage;
 use packhorse_lane::wire::Terms;
 use packhorse_model::{BrokerId, Seed};
 use records::KnownPeer;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How long the lanes of a session get to close, and how long during a shutdown.
@@ -41,14 +41,14 @@ pub(crate) struct Peers {
     join: Join,
     /// What the lanes were last told.
     defined: Option<Arc<Defined>>,
-    connections: BTreeMap<SessionRef, Connection>,
-    known: BTreeMap<BrokerId, KnownPeer>,
+    connections: SortedMap<SessionRef, Connection>,
+    known: SortedMap<BrokerId, KnownPeer>,
     /// Peers whose lanes are being forgotten. They cannot connect meanwhile.
-    abandoning: BTreeSet<BrokerId>,
+    abandoning: SortedSet<BrokerId>,
     /// Derives the tokens for peers that are not known. It changes when one is abandoned.
     token_key: Option<Seed>,
     /// Peers that may be abandoned although they are connected.
-    conflicts: BTreeSet<BrokerId>,
+    conflicts: SortedSet<BrokerId>,
     /// The latest refusal of a peer that dialed this broker, and its time.
     refusal: Option<(String, u64)>,
     draining: bool,
@@ -68,7 +68,9 @@ impl Peers {
             PeersMail::Control(session, control) => self.on_control(cx, session, control),
             PeersMail::Up(session) => self.on_up(cx, session),
             PeersMail::Heard(session, standing) => {
-                self.connections.entry(session).and_modify(|connection| connection.standing = Some(standing));
+                if let Some(connection) = self.connections.get_mut(&session) {
+                    connection.standing = Some(standing);
+                }
             }
             PeersMail::Quiet(session) => {
                 if let Some(Connection { stage: Stage::Ending { shards }, .. }) = self.connections.get_mut(&session) {
@@ -76,7 +78,7 @@ impl Peers {
                 }
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
-            PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
+            PeersMail::Conflict(peer) => drop(self.conflicts.add(peer)),
             PeersMail::BridgeReleased(removal, discarded) => self.on_bridge_released(cx, &removal, discarded),
             PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),
             PeersMail::Surveyed(survey) => self.on_surveyed(cx, *survey),
@@ -124,10 +126,10 @@ impl Peers {
             self.update_connection(cx, session);
         }
         self.compare_bridges(cx);
-        let in_use: BTreeSet<_> = self.connections.values().filter_map(|c| c.dial.as_ref()).collect();
-        let members: BTreeSet<_> = self.connections.values().filter_map(|c| c.opened.member).collect();
+        let in_use = SortedSet::of(self.connections.values().filter_map(|c| c.dial.as_ref()));
+        let members = SortedSet::of(self.connections.values().filter_map(|c| c.opened.member));
         let next_dial = self.dials.connect(cx, |key, broker| {
-            in_use.contains(key) || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
+            in_use.contains(&key) || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
         });
         let join_deadline = self.update_join(cx);
         self.report_connecting(cx);
@@ -138,8 +140,8 @@ impl Peers {
     fn report_defined(&mut self, cx: &mut Context) {
         let met = self.known.iter().filter(|(_, peer)| peer.cluster.is_some()).map(|(id, _)| *id);
         let nodes = met.chain(cx.network.other_nodes.iter().map(|node| node.broker));
-        let nodes = nodes.filter(|_| cx.network.cluster.is_some()).collect();
-        let defined = Arc::new(Defined { bridges: self.bridges.all(cx).into_keys().collect(), nodes });
+        let nodes = SortedSet::of(nodes.filter(|_| cx.network.cluster.is_some()));
+        let defined = Arc::new(Defined { bridges: SortedSet::of(self.bridges.all(cx).keys().cloned()), nodes });
         if self.defined.replace(defined.clone()).as_ref() != Some(&defined) {
             cx.outbox.post(Body::Lanes(LanesMail::Defined(defined)));
         }

@@ -24,6 +24,7 @@ use crate::mail::{
     REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
 };
 use crate::options::Options;
+use crate::sorted::SortedMap;
 use crate::storage::Due;
 use creators::Creators;
 use directory::Directory;
@@ -69,7 +70,7 @@ pub(crate) struct Topology {
 }
 
 /// One user may be refused a queue that another may create.
-type WaitersByUser = BTreeMap<Option<Arc<str>>, Vec<Waiter>>;
+type WaitersByUser = SortedMap<Option<Arc<str>>, Vec<Waiter>>;
 
 /// Returns the settings of a queue that is created on first use.
 pub(crate) fn default_settings(config: &Config) -> QueueSettings {
@@ -135,7 +136,7 @@ impl Topology {
             return Topology::notify(cx, std::iter::once(waiter), Err(&error));
         }
         let user = user.user().cloned();
-        let waiters = self.waiters.entry(address.clone()).or_default().entry(user.clone()).or_default();
+        let waiters = self.waiters.entry(address.clone()).or_default().get_or_default(user.clone());
         waiters.push(waiter);
         if waiters.len() == 1 {
             cx.outbox.send(REGISTRY, Body::Topology(TopologyMail::Create { address, from: cx.shard(), user }));
@@ -155,7 +156,7 @@ impl Topology {
         let address = Address::Queue(name);
         let new = self.create(cx, user.user(), &address, Some(own))?;
         let waiters = self.waiters.entry(address).or_default();
-        waiters.entry(user.user().cloned()).or_default().push(Waiter::Command(command));
+        waiters.get_or_default(user.user().cloned()).push(Waiter::Command(command));
         Ok(new)
     }
 
@@ -194,7 +195,7 @@ impl Topology {
         let queue = QueueDefinition { id, name: name.clone(), settings: settings.clone().into() };
         cx.storage.batch().push(Op::QueueCreate { id, name: name.clone(), settings, reserved: FIRST_RESERVE });
         if let Some(own) = own {
-            self.record_own_settings(cx, id, own, Choosers::new());
+            self.record_own_settings(cx, id, own, Choosers::default());
         }
         // A dead-letter queue is never refused, but it counts for the user who asked for it.
         if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {

@@ -2,12 +2,12 @@
 
 use super::{Executor, Step, not_found};
 use crate::command::{Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice};
+use crate::sorted::SortedMap;
 use crate::storage::Client;
 use bytes::Bytes;
 use packhorse_model::{Content, LargeId, Sequence};
 use packhorse_queue::{EntryView, Queue};
 use packhorse_store::Loaded;
-use std::collections::BTreeMap;
 
 /// Maximum entries that one slice looks at.
 const SLICE_ENTRIES: u64 = 8192;
@@ -32,7 +32,7 @@ pub(super) struct Reading {
     slice: Slice,
     purpose: Purpose,
     /// The priority level of each message whose body is not cached.
-    bodies: BTreeMap<Sequence, u8>,
+    bodies: SortedMap<Sequence, u8>,
     files: Vec<FileRead>,
 }
 
@@ -93,7 +93,7 @@ impl Executor<'_> {
             next: queue.first_paged(scan.from).filter(|paged| *paged < scan.below),
             end: queue.next_sequence(),
         };
-        let (mut bodies, mut files, mut bytes) = (BTreeMap::new(), Vec::new(), 0);
+        let (mut bodies, mut files, mut bytes) = (SortedMap::default(), Vec::new(), 0);
         let below = slice.next.unwrap_or(scan.below);
         for entry in queue.entries(scan.from).take_while(|entry| entry.sequence < below) {
             if slice.messages.len() >= scan.limit.min(SLICE_MESSAGES)
@@ -113,7 +113,9 @@ impl Executor<'_> {
                 Content::Body(place) => {
                     bytes += message.bytes;
                     message.content = self.cx.storage.cache().get(place);
-                    bodies.extend(message.content.is_none().then_some((entry.sequence, entry.head.level())));
+                    if message.content.is_none() {
+                        bodies.insert(entry.sequence, entry.head.level());
+                    }
                 }
                 Content::Large { id: file, length } => {
                     let wanted = length.min(scan.content_bytes);
@@ -156,7 +158,7 @@ impl Executor<'_> {
 
     /// Asks for the next missing content, or replies if there is none.
     fn read_next(&mut self, id: u64, reading: Reading) -> Step {
-        if let Some((&from, &level)) = reading.bodies.first_key_value() {
+        if let Some(&(from, level)) = reading.bodies.first() {
             let count = reading.bodies.values().filter(|other| **other == level).count();
             self.cx.storage.peek(id, reading.slice.queue.id, level, from, count as u32);
         } else if let Some(FileRead { file, wanted, bytes, .. }) = reading.files.last() {
@@ -180,7 +182,7 @@ impl Executor<'_> {
         }
         // The store omits messages that are gone or that an in-doubt branch holds.
         let last = loaded.bodies.last().map_or(loaded.load.from, |body| body.sequence);
-        reading.bodies.extract_if(..=last, |_, level| *level == loaded.load.level).for_each(drop);
+        reading.bodies.retain(|sequence, level| *sequence > last || *level != loaded.load.level);
         self.read_next(id, reading)
     }
 

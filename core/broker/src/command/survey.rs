@@ -1,6 +1,7 @@
 //! A ranking of all queues, for metrics and the console. Each shard ranks its own, so the answer stays small.
 
 use super::Counters;
+use crate::sorted::sort_by;
 use packhorse_model::QueueId;
 use packhorse_queue::{Latency, MatchingStats};
 
@@ -39,7 +40,7 @@ impl SurveyQuery {
             items.select_nth_unstable_by(self.limit, compare);
             items.truncate(self.limit);
         }
-        items.sort_unstable_by(compare);
+        sort_by(items, compare);
     }
 }
 

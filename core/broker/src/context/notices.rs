@@ -5,9 +5,9 @@
 use super::Context;
 use crate::io::Level;
 use crate::outbox::Outbox;
+use crate::sorted::SortedMap;
 use packhorse_model::{QueueName, Reason};
 use packhorse_queue::{DiscardReason, Discards, Queue};
-use std::collections::BTreeMap;
 
 const INTERVAL_US: u64 = 10_000_000;
 /// Maximum counters that name a queue. Further queues share one counter per kind of notice.
@@ -49,7 +49,7 @@ struct Counter {
 
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    counters: BTreeMap<(Option<QueueName>, Notice), Counter>,
+    counters: SortedMap<(Option<QueueName>, Notice), Counter>,
     /// When the current interval ends, in monotonic microseconds.
     interval_end_us: u64,
     has_unlogged: bool,
@@ -69,7 +69,7 @@ impl Context {
         }
         let mut key = (queue.cloned(), notice);
         let max_named = if notice.is_routine() { MAX_NAMED / 2 } else { MAX_NAMED };
-        if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
+        if self.notices.counters.len() >= max_named && !self.notices.counters.contains(&key) {
             key.0 = None;
         }
         if let Some(counter) = self.notices.counters.get_mut(&key) {
@@ -135,7 +135,7 @@ impl Context {
     /// Logs the pending counts, forgets idle counters and begins a new interval.
     pub(crate) fn flush_notices(&mut self) {
         self.notices.counters.retain(|_, counter| counter.count > 0);
-        for ((queue, notice), counter) in &mut self.notices.counters {
+        for ((queue, notice), counter) in self.notices.counters.iter_mut() {
             let count = format!("count: {} more", std::mem::take(&mut counter.count));
             log(&mut self.outbox, queue.as_ref(), *notice, &count, &counter.detail);
         }

@@ -5,6 +5,7 @@
 use super::Mail;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, LinksMail, TxnAnswer};
+use crate::sorted::sort_by;
 use packhorse_model::{BrokerId, Xid};
 use packhorse_txn::{Code, Page, Reply, ReplyTo, TxStatus};
 use std::sync::Arc;
@@ -86,7 +87,7 @@ impl BranchScan {
         let BranchScan { to, local: mut page, max, .. } = self;
         let reply = xids.map_or(Reply::Code(Code::ResourceFailure), |xids| {
             page.xids.extend(xids);
-            page.xids.sort();
+            sort_by(&mut page.xids, Xid::cmp);
             page.xids.dedup();
             page.more |= page.xids.len() > max as usize;
             page.xids.truncate(max as usize);

@@ -1,10 +1,12 @@
 //! The receiving half of a visit: confirms, credit by capacity and demand, adverts, and polling consumers.
 
 use super::Env;
+use super::incoming::Incoming;
 use super::inlet::relays;
 use super::pairing::Pairing;
 use super::station::Station;
 use crate::queues::{POLL_WAIT_MS, capacity_for_peers};
+use crate::sorted::sort_by;
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::QueueName;
@@ -68,7 +70,8 @@ impl Station {
         let ceiling = queue.settings().limits.max_bytes.map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
         let (max_message_bytes, pressure) = (env.cx.config.max_message_bytes.min(ceiling), env.cx.storage.pressure());
         // A single credit stays with its holder, and otherwise goes to the lane that has waited longest.
-        self.incoming.sort_by_key(|lane| (lane.outstanding() == 0, lane.meter.progress_ms));
+        let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
+        sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
         let attached = self.incoming.iter().enumerate().filter(|(_, lane)| lane.refusal.is_none());
         let lanes: Vec<_> = attached
             .filter_map(|(at, lane)| {

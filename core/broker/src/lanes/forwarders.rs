@@ -8,6 +8,7 @@ use super::interests::{GRACE_MS, Interests, Way, audience_of, is_in_own_cluster,
 use crate::context::Context;
 use crate::mail::{Binding, Session};
 use crate::queues::QueueSet;
+use crate::sorted::SortedSet;
 use crate::topology::Topology;
 use packhorse_lane::wire::{Audience, Terms, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName};
@@ -196,11 +197,12 @@ impl Forwarders {
         interests: &Interests,
         topic: &QueueName,
     ) -> Vec<QueueId> {
-        let mut local = BTreeSet::from([Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))]);
+        let mut local = BTreeSet::new();
+        local.extend([Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))]);
         local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
         let mut ways = interests.ways(cx, topic, |_| true);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
-        let keys: BTreeSet<_> = queues.topics().bindings_of(topic).filter_map(Binding::digest).collect();
+        let keys = SortedSet::of(queues.topics().bindings_of(topic).filter_map(Binding::digest));
         let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
         local.extend(also_here.map(|(audience, _)| *audience));
         ways.retain(|audience, _| !local.contains(audience));

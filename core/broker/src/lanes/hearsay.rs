@@ -10,11 +10,11 @@ use super::untracked::Informant;
 use crate::context::Context;
 use crate::mail::{Binding, REGISTRY, Session, SessionRef, stable_hash};
 use crate::queues::QueueSet;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_lane::wire::{Interest, TopicFrame, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueName};
 use packhorse_store::OtherNode;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Limit on the names in one frame.
 const MAX_VIRTUAL_QUEUES: usize = 1 << 16;
@@ -22,20 +22,20 @@ const MAX_VIRTUAL_QUEUES: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub(super) struct Hearsay {
     /// The nodes whose own list has arrived on a session that is still up.
-    reporting: BTreeMap<BrokerId, SessionRef>,
+    reporting: SortedMap<BrokerId, SessionRef>,
     /// The latest hearsay about those, in case their session has failed unnoticed.
-    pending: BTreeMap<BrokerId, (Vec<Interest>, Informant)>,
+    pending: SortedMap<BrokerId, (Vec<Interest>, Informant)>,
     /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
-    abandoned: BTreeSet<BrokerId>,
-    exchanges: BTreeMap<SessionRef, Exchange>,
+    abandoned: SortedSet<BrokerId>,
+    exchanges: SortedMap<SessionRef, Exchange>,
 }
 
 #[derive(Debug, Default)]
 struct Exchange {
     /// The hash of what was last sent about each node.
-    sent: BTreeMap<BrokerId, u64>,
+    sent: SortedMap<BrokerId, u64>,
     sent_queues: Vec<QueueName>,
-    received_queues: BTreeSet<QueueName>,
+    received_queues: SortedSet<QueueName>,
 }
 
 impl Hearsay {
@@ -47,7 +47,7 @@ impl Hearsay {
 
     pub(super) fn abandon(&mut self, node: BrokerId) {
         self.pending.remove(&node);
-        self.abandoned.insert(node);
+        self.abandoned.add(node);
     }
 
     /// Returns whether interests were added.
@@ -59,7 +59,7 @@ impl Hearsay {
         list: Vec<Interest>,
         from: Informant,
     ) -> bool {
-        if self.reporting.contains_key(&node) {
+        if self.reporting.contains(&node) {
             self.pending.insert(node, (list, from));
             return false;
         }
@@ -68,7 +68,7 @@ impl Hearsay {
 
     pub(super) fn end_sessions(&mut self, cx: &mut Context, known: &mut Interests, is_up: impl Fn(SessionRef) -> bool) {
         self.exchanges.retain(|session, _| is_up(*session));
-        for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
+        for (node, _) in self.reporting.extract_if(|_, session| !is_up(*session)) {
             let (list, from) = self.pending.remove(&node).unwrap_or_default();
             known.add(cx, node, list, from);
         }
@@ -76,10 +76,10 @@ impl Hearsay {
 
     /// Tells a node what has changed about the other nodes, and about the queues of virtual topics.
     pub(super) fn send(&mut self, outlets: &mut Outlets, to: &Session, known: &Interests, queues: &QueueSet) {
-        let exchange = self.exchanges.entry(to.id).or_default();
-        let mut lists: BTreeMap<_, _> = exchange.sent.keys().map(|node| (*node, Vec::new())).collect();
-        lists.extend(known.durable_of_nodes().filter(|(node, list)| *node != to.peer() && !list.is_empty()));
-        for (node, interests) in lists {
+        let exchange = self.exchanges.get_or_default(to.id);
+        let former = exchange.sent.keys().map(|node| (*node, Vec::new()));
+        let current = known.durable_of_nodes().filter(|(node, list)| *node != to.peer() && !list.is_empty());
+        for (node, interests) in SortedMap::from_iter(former.chain(current)).into_entries() {
             let hash = stable_hash(&interests.encode());
             if exchange.sent.insert(node, hash) != Some(hash) {
                 outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
@@ -105,8 +105,8 @@ impl Hearsay {
         from: &Session,
         names: Vec<QueueName>,
     ) {
-        let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
-        let old = std::mem::replace(known, names.into_iter().collect());
+        let known = &mut self.exchanges.get_or_default(from.id).received_queues;
+        let old = std::mem::replace(known, SortedSet::of(names));
         known.difference(&old).for_each(|name| require_virtual_queue(cx, topology, name.as_str()));
     }
 }
@@ -135,7 +135,7 @@ impl Lanes {
         for node in network.other_nodes.iter().filter(|_| cx.shard() == REGISTRY).collect::<Vec<_>>() {
             let interests = stored_interests(cx, node);
             topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests, None);
-            if !topics.hearsay.reporting.contains_key(&node.broker) {
+            if !topics.hearsay.reporting.contains(&node.broker) {
                 node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
             }
         }

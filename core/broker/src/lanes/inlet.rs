@@ -7,11 +7,11 @@ use crate::command::Stall;
 use crate::context::Context;
 use crate::mail::{Body, LanesMail, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
+use crate::sorted::SortedMap;
 use crate::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, QueueState, ToTarget};
 use packhorse_model::{QueueId, QueueKind, ShardId};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ impl Lanes {
         id: SessionRef,
         mut bytes: Vec<u8>,
     ) {
-        let inlet = self.inlets.entry(id).or_default();
+        let inlet = self.inlets.get_or_default(id);
         if inlet.failed {
             return;
         }
@@ -65,7 +65,7 @@ impl Lanes {
         }
         let mut rest = &bytes[..];
         let result = self.split(cx, topology, queues, id, &mut rest);
-        let inlet = self.inlets.entry(id).or_default();
+        let inlet = self.inlets.get_or_default(id);
         inlet.partial = if rest.len() == bytes.len() { bytes } else { rest.to_vec() };
         if let Err(malformed) = result {
             inlet.failed = true;
@@ -82,7 +82,7 @@ impl Lanes {
         id: SessionRef,
         stream: &mut &[u8],
     ) -> Result<(), Malformed> {
-        let mut forwarded = BTreeMap::<ShardId, Vec<u8>>::new();
+        let mut forwarded = SortedMap::<ShardId, Vec<u8>>::default();
         let mut session = self.shared.outlets.session(id).cloned();
         let mut rewritten = Vec::new();
         while let Some((mut frame, mut bytes)) = Frame::read(stream)? {
@@ -94,7 +94,7 @@ impl Lanes {
             match (frame, &session) {
                 (Frame::Control(control), _) => cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Control(id, control))),
                 (Frame::Ready, _) => {
-                    self.inlets.entry(id).or_default().peer_is_ready = true;
+                    self.inlets.get_or_default(id).peer_is_ready = true;
                     self.try_start(cx, queues, id);
                     session = self.shared.outlets.session(id).cloned();
                 }
@@ -103,10 +103,10 @@ impl Lanes {
                 (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => {
                     self.on_topic_frame(cx, topology, queues, from, frame)
                 }
-                (Frame::Topic(_), _) => forwarded.entry(REGISTRY).or_default().extend_from_slice(bytes),
+                (Frame::Topic(_), _) => forwarded.get_or_default(REGISTRY).extend_from_slice(bytes),
                 (frame, Some(session)) => match (local_queue(topology, &frame), frame) {
                     (Some(queue), _) if !cx.owns(queue) => {
-                        forwarded.entry(cx.outbox.owner(queue)).or_default().extend_from_slice(bytes)
+                        forwarded.get_or_default(cx.outbox.owner(queue)).extend_from_slice(bytes)
                     }
                     (None, Frame::Advert(advert)) if advert.kind == replies::ADVERT_KIND => {
                         cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::Lookup(id, Box::new(advert))))
@@ -117,7 +117,7 @@ impl Lanes {
             }
         }
         forwarded
-            .into_iter()
+            .into_entries()
             .for_each(|(shard, bytes)| cx.outbox.send(shard, Body::Lanes(LanesMail::Frames(id, bytes))));
         Ok(())
     }
@@ -132,7 +132,7 @@ impl Lanes {
             _ => return false,
         };
         let Some(stamp_ms) = Frame::stamp_ms(bytes) else { return false };
-        let transit_ms = self.inlets.entry(id).or_default().transit.observe(stamp_ms, cx.now.mono_ms());
+        let transit_ms = self.inlets.get_or_default(id).transit.observe(stamp_ms, cx.now.mono_ms());
         let Some(head) = head.filter(|_| transit_ms > 0) else { return false };
         *head = aged(*head, transit_ms);
         true

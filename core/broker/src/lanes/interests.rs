@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
 use crate::queues::QueueSet;
+use crate::sorted::{SortedMap, SortedSet, sort_by};
 use packhorse_access::Right;
 use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
@@ -121,7 +122,7 @@ impl Way<'_> {
 
 #[derive(Debug, Default)]
 pub(super) struct Interests {
-    tables: BTreeMap<Neighbor, Table>,
+    tables: SortedMap<Neighbor, Table>,
     pub(super) untracked: Untracked,
 }
 
@@ -141,8 +142,9 @@ impl Interests {
 
     pub(super) fn recover(&mut self, meta: &Meta) {
         let received = Received::decode(meta.value.as_deref().unwrap_or_default());
-        let table = received.ok().map(|received| Table { received, session: None, expires_ms: None });
-        self.tables.extend(Neighbor::decode(&meta.key).ok().zip(table));
+        if let (Ok(neighbor), Ok(received)) = (Neighbor::decode(&meta.key), received) {
+            self.tables.insert(neighbor, Table { received, session: None, expires_ms: None });
+        }
     }
 
     /// Replaces a neighbor's interests, and returns the topics that this may affect.
@@ -151,7 +153,7 @@ impl Interests {
         cx: &mut Context,
         from: &Session,
         mut interests: Vec<Interest>,
-    ) -> BTreeSet<Pattern> {
+    ) -> SortedSet<Pattern> {
         interests.retain(|interest| from.terms.sends && !interest.path.contains(&own_tag(cx)));
         sort(&mut interests);
         let neighbor = Neighbor::of(from);
@@ -160,13 +162,13 @@ impl Interests {
         if old.as_ref().and_then(|old| old.received.stored()) != new.stored() {
             cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
         }
-        let before: BTreeSet<_> =
-            old.iter().flat_map(|old| old.received.interests.iter().map(|it| (old.session, it))).collect();
-        let after = new.interests.iter().map(|interest| (Some(from.id), interest)).collect();
-        let mut changed: BTreeSet<_> =
-            before.symmetric_difference(&after).map(|(_, interest)| Pattern::of_topic(&interest.topic)).collect();
+        let before = old.iter().flat_map(|old| old.received.interests.iter().map(|it| (old.session, it)));
+        let (before, after) =
+            (SortedSet::of(before), SortedSet::of(new.interests.iter().map(|it| (Some(from.id), it))));
+        let differing = before.difference(&after).chain(after.difference(&before));
+        let mut changed = SortedSet::of(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
         if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
-            changed = [Pattern::any()].into();
+            changed = SortedSet::of([Pattern::any()]);
         }
         if !new.interests.is_empty() {
             self.tables.insert(neighbor, Table { received: new, session: Some(from.id), expires_ms: None });
@@ -184,7 +186,7 @@ impl Interests {
     ) -> bool {
         let neighbor = Neighbor { peer: node, bridge: None, is_local: false };
         let known = self.tables.get(&neighbor).into_iter().flat_map(|table| &table.received.interests);
-        let known: BTreeSet<_> = known.map(subject).collect();
+        let known = SortedSet::of(known.map(subject));
         interests.iter_mut().for_each(|interest| move_to_own_cluster(cx, interest));
         interests.retain(|it| it.durable && !it.path.contains(&own_tag(cx)) && !known.contains(&subject(it)));
         if interests.is_empty() {
@@ -206,10 +208,11 @@ impl Interests {
             return is_new;
         }
         let received = Received { terms: cluster_terms(), user: None, interests: Vec::new() };
-        let table = self.tables.entry(neighbor.clone()).or_insert(Table { received, session: None, expires_ms: None });
+        let mut table = self.tables.remove(&neighbor).unwrap_or(Table { received, session: None, expires_ms: None });
         table.received.interests = interests;
         sort(&mut table.received.interests);
         cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), table.received.stored());
+        self.tables.insert(neighbor, table);
         true
     }
 
@@ -226,20 +229,20 @@ impl Interests {
     }
 
     /// Returns the other names under which the peer has dialed a bridge with the terms of `session`.
-    pub(super) fn former_names(&self, session: &Session) -> BTreeSet<Neighbor> {
-        let is_renamed = |(neighbor, Table { received, session: up, .. }): &(&Neighbor, &Table)| {
+    pub(super) fn former_names(&self, session: &Session) -> SortedSet<Neighbor> {
+        let is_renamed = |(neighbor, Table { received, session: up, .. }): &&(Neighbor, Table)| {
             let terms = || Terms { bridge: session.terms.bridge.clone(), ..received.terms.clone() };
             let is_dialed = neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
             is_dialed && neighbor.peer == session.peer() && up.is_none() && terms() == session.terms
         };
-        self.tables.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()).collect()
+        SortedSet::of(self.tables.iter().filter(is_renamed).map(|(neighbor, _)| neighbor.clone()))
     }
 
     /// Returns whether any neighbor was forgotten.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: impl Fn(&Neighbor) -> bool) -> bool {
         self.untracked.remove_nodes(&|peer| is_gone(&Neighbor { peer, bridge: None, is_local: false }));
         let before = self.tables.len();
-        for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
+        for (neighbor, _) in self.tables.extract_if(|neighbor, _| is_gone(neighbor)) {
             cx.storage.set_meta(MetaKind::Interests, neighbor.encode(), None);
         }
         self.tables.len() < before
@@ -387,8 +390,10 @@ pub(super) fn interest_of_node(cx: &Context, node: BrokerId, binding: &Binding) 
     Interest { path: vec![Tag::from(node).value], max_hops: cluster_terms().max_hops, ..local_interest(cx, binding) }
 }
 
-fn sort(interests: &mut [Interest]) {
-    interests.sort_by_cached_key(|interest| (!has_wildcards(interest), interest.topic.clone()));
+fn sort(interests: &mut Vec<Interest>) {
+    sort_by(interests, |a, b| a.topic.cmp(&b.topic));
+    let mut exact = interests.extract_if(.., |interest| !has_wildcards(interest)).collect();
+    interests.append(&mut exact);
 }
 
 fn subject(of: &Interest) -> (&QueueName, Audience, &Option<String>, bool) {
@@ -406,8 +411,9 @@ fn condense(mut interests: Vec<Interest>) -> Vec<Interest> {
         [|_| {}, |it| it.selector = None, |it| it.topic = Pattern::any().as_name().clone()];
     for widen in steps {
         interests.iter_mut().for_each(widen);
-        interests
-            .sort_by(|a, b| (subject(a), a.interrupted, a.path.len()).cmp(&(subject(b), b.interrupted, b.path.len())));
+        sort_by(&mut interests, |a, b| {
+            (subject(a), a.interrupted, a.path.len()).cmp(&(subject(b), b.interrupted, b.path.len()))
+        });
         interests.dedup_by(|a, b| subject(a) == subject(b));
         if interests.encode().len() <= MAX_LIST_BYTES {
             break;

@@ -5,7 +5,6 @@ use super::pairing::Pairing;
 use super::station::Station;
 use packhorse_model::{BrokerId, QueueKind};
 use packhorse_queue::Queue;
-use std::collections::BTreeMap;
 
 /// Limits of the selectors in one advert. A queue with more asks for all messages.
 const MAX_SELECTORS: usize = 16_384;
@@ -53,7 +52,9 @@ impl Station {
     fn collect_selectors(&self, env: &Env<'_>, upstream: &Pairing) -> Selectors {
         let local = env.queue().and_then(|queue| queue.selector_demand(self.lingers(env, upstream)));
         let unfiltered = (self.activity.demand.consumers > 0).then_some(("", self.activity.demand.credit));
-        let mut demand = local.unwrap_or_else(|| BTreeMap::from_iter(unfiltered));
+        let unfiltered = unfiltered.filter(|_| local.is_none());
+        let mut demand = local.unwrap_or_default();
+        demand.extend(unfiltered);
         for downstream in self.downstreams(upstream) {
             let selectors = &downstream.remote.selectors;
             let unfiltered = selectors.is_empty().then(|| ("", self.credit_to(downstream)));

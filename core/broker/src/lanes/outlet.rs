@@ -7,11 +7,12 @@
 use super::agenda::Line;
 use crate::context::Context;
 use crate::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
+use crate::sorted::SortedMap;
 use crate::storage::Due;
 use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
 use packhorse_model::{BrokerId, Planted, QueueId, planted};
 use packhorse_store::Ticket;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Unconfirmed bytes of all lanes of one shard and session. A full queue gets no credit, so it holds none of them.
@@ -49,7 +50,7 @@ impl Outlet {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Outlets(BTreeMap<SessionRef, Outlet>);
+pub(super) struct Outlets(SortedMap<SessionRef, Outlet>);
 
 impl Outlets {
     pub(super) fn insert(&mut self, session: Arc<Session>) {
@@ -69,7 +70,7 @@ impl Outlets {
 
     /// Returns whether any session was removed.
     pub(super) fn remove(&mut self, is_gone: impl Fn(&Session) -> bool) -> bool {
-        self.0.extract_if(.., |_, outlet| is_gone(&outlet.session)).count() > 0
+        self.0.extract_if(|_, outlet| is_gone(&outlet.session)).count() > 0
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -117,16 +118,17 @@ impl Outlets {
         self.0.get(&id).is_none_or(|outlet| outlet.ending)
     }
 
-    pub(super) fn end(&mut self, cx: &mut Context, id: SessionRef, queues: BTreeSet<QueueId>) {
-        match self.0.get_mut(&id) {
-            Some(outlet) => (outlet.ending, outlet.unfinished) = (true, Some(queues)),
-            None => cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Quiet(id))),
-        }
+    pub(super) fn end<'a>(&mut self, cx: &mut Context, id: SessionRef, queues: impl Iterator<Item = &'a QueueId>) {
+        let Some(outlet) = self.0.get_mut(&id) else {
+            return cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
+        };
+        outlet.ending = true;
+        outlet.unfinished.insert(BTreeSet::new()).extend(queues);
     }
 
     /// Notes which of the ending sessions a queue is done with.
     pub(super) fn finish(&mut self, queue: QueueId, is_in_use: impl Fn(SessionRef) -> bool) {
-        for (id, outlet) in &mut self.0 {
+        for (id, outlet) in self.0.iter_mut() {
             if let Some(unfinished) = outlet.unfinished.as_mut().filter(|_| !is_in_use(*id)) {
                 unfinished.remove(&queue);
             }
@@ -147,7 +149,7 @@ impl Outlets {
     }
 
     pub(super) fn flush(&mut self, cx: &mut Context) {
-        for (&id, outlet) in &mut self.0 {
+        for (&id, outlet) in self.0.iter_mut() {
             if !outlet.frames.is_empty() {
                 let frames = id.event(PeerEvent::Send(std::mem::take(&mut outlet.frames).into()));
                 let must_wait = std::mem::take(&mut outlet.needs_flush) || cx.storage.durable() < outlet.held_until;

@@ -9,8 +9,9 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Session, SessionRef};
 use crate::queues::QueueSet;
+use crate::sorted::{SortedMap, SortedSet};
 use packhorse_lane::wire::TopicFrame;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Limit on the wait for a node that stays connected but does not answer, for example because its disk is full.
 const TIMEOUT_MS: u64 = 10_000;
@@ -22,7 +23,7 @@ pub(super) struct Propagation {
     /// Answers to nodes that have asked for a relay.
     relayed: Waiters<SessionRef>,
     /// The unanswered `Sync` frames of other nodes, with their flag `relay`. A repeated one is ignored.
-    received: BTreeSet<(SessionRef, bool)>,
+    received: SortedSet<(SessionRef, bool)>,
     /// A node may be about to connect.
     pub(super) is_connecting: bool,
 }
@@ -32,7 +33,7 @@ struct Waiters<T> {
     /// In the order of their numbers and deadlines.
     queue: VecDeque<Waiter<T>>,
     last_number: u64,
-    sessions: BTreeMap<SessionRef, Progress>,
+    sessions: SortedMap<SessionRef, Progress>,
 }
 
 #[derive(Debug)]
@@ -53,7 +54,7 @@ struct Progress {
 
 impl<T> Default for Waiters<T> {
     fn default() -> Self {
-        Waiters { queue: VecDeque::new(), last_number: 0, sessions: BTreeMap::new() }
+        Waiters { queue: VecDeque::new(), last_number: 0, sessions: SortedMap::default() }
     }
 }
 
@@ -74,7 +75,7 @@ impl<T> Waiters<T> {
         // Two waiters in a row never leave out the same session.
         let is_needed = |node: &Session| self.queue.iter().rev().take(2).any(|waiter| self.awaits(waiter, node));
         for id in outlets.sessions().filter(|node| is_needed(node)).map(|node| node.id).collect::<Vec<_>>() {
-            let progress = self.sessions.entry(id).or_default();
+            let progress = self.sessions.get_or_default(id);
             if progress.asked.is_none() {
                 progress.asked = Some(self.last_number);
                 outlets.send_topic(id, TopicFrame::Sync { relay });
@@ -116,7 +117,7 @@ impl Propagation {
         self.own.sessions.retain(|session, _| is_up(*session));
         self.relayed.sessions.retain(|session, _| is_up(*session));
         self.relayed.queue.retain(|waiter| is_up(waiter.reply));
-        self.received.retain(|(session, _)| is_up(*session));
+        self.received.retain(|(session, _), _| is_up(*session));
     }
 
     pub(super) fn hold(&mut self, cx: &mut Context, queues: &QueueSet, acknowledgement: Box<Acknowledgement>) {
@@ -137,7 +138,7 @@ impl Propagation {
 
     /// Continues by mail, behind the creation of the queues of virtual topics that earlier frames have asked for.
     pub(super) fn on_sync(&mut self, cx: &mut Context, from: SessionRef, relay: bool) {
-        if self.received.insert((from, relay)) {
+        if self.received.add((from, relay)) {
             cx.outbox.post(Body::Lanes(LanesMail::SyncReceived { from, relay }));
         }
     }

@@ -9,11 +9,11 @@ use crate::command::{Alarm, LaneFilter, LaneReport, LinkState, Stall, Traffic};
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
 use crate::queues::QueueSet;
+use crate::sorted::{SortedMap, sort_by};
 use packhorse_lane::wire::{Conflict, LaneRefusal, MessageRefusal, Shortage};
 use packhorse_lane::{Phase, Tag};
 use packhorse_model::{BrokerId, LaneId, QueueId, QueueKind};
 use packhorse_queue::Queue;
-use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ struct Row {
 }
 
 impl Row {
-    fn label(&self, known: &BTreeMap<BrokerId, Arc<Label>>) -> Arc<Label> {
+    fn label(&self, known: &SortedMap<BrokerId, Arc<Label>>) -> Arc<Label> {
         self.label.as_ref().or(known.get(&self.peer)).cloned().unwrap_or_else(|| {
             let node = format!("{:032x}", u128::from_be_bytes(self.peer.0));
             Arc::new(Label { peer: self.peer, node, bridge: None, is_local: false })
@@ -268,7 +268,7 @@ impl Lanes {
             }
         }
         survey.lanes.append(&mut page);
-        survey.lanes.sort_by(|a, b| position(&a.id).cmp(&position(&b.id)));
+        sort_by(&mut survey.lanes, |a, b| position(&a.id).cmp(&position(&b.id)));
         survey.lanes.truncate(length);
     }
 
@@ -289,11 +289,11 @@ impl Lanes {
             survey.open_lanes +=
                 (outgoing + station.incoming.iter().filter(|lane| lane.target.is_open()).count()) as u64;
         }
-        for (label, totals) in &self.shared.retired {
-            survey.sums.entry(label.clone()).or_default().0.add(totals);
+        for (label, totals) in self.shared.retired.iter() {
+            survey.sums.get_or_default(label.clone()).0.add(totals);
         }
         for (_, name, mut row) in self.rows(cx, queues, ..) {
-            let (traffic, first) = survey.sums.entry(row.label(&survey.labels)).or_default();
+            let (traffic, first) = survey.sums.get_or_default(row.label(&survey.labels));
             // The bridge or node reports its own connection, which may lead to the peer's replacement by now.
             if row.report.state == LinkState::Connecting {
                 row.report.traffic.backlog = 0;

@@ -10,10 +10,11 @@ use crate::command::{Alarm, NetworkReply, Reply, conflict};
 use crate::context::Context;
 use crate::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
 use crate::queues::QueueSet;
+use crate::sorted::SortedSet;
 use packhorse_lane::wire::Audience;
 use packhorse_model::QueueId;
 use packhorse_queue::DiscardReason;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Topics that get an alarm of their own.
 const MAX_ALARMS: usize = 10;
@@ -21,7 +22,7 @@ const MAX_ALARMS: usize = 10;
 impl Defined {
     fn has(&self, neighbor: &Neighbor) -> bool {
         match &neighbor.bridge {
-            Some(name) => !neighbor.is_local || self.bridges.contains(name.as_str()),
+            Some(name) => !neighbor.is_local || self.bridges.get(name.as_str()).is_some(),
             None => self.nodes.contains(&neighbor.peer),
         }
     }
@@ -108,12 +109,12 @@ impl Lanes {
     /// Discards the stranded messages, and stops collecting more for their brokers.
     pub(super) fn discard_stranded(&mut self, cx: &mut Context, queues: &mut QueueSet, command: u64) {
         let stranded = self.stranded(cx, queues);
-        let peers: BTreeSet<_> = stranded.iter().filter_map(|backlog| backlog.next_hop).collect();
+        let peers = SortedSet::of(stranded.iter().filter_map(|backlog| backlog.next_hop));
         let (ids, messages) = total(&stranded);
         let neighbors = self.topics.interests.neighbors().filter(|it| peers.contains(&it.peer) && self.is_obsolete(it));
-        let obsolete: BTreeSet<_> = neighbors.cloned().collect();
+        let obsolete = SortedSet::of(neighbors.cloned());
         self.topics.interests.forget(cx, |neighbor| obsolete.contains(neighbor));
-        obsolete.iter().filter(|it| it.bridge.is_none()).for_each(|node| self.topics.hearsay.abandon(node.peer));
+        obsolete.keys().filter(|it| it.bridge.is_none()).for_each(|node| self.topics.hearsay.abandon(node.peer));
         self.discard(cx, queues, ids);
         cx.outbox.post(Body::Peers(PeersMail::Reply(command, Box::new(NetworkReply::Discarded(messages)))));
     }

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::topology::{Topology, Waiter};
 use packhorse_access::Right;
 use packhorse_lane::wire::{
@@ -17,7 +18,7 @@ use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 use packhorse_queue::DiscardReason;
 use packhorse_store::{Meta, MetaKind};
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The kind of the adverts by which the queues of one subscription pair within a cluster.
@@ -33,10 +34,10 @@ pub(super) struct TopicExchange {
     pub(super) propagation: Propagation,
     /// `None` until the registry has reported them.
     pub(super) defined: Option<Arc<Defined>>,
-    sent: BTreeMap<SessionRef, Sent>,
+    sent: SortedMap<SessionRef, Sent>,
     standing: Standing,
     /// Sessions of bridges that were removed.
-    withdrawn: BTreeSet<SessionRef>,
+    withdrawn: SortedSet<SessionRef>,
     /// Hashes of subscriptions that are being removed because another node said so, which needs no echo.
     removing: BTreeSet<u64>,
     /// The generation of the sessions and permissions that the forwarders were last routed for.
@@ -100,12 +101,14 @@ impl Lanes {
         {
             return;
         }
-        let names: BTreeSet<QueueName> = if pattern.has_wildcards() {
-            queues.topics().sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned().collect()
+        let names = if pattern.has_wildcards() {
+            SortedSet::of(
+                queues.topics().sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned(),
+            )
         } else {
-            [pattern.as_name().clone()].into()
+            SortedSet::of([pattern.as_name().clone()])
         };
-        for name in names.iter().filter(|name| !name.is_temporary()) {
+        for name in names.keys().filter(|name| !name.is_temporary()) {
             for id in self.shared.forwarders.route(cx, topology, queues, &self.topics.interests, name) {
                 self.stations.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
@@ -134,9 +137,9 @@ impl Lanes {
             topics.hearsay.end_sessions(cx, &mut topics.interests, is_up);
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
-            topics.withdrawn.retain(|session| is_up(*session));
+            topics.withdrawn.retain(|session, _| is_up(*session));
             let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
-            queues.subscriptions().retain_nodes(cx, topology, &nodes.map(|session| session.peer()).collect());
+            queues.subscriptions().retain_nodes(cx, topology, &SortedSet::of(nodes.map(|node| node.peer())));
             self.route_topics(cx, topology, queues, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
@@ -153,7 +156,7 @@ impl Lanes {
         let names = LazyCell::new(|| queues.topics().named_subscriptions(MAX_LIST_BYTES));
         let outlets = &mut self.shared.outlets;
         for session in outlets.sessions().filter(|session| session.carries_topics).cloned().collect::<Vec<_>>() {
-            let sent = topics.sent.entry(session.id).or_default();
+            let sent = topics.sent.get_or_default(session.id);
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
             let mut wanted = if receives { topics.interests.wanted_from(cx, queues, &session) } else { Vec::new() };
             // Any other way to the same audience is better than one into a draining node.
@@ -183,8 +186,9 @@ impl Lanes {
     /// Stops collecting messages for the other end of a bridge, and tells it to do the same.
     pub(super) fn withdraw_from_bridge(&mut self, cx: &mut Context, name: &str) {
         self.topics.interests.forget(cx, |neighbor| neighbor.is_bridge(name));
-        let sessions = self.shared.outlets.sessions().filter(|session| Neighbor::of(session).is_bridge(name));
-        self.topics.withdrawn.extend(sessions.map(|session| session.id));
+        for session in self.shared.outlets.sessions().filter(|session| Neighbor::of(session).is_bridge(name)) {
+            self.topics.withdrawn.add(session.id);
+        }
         self.topics.paused_until_ms = 0;
         self.review();
     }
@@ -212,10 +216,10 @@ impl Lanes {
             TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
                 let mut changed = self.topics.interests.replace(cx, from, interests);
                 let is_renamed = self.forget_former_names(cx, from);
-                if is_renamed || changed.iter().filter(|pattern| pattern.has_wildcards()).count() > 1 {
-                    changed = [Pattern::any()].into();
+                if is_renamed || changed.keys().filter(|pattern| pattern.has_wildcards()).count() > 1 {
+                    changed = SortedSet::of([Pattern::any()]);
                 }
-                changed.iter().for_each(|pattern| self.route_topics(cx, topology, queues, pattern));
+                changed.keys().for_each(|pattern| self.route_topics(cx, topology, queues, pattern));
                 if from.is_cluster() {
                     self.topics.hearsay.on_own_list(from);
                 }

@@ -3,11 +3,11 @@
 use super::{Body, Due, LinkRef, LinkRole, LinksMail, Principal};
 use crate::command::{LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic};
 use crate::options::{Bridge, Cluster, HostPort, NetworkOptions};
+use crate::sorted::{SortedMap, SortedSet};
 use bytes::Bytes;
 use packhorse_lane::wire::{Advert, Control, Frame, Patterns, Standing, Terms};
 use packhorse_model::{BrokerId, ConnectionId, LargeId, Pattern, QueueId, QueueName, ShardId};
 use packhorse_store::OtherNode;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Identifies a connection to another broker. A newer connection compares higher.
@@ -213,8 +213,8 @@ pub(crate) struct BridgeRemoval {
 /// The bridges that this broker defines, and the nodes of its cluster that it has met or shares a database with.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Defined {
-    pub(crate) bridges: BTreeSet<String>,
-    pub(crate) nodes: BTreeSet<BrokerId>,
+    pub(crate) bridges: SortedSet<String>,
+    pub(crate) nodes: SortedSet<BrokerId>,
 }
 
 /// Progress of a lane's large message.
@@ -282,10 +282,10 @@ pub(crate) struct Survey {
     pub(crate) id: u64,
     pub(crate) subject: Subject,
     /// Labels for lanes that have had no session in this run.
-    pub(crate) labels: BTreeMap<BrokerId, Arc<Label>>,
+    pub(crate) labels: SortedMap<BrokerId, Arc<Label>>,
     /// For each pushing bridge that is down, the ready messages that it covers.
     pub(crate) backlogs: Vec<(Terms, u64)>,
-    pub(crate) sums: BTreeMap<Arc<Label>, (Traffic, Option<Stall>)>,
+    pub(crate) sums: SortedMap<Arc<Label>, (Traffic, Option<Stall>)>,
     pub(crate) lanes: Vec<LaneReport>,
     pub(crate) messages: u64,
     pub(crate) open_lanes: u64,

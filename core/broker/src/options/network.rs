@@ -1,10 +1,10 @@
 //! Definitions of bridges and of the cluster, as plain data.
 
 use crate::config::{ConfigError, check_range, invalid};
+use crate::sorted::SortedSet;
 use packhorse_lane::wire::Patterns;
 use packhorse_model::{Pattern, QueueName};
 use packhorse_store::OtherNode;
-use std::collections::BTreeSet;
 use std::fmt;
 
 /// Maximum number of include or exclude patterns of one bridge.
@@ -324,10 +324,10 @@ impl FailoverServer {
 impl NetworkOptions {
     /// Checks every setting.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::default();
         for bridge in &self.bridges {
             bridge.check()?;
-            if !names.insert(&bridge.name) {
+            if !names.add(&bridge.name) {
                 return Err(invalid("bridge.name", format!("{:?}", bridge.name), "must be unique"));
             }
         }

@@ -5,20 +5,20 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Body, LanesMail};
 use crate::options::{Bridge, BridgeDirection, BridgeMode};
+use crate::sorted::SortedMap;
 use packhorse_lane::wire::Terms;
 use packhorse_model::{Pattern, QueueName};
-use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
-    stored: BTreeMap<String, Bridge>,
+    stored: SortedMap<String, Bridge>,
     /// Bridges that an operator has started or stopped against their definition.
-    switched: BTreeMap<String, bool>,
+    switched: SortedMap<String, bool>,
 }
 
 impl Bridges {
     /// Returns the bridges in force, by name.
-    pub(super) fn all(&self, cx: &Context) -> BTreeMap<String, Bridge> {
+    pub(super) fn all(&self, cx: &Context) -> SortedMap<String, Bridge> {
         let in_force = |bridge: &Bridge| {
             let enabled = self.switched.get(&bridge.name).copied().unwrap_or(bridge.enabled);
             (bridge.name.clone(), Bridge { enabled, ..bridge.clone() })
@@ -51,7 +51,7 @@ impl Bridges {
     pub(super) fn remove(&mut self, cx: &mut Context, name: &str) {
         records::write(cx, Record::Bridge(name, None));
         self.reset_switch(cx, name);
-        self.stored.remove(name);
+        self.stored.remove(&name.into());
     }
 
     pub(super) fn switch(&mut self, cx: &mut Context, name: &str, enabled: bool) {
@@ -70,7 +70,7 @@ impl Bridges {
             records::write(cx, Record::Bridge(&name, None));
             cx.outbox.log(Level::Info, None, format!("bridge \"{name}\" is now defined by the configuration file"));
         }
-        for (name, enabled) in self.switched.clone() {
+        for (name, enabled) in self.switched.clone().into_entries() {
             if self.get(cx, &name).is_some_and(|bridge| bridge.enabled == enabled) {
                 self.reset_switch(cx, &name);
             }
@@ -89,7 +89,7 @@ impl Bridges {
     }
 
     fn reset_switch(&mut self, cx: &mut Context, name: &str) {
-        if self.switched.remove(name).is_some() {
+        if self.switched.remove(&name.into()).is_some() {
             records::write(cx, Record::Switch(name, None));
         }
     }

@@ -127,9 +127,9 @@ impl Peers {
     fn abandon_named(&mut self, cx: &mut Context, id: u64, name: &str) -> Result<(), Refusal> {
         let by_id = u128::from_str_radix(&name.replace('-', ""), 16).ok().map(|id| BrokerId(id.to_be_bytes()));
         let by_bridge = self.dials.get(&DialKey::Bridge(name.into())).and_then(|dial| dial.broker);
-        let is_named = |(id, peer): &(&BrokerId, &KnownPeer)| {
+        let is_named = |(id, peer): &&(BrokerId, KnownPeer)| {
             let bridge = peer.bridge.as_ref().map(|(bridge, _)| bridge.as_str());
-            peer.node == name || bridge == Some(name) || [by_id, by_bridge].contains(&Some(**id))
+            peer.node == name || bridge == Some(name) || [by_id, by_bridge].contains(&Some(*id))
         };
         let mut peers: Vec<_> = self.known.iter().filter(is_named).map(|(id, _)| *id).collect();
         if peers.is_empty() {
@@ -161,7 +161,7 @@ impl Peers {
                 self.close(cx, session, Stall::new("closing", "the lanes between the brokers start over"));
             }
         }
-        self.abandoning.insert(peer);
+        self.abandoning.add(peer);
         cx.outbox.post(Body::Lanes(LanesMail::Abandon(Box::new(Abandonment { peer, cause, lanes: 0, messages: 0 }))));
     }
 
@@ -179,7 +179,9 @@ impl Peers {
                 reply_when_durable(cx, id, NetworkReply::Abandoned { lanes: done.lanes, messages: done.messages });
             }
             AbandonCause::NewToken(session, token) => {
-                self.known.entry(done.peer).and_modify(|known| known.peer_token = token);
+                if let Some(known) = self.known.get_mut(&done.peer) {
+                    known.peer_token = token;
+                }
                 self.try_accept(cx, session).unwrap_or_else(|why| self.close(cx, session, why));
             }
         }

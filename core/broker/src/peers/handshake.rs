@@ -147,14 +147,14 @@ impl Peers {
 
     /// Any user can name a known peer's broker id, so a bridge must also have that peer's token or its login.
     fn authenticate(&self, cx: &Context, connection: &Connection) -> Result<(), Stall> {
-        let Some((peer, known)) = connection.peer().and_then(|peer| self.known.get_key_value(&peer)) else {
+        let Some((peer, known)) = connection.peer().and_then(|peer| Some((peer, self.known.get(&peer)?))) else {
             return Ok(());
         };
         let is_same_login = connection.login().is_none_or(|user| known.user.as_deref() == Some(user));
         if is_same_login || connection.peer_token == Some(known.peer_token) || cx.access.is_open() {
             return Ok(());
         }
-        Err(Stall::new("login-refused", format!("a known broker starts over as another user; {}", remedy(cx, *peer))))
+        Err(Stall::new("login-refused", format!("a known broker starts over as another user; {}", remedy(cx, peer))))
     }
 
     /// Welcomes the peer, unless another run with its broker id has to be asked first.

@@ -8,7 +8,7 @@ use crate::command::{Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply
 use crate::context::Context;
 use crate::mail::{Label, Subject, Survey};
 use crate::options::{Bridge, BridgeProtocol};
-use std::collections::BTreeMap;
+use crate::sorted::{SortedMap, sort_by};
 use std::sync::Arc;
 
 /// How long the alarm about a refused peer outlasts its latest attempt.
@@ -16,7 +16,7 @@ const REFUSAL_ALARM_MS: u64 = 30_000;
 
 impl Peers {
     pub(super) fn survey(&self, cx: &Context, id: u64, subject: Subject) -> Survey {
-        let labels = self.known.iter().map(|(&peer, known)| {
+        let labels = self.known.iter().map(|&(peer, ref known)| {
             let (bridge, is_local) = known.bridge.clone().unzip();
             (peer, Arc::new(Label { peer, node: known.node.clone(), bridge, is_local: is_local == Some(true) }))
         });
@@ -26,7 +26,7 @@ impl Peers {
             subject,
             labels: labels.collect(),
             backlogs: down.map(|bridge| (bridges::terms(&bridge), 0)).filter(|(terms, _)| terms.sends).collect(),
-            sums: BTreeMap::new(),
+            sums: SortedMap::default(),
             lanes: Vec::new(),
             messages: 0,
             open_lanes: 0,
@@ -137,7 +137,7 @@ impl Peers {
                 ..Default::default()
             });
         }
-        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        sort_by(&mut nodes, |a, b| a.node.cmp(&b.node));
         for (key, dial) in self.dials.iter().filter(|(_, dial)| !dial.is_own_seed()) {
             if let DialKey::Node(address) = key
                 && (dial.broker.is_none() || nodes.iter().all(|node| node.broker != dial.broker))

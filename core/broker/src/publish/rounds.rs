@@ -3,11 +3,12 @@
 use super::is_recorded;
 use crate::context::Context;
 use crate::mail::{Fill, Payload, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
+use crate::sorted::SortedSet;
 use crate::storage::Due;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId};
 use packhorse_store::{Op, Stored, Ticket};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Memory of unanswered rounds above which no further message fans out.
 const WINDOW_BYTES: usize = 8 << 20;
@@ -66,7 +67,7 @@ pub(crate) struct Rounds {
     has_open_round: bool,
     unanswered_bytes: usize,
     /// Shards that have not yet reported on their recovered queues.
-    silent: BTreeSet<ShardId>,
+    silent: SortedSet<ShardId>,
     is_stopping: bool,
 }
 
@@ -83,12 +84,12 @@ impl Rounds {
 
     /// Notes that the occupancy of this shard's queues is unknown until its first report.
     pub(crate) fn expect_report(&mut self, shard: ShardId) {
-        self.silent.insert(shard);
+        self.silent.add(shard);
     }
 
     /// Returns a shard whose first report is missing.
     pub(crate) fn silent_shard(&self) -> Option<ShardId> {
-        self.silent.first().copied()
+        self.silent.keys().next().copied()
     }
 
     /// Returns the messages and bytes in a queue. Every copy counts at once, and a removal once it is reported.

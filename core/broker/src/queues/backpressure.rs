@@ -59,8 +59,8 @@ impl Backpressure {
     }
 
     pub(super) fn blocked_links(&self, slot: usize) -> BTreeSet<ClientId> {
-        let mut links =
-            self.capacity.blocked(slot).chain(self.waiting.of(slot).links()).map(|link| link.id()).collect();
+        let mut links = BTreeSet::new();
+        links.extend(self.capacity.blocked(slot).chain(self.waiting.of(slot).links()).map(LinkRef::id));
         self.overflows.add_blocked(slot, &mut links);
         links
     }

@@ -7,9 +7,9 @@ use super::slots::Slots;
 use crate::command::Command;
 use crate::context::Context;
 use crate::mail::{AdminMail, Body};
+use crate::sorted::SortedMap;
 use packhorse_model::{QueueId, Sequence};
 use packhorse_queue::{Queue, Window};
-use std::collections::BTreeMap;
 
 /// Each resident entry stands for this much of the memory budget, and takes about a tenth of it.
 const BUDGET_BYTES_PER_ENTRY: u64 = 512;
@@ -27,7 +27,7 @@ pub(super) struct Paging {
     /// The sum of `resident`.
     used: u64,
     /// Commands that have pinned entries, by id. The command is kept while it waits for them.
-    pins: BTreeMap<u64, (QueueId, Option<Command>)>,
+    pins: SortedMap<u64, (QueueId, Option<Command>)>,
 }
 
 impl Paging {
@@ -96,7 +96,7 @@ impl Paging {
         sequences: impl IntoIterator<Item = Sequence>,
         retry: impl FnOnce() -> Command,
     ) -> bool {
-        if self.pins.contains_key(&command) {
+        if self.pins.contains(&command) {
             return true;
         }
         queue.pin(command, sequences);

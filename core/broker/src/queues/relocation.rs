@@ -9,6 +9,7 @@ use super::operator::Operator;
 use crate::context::{Context, Notice};
 use crate::io::Level;
 use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry};
+use crate::sorted::SortedMap;
 use crate::storage::Due;
 use crate::topology::{Topology, Waiter};
 use bytes::Bytes;
@@ -52,7 +53,7 @@ pub(super) struct Relocations {
     /// Settlements that are complete when their entry has left the queue.
     receipts: BTreeMap<EntryKey, Receipt>,
     /// Running moves, by command id.
-    moves: BTreeMap<u64, Move>,
+    moves: SortedMap<u64, Move>,
 }
 
 impl Relocations {

@@ -1,6 +1,7 @@
 //! Keeps one user from creating temporary destinations under the names of another.
 
 use crate::error::{Error, ErrorKind};
+use crate::sorted::SortedMap;
 use packhorse_model::DuplicateId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ const RESERVED_PER_USER: usize = 1024;
 pub(super) struct ReservedIds {
     users: BTreeMap<DuplicateId, Arc<str>>,
     /// Oldest first.
-    by_user: BTreeMap<Arc<str>, VecDeque<DuplicateId>>,
+    by_user: SortedMap<Arc<str>, VecDeque<DuplicateId>>,
 }
 
 impl ReservedIds {
@@ -29,7 +30,7 @@ impl ReservedIds {
                 return Err(Error::new(ErrorKind::Unauthorized, text));
             }
             (None, Some(user)) => {
-                let ids = self.by_user.entry(user.clone()).or_default();
+                let ids = self.by_user.get_or_default(user.clone());
                 if ids.len() == RESERVED_PER_USER
                     && let Some(oldest) = ids.pop_front()
                 {

@@ -21,6 +21,7 @@ use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
 use crate::publish::{RemoteQueue, Rounds};
+use crate::sorted::SortedSet;
 use cluster::Elsewhere;
 use deferred::Deferred;
 use hosted::Hosted;
@@ -78,7 +79,7 @@ struct BoundQueue {
     /// The links that have joined the subscription, and that its shard has not seen leave.
     consumers: u64,
     /// The shards of all links that have joined since there was no consumer.
-    consumer_shards: BTreeSet<ShardId>,
+    consumer_shards: SortedSet<ShardId>,
     /// Its acknowledgement has waited for the other nodes in this run, and need not do so again.
     is_propagated: bool,
 }
@@ -228,7 +229,7 @@ impl TopicsMut<'_> {
             place,
             preceding: Vec::new(),
             consumers: 0,
-            consumer_shards: BTreeSet::new(),
+            consumer_shards: SortedSet::default(),
             is_propagated: false,
         };
         self.topics.bound.insert(id, queue);
@@ -241,11 +242,11 @@ impl TopicsMut<'_> {
     }
 
     /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.
-    fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> BTreeSet<usize> {
+    fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> SortedSet<usize> {
         let of_key = self.topics.stand_ins.iter().filter(|(_, other)| **other == key).map(|(id, _)| *id);
         let matches = |id: &QueueId| self.driver.slots.get(*id).is_some_and(|it| subscribes_to(pattern, it.name()));
         let ids: Vec<_> = of_key.filter(matches).collect();
-        let sources = ids.iter().flat_map(|id| self.topics.sources_feeding(*id)).collect();
+        let sources = SortedSet::of(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
         ids.into_iter().for_each(|id| self.disconnect(id));
         sources
     }

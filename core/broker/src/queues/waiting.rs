@@ -253,7 +253,8 @@ impl WaitingMessages {
     /// overdraft, so that the result for the others does not depend on which one ends first.
     pub(super) fn remember_fillers(&mut self, slot: usize, queue: &Queue) {
         if blocks(queue) && queue.open_work(0).fills {
-            self.queues[slot].fillers = queue.transactions().collect();
+            self.queues[slot].fillers.clear();
+            self.queues[slot].fillers.extend(queue.transactions());
         }
     }
 

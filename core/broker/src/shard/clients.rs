@@ -3,6 +3,7 @@
 use super::connections::Connections;
 use crate::command::{ClientCommand, ClientFilter, ClientKind, ClientReport};
 use crate::links::Broker;
+use crate::sorted::sort_by;
 use packhorse_model::ConnectionId;
 
 pub(super) fn execute(
@@ -29,7 +30,7 @@ fn list(connections: &Connections, broker: &Broker<'_>, kind: ClientKind, filter
         None => filter.ids.iter().map(|id| ConnectionId(id.connection)).collect(),
     };
     ids.retain(|id| filter.after.is_none_or(|after| id.0 >= after.connection));
-    ids.sort_unstable();
+    sort_by(&mut ids, ConnectionId::cmp);
     ids.dedup();
     let limit = filter.limit.unwrap_or(usize::MAX);
     let frontends = ids.into_iter().filter_map(|id| connections.get(id));

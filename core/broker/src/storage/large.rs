@@ -38,7 +38,8 @@ pub(crate) struct LargeBodies {
     last_token: u64,
     writes: Vec<LargeOp>,
     reads: Vec<LoadLarge>,
-    writers: BTreeMap<LargeId, Client>,
+    /// By the number of the file.
+    writers: BTreeMap<u64, Client>,
     readers: BTreeMap<u64, Client>,
     /// Chunks that were in memory already, for the next turn.
     deferred: Vec<(LinkRef, Bytes)>,
@@ -53,7 +54,7 @@ impl LargeBodies {
     pub(crate) fn create(&mut self, writer: impl Into<Client>) -> LargeId {
         self.files_created += 1;
         let id = LargeId(self.id_prefix | u64::from(self.files_created));
-        self.writers.insert(id, writer.into());
+        self.writers.insert(id.0, writer.into());
         self.writes.push(LargeOp::Begin { id });
         id
     }
@@ -69,7 +70,7 @@ impl LargeBodies {
 
     /// Removes a file that no entry refers to.
     pub(crate) fn abort(&mut self, id: LargeId) {
-        self.writers.remove(&id);
+        self.writers.remove(&id.0);
         self.writes.push(LargeOp::Abort { id });
     }
 
@@ -91,7 +92,7 @@ impl LargeBodies {
     }
 
     pub(crate) fn on_written(&self, id: LargeId, written: u64, outbox: &mut Outbox) {
-        match self.writers.get(&id).copied() {
+        match self.writers.get(&id.0).copied() {
             Some(Client::Link(link)) => {
                 outbox.answer(link, Answer::Producer(ProducerSignal::LargeWritten { id, written }))
             }
@@ -103,7 +104,7 @@ impl LargeBodies {
     }
 
     pub(crate) fn on_synced(&mut self, id: LargeId, outbox: &mut Outbox) {
-        match self.writers.remove(&id) {
+        match self.writers.remove(&id.0) {
             Some(Client::Command(command)) => outbox.post(Body::Admin(AdminMail::FileSynced { id: command, file: id })),
             Some(Client::Link(link)) => outbox.post(Body::Links(LinksMail::LargeSynced { link, id })),
             Some(Client::Lanes(queue)) => outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Synced(id)))),

@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::mail::{Body, REGISTRY, TopologyMail};
+use crate::sorted::SortedMap;
 use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
 use packhorse_store::{Meta, MetaKind};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Creators {
     by_queue: BTreeMap<QueueId, Arc<str>>,
-    counts: BTreeMap<Arc<str>, u32>,
+    counts: SortedMap<Arc<str>, u32>,
 }
 
 impl Creators {
@@ -30,7 +31,7 @@ impl Creators {
     }
 
     pub(super) fn insert(&mut self, queue: QueueId, user: Arc<str>) {
-        *self.counts.entry(user.clone()).or_default() += 1;
+        *self.counts.get_or_default(user.clone()) += 1;
         self.by_queue.insert(queue, user);
     }
 

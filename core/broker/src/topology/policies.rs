@@ -189,8 +189,9 @@ impl Topology {
     /// Returns who has chosen the targets of a queue once `user` has given it the settings in `set`.
     pub(crate) fn choosers_after(&self, id: QueueId, user: &Principal, set: &PolicyPatch) -> Choosers {
         let mut choosers = self.policies.choosers.get(&id).cloned().unwrap_or_default();
-        let targets = set.iter().filter(|(setting, _)| setting.kind == SettingKind::Queue);
-        choosers.extend(targets.map(|(setting, _)| (setting.name, user.user().cloned().unwrap_or_default())));
+        for (setting, _) in set.iter().filter(|(setting, _)| setting.kind == SettingKind::Queue) {
+            choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
+        }
         choosers
     }
 
@@ -271,7 +272,7 @@ fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
 }
 
 fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
-    let (mut own, mut choosers) = (PolicyPatch::default(), Choosers::new());
+    let (mut own, mut choosers) = (PolicyPatch::default(), Choosers::default());
     for (name, value) in str::from_utf8(meta.value.as_ref()?).ok()?.lines().filter_map(|line| line.split_once('=')) {
         if let Some(setting) = name.strip_suffix(CHOOSER_SUFFIX).and_then(PolicySetting::find) {
             choosers.insert(setting.name, value.into());

@@ -4,6 +4,7 @@ use super::{Subscriptions, TopicView, TopicsMut, announce};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Binding, ClientKey, Join, REGISTRY, TargetMail};
+use crate::sorted::{SortedMap, SortedSet, sort_by};
 use crate::topology::{Topology, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{NamedSubscription, Wire};
@@ -12,18 +13,18 @@ use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
 use packhorse_store::OtherNode;
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The latest list of each node.
 #[derive(Debug, Default)]
-pub(super) struct Elsewhere(BTreeMap<BrokerId, Names>);
+pub(super) struct Elsewhere(SortedMap<BrokerId, Names>);
 
 #[derive(Debug, Default)]
 struct Names {
     is_connected: bool,
-    by_key: BTreeMap<u64, NamedSubscription>,
+    by_key: SortedMap<u64, NamedSubscription>,
     /// By definition. It outlasts the session, because messages are still kept for the node.
-    no_local: BTreeMap<u64, ClientKey>,
+    no_local: SortedMap<u64, ClientKey>,
 }
 
 impl Elsewhere {
@@ -63,7 +64,7 @@ impl TopicView<'_> {
             })
         };
         let (mut names, mut bytes): (Vec<_>, _) = (self.bindings().filter_map(describe).collect(), 0);
-        names.sort_by_key(|name| !name.active);
+        sort_by(&mut names, |a, b| b.active.cmp(&a.active));
         names.retain(|name| {
             bytes += name.encode().len();
             bytes <= max_bytes
@@ -91,7 +92,7 @@ impl TopicView<'_> {
         let Some(slot) = self.driver.slots.find(topic) else { return false };
         let targets = self.driver.sources.get(slot).into_iter().flat_map(|source| source.targets.keys());
         let key_of = |target| self.topics.stand_ins.get(target).copied().or_else(|| self.binding(*target)?.digest());
-        let keys: LazyCell<BTreeSet<_>, _> = LazyCell::new(|| targets.filter_map(key_of).collect());
+        let keys = LazyCell::new(|| SortedSet::of(targets.filter_map(key_of)));
         let matches = |pattern| subscribes_to(&pattern, self.driver.slots[slot].name());
         let is_missed =
             |binding: Binding| binding.digest().is_some_and(|key| !keys.contains(&key)) && matches(binding.topic);
@@ -146,7 +147,7 @@ impl Subscriptions<'_> {
     ) -> Vec<QueueId> {
         let old = self.queues.topics_mut().topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
         let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
-        let new: BTreeMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
+        let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
         let (mut replaced, mut changed) = (Vec::new(), Vec::new());
         let mut differing = vec![BTreeSet::new(); cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
@@ -174,7 +175,7 @@ impl Subscriptions<'_> {
     }
 
     /// Forgets the consumers of the nodes that are not connected any more.
-    pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &BTreeSet<BrokerId>) {
+    pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &SortedSet<BrokerId>) {
         let mut has_changed = false;
         self.queues.topics_mut().topics.elsewhere.0.retain(|node, names| {
             if !connected.contains(node) && std::mem::take(&mut names.is_connected) {

@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::mail::{Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail};
 use crate::publish::{Intake, Targets};
 use crate::queues::driver::Driver;
+use crate::sorted::SortedMap;
 use crate::storage::Due;
 use crate::topology::{FIRST_RESERVE, Topology};
 use packhorse_model::{BrokerId, QueueId, QueueKind};
@@ -24,7 +25,7 @@ pub(in crate::queues) struct Hosted {
     /// This and the fields below are what the registry has told another shard.
     named: BTreeSet<QueueId>,
     /// For each node whose list has arrived, the subscriptions that have another definition there.
-    differing: BTreeMap<BrokerId, BTreeSet<QueueId>>,
+    differing: SortedMap<BrokerId, BTreeSet<QueueId>>,
     /// The producers that wait for a queue, by queue and topic.
     blocked: BTreeMap<(QueueId, QueueId), u64>,
 }
@@ -93,7 +94,7 @@ impl Subscriptions<'_> {
             TargetMail::Pair(id, differing) => {
                 hosted.named.extend(driver.slots.find(id).filter(|_| id.is_transient()).map(|_| id));
                 for node in differing {
-                    hosted.differing.entry(node).or_default().insert(id);
+                    hosted.differing.get_or_default(node).insert(id);
                 }
                 cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
             }
@@ -103,7 +104,9 @@ impl Subscriptions<'_> {
                     (Some(before), Some(now)) => before.symmetric_difference(now).copied().collect(),
                     _ => hosted.named.iter().copied().collect(),
                 };
-                hosted.differing.extend(differing.map(|differing| (node, differing)));
+                if let Some(differing) = differing {
+                    hosted.differing.insert(node, differing);
+                }
                 cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(changed)));
             }
             TargetMail::Subscribe(id, join) => {
@@ -175,10 +178,10 @@ mod tests {
     #[test]
     fn a_deleted_subscription_leaves_the_lists_of_all_nodes() {
         let (deleted, kept, nodes) = (QueueId(1), QueueId(2), [BrokerId([1; 16]), BrokerId([2; 16])]);
-        let differing = [(nodes[0], [deleted, kept].into()), (nodes[1], [deleted].into())].into();
+        let differing = SortedMap::from_iter([(nodes[0], [deleted, kept].into()), (nodes[1], [deleted].into())]);
         let mut hosted = Hosted { named: [deleted, kept].into(), differing, ..Hosted::default() };
         hosted.remove_queue(0, deleted);
-        assert_eq!(hosted.differing, [(nodes[0], [kept].into()), (nodes[1], [].into())].into());
+        assert_eq!(hosted.differing, SortedMap::from_iter([(nodes[0], [kept].into()), (nodes[1], [].into())]));
         assert_eq!(nodes.map(|node| hosted.may_pair(kept, node)), [false, true]);
     }
 }
