@@ -249,8 +249,8 @@ impl Lanes {
     fn abandon(&mut self, cx: &mut Context, queues: &mut QueueSet, mut abandonment: Box<Abandonment>) {
         self.shared.outlets.remove(|session| session.peer() == abandonment.peer);
         if let AbandonCause::Command(_) = abandonment.cause {
-            self.keep_messages_for(cx, queues, |neighbor| neighbor.peer == abandonment.peer);
-            self.topics.interests.forget(cx, |neighbor| neighbor.peer == abandonment.peer);
+            self.keep_messages_for(cx, queues, &|neighbor| neighbor.peer == abandonment.peer);
+            self.topics.interests.forget(cx, &|neighbor| neighbor.peer == abandonment.peer);
             self.topics.hearsay.abandon(abandonment.peer);
         }
         self.review();

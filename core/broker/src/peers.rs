@@ -122,7 +122,7 @@ impl Peers {
         self.bridges.prune(cx);
         self.plan_dials(cx);
         self.report_defined(cx);
-        for session in self.select(|_| true) {
+        for session in self.select(&|_| true) {
             self.update_connection(cx, session);
         }
         self.compare_bridges(cx);
@@ -215,7 +215,7 @@ impl Peers {
         self.refusal = Some((text, cx.now.mono_ms()));
     }
 
-    fn select(&self, wanted: impl Fn(&Connection) -> bool) -> Vec<SessionRef> {
+    fn select(&self, wanted: &dyn Fn(&Connection) -> bool) -> Vec<SessionRef> {
         self.connections.iter().filter(|(_, connection)| wanted(connection)).map(|(session, _)| *session).collect()
     }
 

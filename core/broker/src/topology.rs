@@ -133,7 +133,7 @@ impl Topology {
             && self.directory.by_address(&address).is_none()
             && let Err(error) = check_new_name(address.name())
         {
-            return Topology::notify(cx, std::iter::once(waiter), Err(&error));
+            return Topology::notify(cx, vec![waiter], Err(&error));
         }
         let user = user.user().cloned();
         let waiters = self.waiters.entry(address.clone()).or_default().get_or_default(user.clone());
@@ -257,7 +257,7 @@ impl Topology {
             }
             TopologyMail::Refused { address, user, error } => {
                 let mut waiters = self.waiters.remove(&address).unwrap_or_default();
-                Topology::notify(cx, waiters.remove(&user).into_iter().flatten(), Err(&error));
+                Topology::notify(cx, waiters.remove(&user).unwrap_or_default(), Err(&error));
                 if !waiters.is_empty() {
                     self.waiters.insert(address, waiters);
                 }
@@ -304,7 +304,8 @@ impl Topology {
         };
         self.creating.remove(&address);
         cx.outbox.post(Body::Links(LinksMail::QueueCreated(queue.id)));
-        Topology::notify(cx, self.waiters.remove(&address).unwrap_or_default().into_values().flatten(), Ok(queue));
+        let by_user = self.waiters.remove(&address).unwrap_or_default();
+        by_user.into_values().for_each(|waiters| Topology::notify(cx, waiters, Ok(queue)));
     }
 
     /// Other shards hear of a deletion from the registry, so that the name is free there when they ask for it again.
@@ -336,7 +337,7 @@ impl Topology {
         }
     }
 
-    fn notify(cx: &mut Context, waiters: impl Iterator<Item = Waiter>, result: Result<&QueueDefinition, &Error>) {
+    fn notify(cx: &mut Context, waiters: Vec<Waiter>, result: Result<&QueueDefinition, &Error>) {
         for waiter in waiters {
             match (waiter, result) {
                 (Waiter::Link(link), Ok(_)) => cx.outbox.post(OpenStep::Resolve.of(link)),

@@ -200,7 +200,7 @@ impl Forwarders {
         let mut local = BTreeSet::new();
         local.extend([Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))]);
         local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
-        let mut ways = interests.ways(cx, topic, |_| true);
+        let mut ways = interests.ways(cx, topic, &|_| true);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
         let keys = SortedSet::of(queues.topics().bindings_of(topic).filter_map(Binding::digest));
         let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));

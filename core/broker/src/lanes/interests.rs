@@ -38,6 +38,8 @@ wire_struct! {
     }
 }
 
+pub(super) type NeighborFilter<'a> = &'a dyn Fn(&Neighbor) -> bool;
+
 impl Neighbor {
     pub(super) fn of(session: &Session) -> Neighbor {
         Neighbor { peer: session.peer(), bridge: session.label.bridge.clone(), is_local: session.label.is_local }
@@ -239,7 +241,7 @@ impl Interests {
     }
 
     /// Returns whether any neighbor was forgotten.
-    pub(super) fn forget(&mut self, cx: &mut Context, is_gone: impl Fn(&Neighbor) -> bool) -> bool {
+    pub(super) fn forget(&mut self, cx: &mut Context, is_gone: NeighborFilter<'_>) -> bool {
         self.untracked.remove_nodes(&|peer| is_gone(&Neighbor { peer, bridge: None, is_local: false }));
         let before = self.tables.len();
         for (neighbor, _) in self.tables.extract_if(|neighbor, _| is_gone(neighbor)) {
@@ -270,7 +272,7 @@ impl Interests {
         &'a self,
         cx: &Context,
         topic: &'a QueueName,
-        is_usable: impl Fn(&Neighbor) -> bool,
+        is_usable: NeighborFilter<'_>,
     ) -> BTreeMap<Audience, Way<'a>> {
         let mut ways = BTreeMap::new();
         for (neighbor, table) in

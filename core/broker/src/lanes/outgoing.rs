@@ -258,6 +258,10 @@ impl Outgoing {
     ) {
         let mut actions = Vec::new();
         step(&mut self.source, &mut actions);
+        self.apply(env, name, actions);
+    }
+
+    fn apply(&mut self, env: &mut Env<'_>, name: Option<&QueueName>, actions: Vec<SourceAction>) {
         for action in actions {
             match action {
                 Action::Write(SourceRecord::Epoch(epoch)) => {

@@ -14,7 +14,6 @@ use packhorse_lane::wire::{Conflict, LaneRefusal, MessageRefusal, Shortage};
 use packhorse_lane::{Phase, Tag};
 use packhorse_model::{BrokerId, LaneId, QueueId, QueueKind};
 use packhorse_queue::Queue;
-use std::ops::RangeBounds;
 use std::sync::Arc;
 
 /// How long a lane waits before that is reported as a fault.
@@ -233,14 +232,14 @@ impl Inspection<'_> {
 }
 
 impl Lanes {
-    /// Returns the rows of some queues, each with its queue's id and name.
+    /// Returns the rows of the queues from `first` on, each with its queue's id and name.
     fn rows<'a>(
         &'a self,
         cx: &'a Context,
         queues: &'a QueueSet,
-        ids: impl RangeBounds<QueueId>,
+        first: QueueId,
     ) -> impl Iterator<Item = (QueueId, &'a str, Row)> {
-        self.stations.range(ids).flat_map(move |(&id, station)| {
+        self.stations.range(first..).flat_map(move |(&id, station)| {
             let name = station.name.as_ref().map_or("", |name| name.as_str());
             let inspection = Inspection { lanes: self, station, queue: queues.get(id), now_ms: cx.now.mono_ms() };
             inspection.rows().into_iter().map(move |row| (id, name, row))
@@ -252,7 +251,7 @@ impl Lanes {
         let length = filter.limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
         let first = filter.id.as_ref().or(filter.after.as_ref()).map_or(QueueId(0), |id| position(id).0);
         let mut page: Vec<LaneReport> = Vec::new();
-        for (queue, name, row) in self.rows(cx, queues, first..) {
+        for (queue, name, row) in self.rows(cx, queues, first) {
             if page.len() >= length && position(&page[length - 1].id).0 < queue {
                 break;
             }
@@ -292,7 +291,7 @@ impl Lanes {
         for (label, totals) in self.shared.retired.iter() {
             survey.sums.get_or_default(label.clone()).0.add(totals);
         }
-        for (_, name, mut row) in self.rows(cx, queues, ..) {
+        for (_, name, mut row) in self.rows(cx, queues, QueueId(0)) {
             let (traffic, first) = survey.sums.get_or_default(row.label(&survey.labels));
             // The bridge or node reports its own connection, which may lead to the peer's replacement by now.
             if row.report.state == LinkState::Connecting {
@@ -307,7 +306,7 @@ impl Lanes {
 
     pub(crate) fn alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         let (mut alarms, mut in_doubt, mut stalled) = (self.stranded_alarms(cx, queues), 0, 0);
-        for (_, name, row) in self.rows(cx, queues, ..) {
+        for (_, name, row) in self.rows(cx, queues, QueueId(0)) {
             let LaneReport { stall: Some(stall), traffic, state, .. } = &row.report else { continue };
             let has_lasted = *state == LinkState::Refused || traffic.last_progress_ms.is_none_or(|ms| ms >= STALL_MS);
             if *state == LinkState::Connecting {

@@ -5,7 +5,7 @@
 
 use super::Lanes;
 use super::forwarders::Backlog;
-use super::interests::{Neighbor, key_of};
+use super::interests::{Neighbor, NeighborFilter, key_of};
 use crate::command::{Alarm, NetworkReply, Reply, conflict};
 use crate::context::Context;
 use crate::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
@@ -34,11 +34,11 @@ impl Lanes {
         &'a self,
         cx: &Context,
         queues: &'a QueueSet,
-        is_gone: impl Fn(&Neighbor) -> bool,
+        is_gone: NeighborFilter<'_>,
     ) -> Vec<Backlog<'a>> {
         let mut ways = BTreeMap::new();
         let is_cut_off = |backlog: &Backlog<'a>| {
-            let find = || self.topics.interests.ways(cx, backlog.topic, |neighbor| !is_gone(neighbor));
+            let find = || self.topics.interests.ways(cx, backlog.topic, &|neighbor| !is_gone(neighbor));
             let ways = ways.entry(backlog.topic).or_insert_with(find);
             let is_renamed = |other: &Audience| key_of(*other).is_some_and(|key| Some(key) == key_of(backlog.audience));
             backlog.is_orphan || !(ways.contains_key(&backlog.audience) || ways.keys().any(is_renamed))
@@ -54,23 +54,18 @@ impl Lanes {
     }
 
     fn stranded<'a>(&'a self, cx: &Context, queues: &'a QueueSet) -> Vec<Backlog<'a>> {
-        self.cut_off_without(cx, queues, |neighbor| self.is_obsolete(neighbor))
+        self.cut_off_without(cx, queues, &|neighbor| self.is_obsolete(neighbor))
     }
 
     /// Protects the messages that wait for some neighbors, also those of subscriptions that are not durable.
-    pub(super) fn keep_messages_for(
-        &mut self,
-        cx: &mut Context,
-        queues: &QueueSet,
-        is_gone: impl Fn(&Neighbor) -> bool,
-    ) {
+    pub(super) fn keep_messages_for(&mut self, cx: &mut Context, queues: &QueueSet, is_gone: NeighborFilter<'_>) {
         let ids: Vec<_> = self.cut_off_without(cx, queues, is_gone).iter().map(|backlog| backlog.id).collect();
         ids.into_iter().for_each(|id| self.shared.forwarders.keep(cx, id));
     }
 
     /// Follows a reload. The subscriptions behind a bridge that may have been renamed count until the new one connects.
     pub(super) fn on_bridge_removed(&mut self, cx: &mut Context, queues: &QueueSet, name: &str, may_be_renamed: bool) {
-        self.keep_messages_for(cx, queues, |neighbor| neighbor.is_bridge(name));
+        self.keep_messages_for(cx, queues, &|neighbor| neighbor.is_bridge(name));
         if !may_be_renamed {
             self.withdraw_from_bridge(cx, name);
         }
@@ -85,13 +80,13 @@ impl Lanes {
         let defined = self.topics.defined.as_ref().filter(|_| current.is_local);
         let is_undefined = |old: &Neighbor| old.is_local && defined.is_some_and(|defined| !defined.has(old));
         let is_former = |old: &Neighbor| old.peer == current.peer && (dialed.contains(old) || is_undefined(old));
-        self.topics.interests.forget(cx, |old| *old != current && is_former(old))
+        self.topics.interests.forget(cx, &|old| *old != current && is_former(old))
     }
 
     /// Lets an operator's removal of a bridge go ahead, unless it would lose messages without being forced.
     pub(super) fn remove_bridge(&mut self, cx: &mut Context, queues: &mut QueueSet, removal: BridgeRemoval) {
         let BridgeRemoval { id, ref name, force, ref peers } = removal;
-        let mut waiting = self.cut_off_without(cx, queues, |neighbor| neighbor.is_bridge(name));
+        let mut waiting = self.cut_off_without(cx, queues, &|neighbor| neighbor.is_bridge(name));
         waiting.retain(|backlog| !backlog.is_orphan || backlog.next_hop.is_some_and(|peer| peers.contains(&peer)));
         let (ids, messages) = total(&waiting);
         if messages > 0 && !force {
@@ -113,7 +108,7 @@ impl Lanes {
         let (ids, messages) = total(&stranded);
         let neighbors = self.topics.interests.neighbors().filter(|it| peers.contains(&it.peer) && self.is_obsolete(it));
         let obsolete = SortedSet::of(neighbors.cloned());
-        self.topics.interests.forget(cx, |neighbor| obsolete.contains(neighbor));
+        self.topics.interests.forget(cx, &|neighbor| obsolete.contains(neighbor));
         obsolete.keys().filter(|it| it.bridge.is_none()).for_each(|node| self.topics.hearsay.abandon(node.peer));
         self.discard(cx, queues, ids);
         cx.outbox.post(Body::Peers(PeersMail::Reply(command, Box::new(NetworkReply::Discarded(messages)))));

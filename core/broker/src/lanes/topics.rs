@@ -185,7 +185,7 @@ impl Lanes {
 
     /// Stops collecting messages for the other end of a bridge, and tells it to do the same.
     pub(super) fn withdraw_from_bridge(&mut self, cx: &mut Context, name: &str) {
-        self.topics.interests.forget(cx, |neighbor| neighbor.is_bridge(name));
+        self.topics.interests.forget(cx, &|neighbor| neighbor.is_bridge(name));
         for session in self.shared.outlets.sessions().filter(|session| Neighbor::of(session).is_bridge(name)) {
             self.topics.withdrawn.add(session.id);
         }

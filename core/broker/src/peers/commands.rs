@@ -67,7 +67,7 @@ impl Peers {
         options.check().map_err(|error| invalid("invalid-setting", error.to_string()))?;
         let identity = |of: &NetworkOptions| of.cluster.clone().map(|c| (c.name, c.secret, c.advertise, c.tls));
         if identity(&options) != identity(&cx.network) {
-            self.select(|c| c.opened.member.is_some()).into_iter().for_each(|session| self.end(cx, session));
+            self.select(&|c| c.opened.member.is_some()).into_iter().for_each(|session| self.end(cx, session));
         }
         if options.cluster.as_ref().map(|c| &c.name) != cx.network.cluster.as_ref().map(|c| &c.name) {
             self.drain(cx, false)?;
@@ -156,7 +156,7 @@ impl Peers {
     }
 
     pub(super) fn abandon(&mut self, cx: &mut Context, peer: BrokerId, cause: AbandonCause) {
-        for session in self.select(|c| c.peer() == Some(peer)) {
+        for session in self.select(&|c| c.peer() == Some(peer)) {
             if !matches!(cause, AbandonCause::NewToken(kept, _) if kept == session) {
                 self.close(cx, session, Stall::new("closing", "the lanes between the brokers start over"));
             }

@@ -172,13 +172,13 @@ impl Peers {
     /// Returns the connections of other runs with the same broker id. They are either dead, or one side is a copy.
     fn rivals(&self, session: SessionRef) -> Vec<SessionRef> {
         let new = &self.connections[&session];
-        self.select(|c| c.is_accepted() && c.peer() == new.peer() && c.incarnation() != new.incarnation())
+        self.select(&|c| c.is_accepted() && c.peer() == new.peer() && c.incarnation() != new.incarnation())
     }
 
     /// Refuses the runs that compete with one that has answered, and remembers them for the time when it is away.
     fn refuse_copies(&mut self, cx: &mut Context, alive: SessionRef) {
         let Some(original) = self.connections[&alive].hello.clone() else { return };
-        for session in self.select(|other| other.stage == Stage::Contested && other.peer() == Some(original.broker)) {
+        for session in self.select(&|other| other.stage == Stage::Contested && other.peer() == Some(original.broker)) {
             let copy = self.connections[&session].incarnation().filter(|run| !original.lineage.descends_from(*run));
             if let Some((copy, known)) = copy.zip(self.known.get_mut(&original.broker))
                 && !known.copies.contains(&copy)
@@ -272,7 +272,7 @@ impl Peers {
     /// Closes the connections that a new one replaces. Fails if the new one has to give way instead.
     fn supersede(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
         let (new, own) = (&self.connections[&session], cx.storage.broker_id());
-        let mut old = self.select(|c| c.is_accepted() && c.incarnation() == new.incarnation() && c.duplicates(new));
+        let mut old = self.select(&|c| c.is_accepted() && c.incarnation() == new.incarnation() && c.duplicates(new));
         if old.iter().any(|other| self.connections[other].rank(own) > new.rank(own)) {
             return Err(superseded());
         }

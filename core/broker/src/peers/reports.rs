@@ -56,7 +56,7 @@ impl Peers {
     }
 
     /// Returns the best state among some connections, or else that of the attempts to connect.
-    fn state(&self, dial: Option<&Dial>, is_wanted: impl Fn(&Connection) -> bool) -> (LinkState, Option<Stall>) {
+    fn state(&self, dial: Option<&Dial>, is_wanted: &dyn Fn(&Connection) -> bool) -> (LinkState, Option<Stall>) {
         let is_up = self.connections.values().filter(|c| is_wanted(c)).map(|c| c.stage == Stage::Up).max();
         match (is_up, dial.and_then(|dial| dial.stall.clone())) {
             (Some(true), _) => (LinkState::Up, None),
@@ -71,13 +71,13 @@ impl Peers {
             return (LinkState::Disabled, None);
         }
         let key = DialKey::Bridge(bridge.name.clone());
-        self.state(self.dials.get(&key), |connection| connection.dial.as_ref() == Some(&key))
+        self.state(self.dials.get(&key), &|connection| connection.dial.as_ref() == Some(&key))
     }
 
     fn bridge_report(&self, cx: &Context, bridge: Bridge, survey: &Survey) -> BridgeReport {
         let (terms, dial) = (bridges::terms(&bridge), self.dials.get(&DialKey::Bridge(bridge.name.clone())));
         let (state, stall) = self.bridge_state(&bridge);
-        let (mut traffic, lane_stall) = sum(survey, |label| label.is_local && label.bridge == terms.bridge);
+        let (mut traffic, lane_stall) = sum(survey, &|label| label.is_local && label.bridge == terms.bridge);
         if let Some((_, backlog)) = survey.backlogs.iter().find(|(down, _)| down.bridge == terms.bridge) {
             traffic.backlog = *backlog;
         }
@@ -101,7 +101,7 @@ impl Peers {
     fn cluster_report(&self, cx: &Context, survey: &Survey) -> ClusterReport {
         let mut peers = self.nodes(cx);
         for peer in &mut peers {
-            let (traffic, stall) = sum(survey, |label| Some(label.peer) == peer.broker);
+            let (traffic, stall) = sum(survey, &|label| Some(label.peer) == peer.broker);
             (peer.traffic, peer.stall) = (traffic, peer.stall.take().or(stall));
         }
         let cluster = cx.network.cluster.as_ref();
@@ -114,7 +114,7 @@ impl Peers {
             drain_obstacle: self.drain_obstacle(survey),
             messages: survey.messages,
             peers,
-            traffic: sum(survey, |_| true).0,
+            traffic: sum(survey, &|_| true).0,
         }
     }
 
@@ -126,7 +126,7 @@ impl Peers {
             let (known, broker) = (&self.known[&id], Some(id));
             let address = known.address.as_ref().map(host_port);
             let dial = address.clone().and_then(|address| self.dials.get(&DialKey::Node(address)));
-            let (state, stall) = self.state(dial, |connection| connection.opened.member == broker);
+            let (state, stall) = self.state(dial, &|connection| connection.opened.member == broker);
             let stall = stall.or((state != LinkState::Up).then(|| Stall::new("disconnected", "it is not connected")));
             nodes.push(PeerReport {
                 node: Some(known.node.clone()),
@@ -142,7 +142,7 @@ impl Peers {
             if let DialKey::Node(address) = key
                 && (dial.broker.is_none() || nodes.iter().all(|node| node.broker != dial.broker))
             {
-                let (state, stall) = self.state(Some(dial), |connection| connection.dial.as_ref() == Some(key));
+                let (state, stall) = self.state(Some(dial), &|connection| connection.dial.as_ref() == Some(key));
                 nodes.push(PeerReport { address: Some(address.clone()), state, stall, ..PeerReport::default() });
             }
         }
@@ -164,7 +164,7 @@ impl Peers {
 }
 
 /// Sums the traffic of some lanes, and picks the stall of one.
-fn sum(survey: &Survey, is_wanted: impl Fn(&Label) -> bool) -> (Traffic, Option<Stall>) {
+fn sum(survey: &Survey, is_wanted: &dyn Fn(&Label) -> bool) -> (Traffic, Option<Stall>) {
     let (mut total, mut first) = (Traffic::default(), None);
     for (_, (traffic, stall)) in survey.sums.iter().filter(|(label, _)| is_wanted(label)) {
         total.add(traffic);
