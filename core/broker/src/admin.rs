@@ -76,8 +76,8 @@ impl Admin {
             cx.outbox.reply(id, Reply::Refused(Refusal { detail, ..stopping(None) }));
         }
         for id in take(&mut self.emptying).keys().copied().chain(waiting).chain(decisions) {
-            cx.outbox
-                .reply(id, Reply::Refused(stopping(queues.operator().end_move(id).map(|progress| progress.moved))));
+            let moved = queues.operator(cx).end_move(id).map(|progress| progress.moved);
+            cx.outbox.reply(id, Reply::Refused(stopping(moved)));
         }
     }
 

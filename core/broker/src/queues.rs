@@ -134,12 +134,16 @@ impl QueueSet {
         TopicsMut { topics: &mut self.topics, driver: &mut self.driver }
     }
 
-    pub(crate) fn subscriptions(&mut self) -> Subscriptions<'_> {
-        Subscriptions { queues: self }
+    pub(crate) fn subscriptions<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        topology: &'a mut Topology,
+    ) -> Subscriptions<'a> {
+        Subscriptions { queues: self, cx, topology }
     }
 
-    pub(crate) fn operator(&mut self) -> Operator<'_> {
-        Operator { driver: &mut self.driver }
+    pub(crate) fn operator<'a>(&'a mut self, cx: &'a mut Context) -> Operator<'a> {
+        Operator { driver: &mut self.driver, cx }
     }
 
     /// Returns a queue of this shard, unless its deletion has begun.
@@ -321,7 +325,7 @@ impl QueueSet {
 
     /// As [`QueueSet::delete`], with a more specific explanation for the log.
     fn delete_explained(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason, why: &str) {
-        self.operator().set_paused(cx, id, false);
+        self.operator(cx).set_paused(id, false);
         let Some(slot) = self.driver.slots.begin_deletion(id) else { return };
         cx.report_deletion(&mut self.driver.slots[slot], reason, why);
         if id.belongs_to_topics() {
@@ -407,8 +411,8 @@ impl QueueSet {
     pub(crate) fn on_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: QueuesMail) {
         match mail {
             QueuesMail::Request { queue, request } => self.request(cx, queue, request),
-            QueuesMail::Topics(mail) => self.subscriptions().on_topics_mail(cx, topology, mail),
-            QueuesMail::Target(mail) => self.subscriptions().on_target_mail(cx, topology, mail),
+            QueuesMail::Topics(mail) => self.subscriptions(cx, topology).on_topics_mail(mail),
+            QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary { name, alias, creator, user } => {
                 self.create_temporary(cx, topology, name, alias, creator, user.as_ref())

@@ -143,7 +143,7 @@ impl<S: Store> Shard<S> {
                     Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
                     Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
                     Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
-                    Some(MetaKind::Paused) => queues.operator().recover_paused(&meta),
+                    Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
                     Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
                     Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
                     Some(kind) => peers.recover(cx, kind, &meta),
@@ -166,7 +166,7 @@ impl<S: Store> Shard<S> {
             let Owners { cx, topology, queues, lanes, .. } = &mut self.owners;
             lanes.configure_topics(cx, topology);
             topology.resolve_default_dead_letter_queue(cx);
-            queues.subscriptions().restore_subscriptions(cx, topology);
+            queues.subscriptions(cx, topology).restore_subscriptions();
             lanes.route_topics(cx, topology, queues, &Pattern::any());
             self.owners.deliver_events(&mut self.connections);
             self.owners.peers.update_join(&mut self.owners.cx);

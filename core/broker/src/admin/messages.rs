@@ -70,7 +70,7 @@ impl Executor<'_> {
                 Ok(Some(Reply::Messages(MessageReply::Purging(purged.flatten()))))
             }
             MessageCommand::Pause(paused) => {
-                self.queues.operator().set_paused(self.cx, queue, paused);
+                self.queues.operator(self.cx).set_paused(queue, paused);
                 self.log(format!("{} {}", self.describe(queue), if paused { "paused" } else { "resumed" }));
                 self.finish(id, 0, None)
             }
@@ -132,7 +132,7 @@ impl Executor<'_> {
     fn remove(&mut self, id: u64, source: QueueId, sequences: &[Sequence], removal: Removal) -> Step {
         let (to, kind, edited) = match removal {
             Removal::Delete => {
-                let deleted = self.queues.operator().delete_entries(self.cx, source, sequences);
+                let deleted = self.queues.operator(self.cx).delete_entries(source, sequences);
                 return self.finish(id, deleted, None);
             }
             Removal::Move(to) if self.find(&to)? == source => return Err(same_queue(&to)),
@@ -157,7 +157,7 @@ impl Executor<'_> {
         }
         progress.is_selective = true;
         self.admin.emptying.insert(id, source);
-        self.queues.operator().move_entries(self.cx, id, source, sequences, kind, progress);
+        self.queues.operator(self.cx).move_entries(id, source, sequences, kind, progress);
         Ok(None)
     }
 
@@ -191,8 +191,7 @@ impl Executor<'_> {
                 }
                 None => Payload::Shared(content),
             };
-            if let Err(error) = self.queues.operator().insert_message(self.cx, insertion.queue, head, payload, message)
-            {
+            if let Err(error) = self.queues.operator(self.cx).insert_message(insertion.queue, head, payload, message) {
                 return self.finish(id, insertion.inserted, Some(error.into()));
             }
             insertion.inserted += 1;

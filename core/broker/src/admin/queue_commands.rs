@@ -56,7 +56,7 @@ impl Executor<'_> {
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
         for (interrupted, _) in self.admin.emptying.extract_if(|_, source| *source == queue) {
-            let detail = match self.queues.operator().end_move(interrupted) {
+            let detail = match self.queues.operator(self.cx).end_move(interrupted) {
                 Some(progress) => format!("the queue was deleted after {} of its messages were moved", progress.moved),
                 None => {
                     let purged = purges.iter().find(|(id, _)| *id == interrupted).map_or(0, |(_, purged)| *purged);
@@ -111,7 +111,7 @@ impl Executor<'_> {
             Ok(target) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &name);
                 self.admin.emptying.insert(id, source);
-                self.queues.operator().begin_move(self.cx, id, source, target, limit, strip_ttl);
+                self.queues.operator(self.cx).begin_move(id, source, target, limit, strip_ttl);
             }
             Err(_) => {
                 self.check_implicit_creation(name.as_str())?;
@@ -123,9 +123,8 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_moved(&mut self, id: u64) -> Step {
-        let Some((source, progress)) = self.admin.emptying.remove(&id).zip(self.queues.operator().end_move(id)) else {
-            return Ok(None);
-        };
+        let progress = self.queues.operator(self.cx).end_move(id);
+        let Some((source, progress)) = self.admin.emptying.remove(&id).zip(progress) else { return Ok(None) };
         if progress.is_selective {
             return self.on_entries_moved(id, &progress);
         }

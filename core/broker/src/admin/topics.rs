@@ -168,8 +168,8 @@ impl Executor<'_> {
                 if topic.has_wildcards() {
                     check_new_name(topic.as_name())?;
                 }
-                let mut subscriptions = self.queues.subscriptions();
-                (subscriptions.create_subscription(self.cx, self.topology, user, &wanted, REGISTRY)?, true)
+                let mut subscriptions = self.queues.subscriptions(self.cx, self.topology);
+                (subscriptions.create_subscription(user, &wanted, REGISTRY)?, true)
             }
             None => {
                 let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
@@ -202,7 +202,7 @@ impl Executor<'_> {
             let detail = format!("subscription \"{name}\" has a consumer on another node; close that first");
             return Err(conflict("subscription-in-use", detail));
         }
-        self.queues.subscriptions().end_subscription(self.cx, self.topology, queue, DiscardReason::Unsubscribed);
+        self.queues.subscriptions(self.cx, self.topology).end_subscription(queue, DiscardReason::Unsubscribed);
         self.cx.when_durable(self.reply_via_owner(queue, id, Reply::Topics(TopicReply::Deleted(name, messages))));
         Ok(None)
     }

@@ -139,7 +139,7 @@ impl Lanes {
             topics.sent.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session, _| is_up(*session));
             let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
-            queues.subscriptions().retain_nodes(cx, topology, &SortedSet::of(nodes.map(|node| node.peer())));
+            queues.subscriptions(cx, topology).retain_nodes(&SortedSet::of(nodes.map(|node| node.peer())));
             self.route_topics(cx, topology, queues, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
@@ -252,11 +252,11 @@ impl Lanes {
                 let named = queues.topics().bindings().find(|(_, binding)| binding.digest() == Some(key));
                 if let Some(id) = named.map(|(id, _)| id).filter(|id| queues.topics().consumers(*id) == 0) {
                     self.topics.removing.insert(key);
-                    queues.subscriptions().end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
+                    queues.subscriptions(cx, topology).end_subscription(id, DiscardReason::Unsubscribed);
                 }
             }
             TopicFrame::Named(names) if from.is_cluster() => {
-                let changed = queues.subscriptions().set_names_of(cx, topology, from.peer(), names);
+                let changed = queues.subscriptions(cx, topology).set_names_of(from.peer(), names);
                 self.renew_pairings(cx, changed);
             }
             TopicFrame::Handover(definition) if from.is_cluster() => take_over(cx, topology, queues, from, &definition),
@@ -298,7 +298,7 @@ fn take_over(cx: &mut Context, topology: &mut Topology, queues: &mut QueueSet, f
     if !key.durable || queues.topics().find_subscription(topology, key).is_some() {
         return;
     }
-    if let Err(error) = queues.subscriptions().create_subscription(cx, topology, &from.principal, binding, REGISTRY) {
+    if let Err(error) = queues.subscriptions(cx, topology).create_subscription(&from.principal, binding, REGISTRY) {
         cx.outbox.log(Level::Warn, None, format!("cannot take over {key} from a draining node: {}", error.text));
     } else if !binding.topic.has_wildcards() && topology.directory().topic(binding.topic.as_str()).is_none() {
         topology.require_address(cx, &from.principal, Address::Topic(binding.topic.as_name().clone()), Waiter::Nobody);

@@ -14,16 +14,17 @@ use packhorse_store::{Meta, MetaKind};
 
 pub(crate) struct Operator<'a> {
     pub(super) driver: &'a mut Driver,
+    pub(super) cx: &'a mut Context,
 }
 
 impl Operator<'_> {
-    pub(crate) fn set_paused(&mut self, cx: &mut Context, id: QueueId, paused: bool) {
+    pub(crate) fn set_paused(&mut self, id: QueueId, paused: bool) {
         if self.driver.slots.get(id).map(Queue::is_paused) != Some(!paused) {
             return;
         }
-        self.driver.change(cx, id, |queue, _, _| queue.set_paused(paused));
+        self.driver.change(self.cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
-            cx.storage.set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
+            self.cx.storage.set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
         }
     }
 
@@ -36,29 +37,29 @@ impl Operator<'_> {
     }
 
     /// Returns how many of the entries could be deleted.
-    pub(crate) fn delete_entries(&mut self, cx: &mut Context, id: QueueId, sequences: &[Sequence]) -> u64 {
+    pub(crate) fn delete_entries(&mut self, id: QueueId, sequences: &[Sequence]) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else { return 0 };
-        let deleted = self
-            .driver
+        let Operator { driver, cx } = self;
+        let deleted = driver
             .change(cx, id, |queue, turn, _| sequences.iter().filter(|at| queue.delete_entry(**at, turn)).count());
-        self.driver.relocations.settle_removed(cx, &self.driver.slots[slot]);
+        driver.relocations.settle_removed(cx, &driver.slots[slot]);
         deleted.unwrap_or(0) as u64
     }
 
     /// Enqueues `payload` with the history of `message`. Unlike a producer, an operator does not wait for capacity.
     pub(crate) fn insert_message(
         &mut self,
-        cx: &mut Context,
         id: QueueId,
         head: Head,
         payload: Payload<'_>,
         message: NewMessage,
     ) -> Result<(), Error> {
-        let slot = self.slot_with_capacity(id, payload.length()).inspect_err(|_| cx.storage.discard(&payload))?;
+        let slot = self.slot_with_capacity(id, payload.length()).inspect_err(|_| self.cx.storage.discard(&payload))?;
+        let Operator { driver, cx } = self;
         let mut head = head.for_queue(id);
-        self.driver.slots[slot].apply_default_times(&mut head);
+        driver.slots[slot].apply_default_times(&mut head);
         let (content, stored) = cx.storage.keep(payload, head.persistent());
-        let entered = self.driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
+        let entered = driver.apply(cx, slot, Input::Enqueue(Enqueue { head, content, stored, overlay: None }));
         let sequence = entered.sequence().expect("an enqueued entry has a sequence number");
         if stored.is_none() {
             cx.storage.register_volatile(content, head.level(), EntryKey { queue: id, sequence });
@@ -66,8 +67,7 @@ impl Operator<'_> {
         let overlay =
             message.dead_letter.map(|letter| Box::new(Overlay { dead_letter: Some(letter), ..Overlay::default() }));
         if overlay.is_some() || message.deliveries > 0 {
-            self.driver
-                .lend(cx, slot, |queue, turn, _| queue.restore_history(sequence, message.deliveries, overlay, turn));
+            driver.lend(cx, slot, |queue, turn, _| queue.restore_history(sequence, message.deliveries, overlay, turn));
         }
         Ok(())
     }

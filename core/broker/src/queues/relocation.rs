@@ -102,23 +102,14 @@ impl Relocations {
 
 impl Operator<'_> {
     /// Begins to move at most `limit` messages. The move ends with `AdminMail::Moved`.
-    pub(crate) fn begin_move(
-        &mut self,
-        cx: &mut Context,
-        command: u64,
-        from: QueueId,
-        to: QueueId,
-        limit: u64,
-        strip_ttl: bool,
-    ) {
+    pub(crate) fn begin_move(&mut self, command: u64, from: QueueId, to: QueueId, limit: u64, strip_ttl: bool) {
         self.driver.relocations.moves.insert(command, Move::new(to));
-        self.driver.apply_to(cx, from, Input::Move { token: command, limit, strip_ttl });
+        self.driver.apply_to(self.cx, from, Input::Move { token: command, limit, strip_ttl });
     }
 
     /// As [`Operator::begin_move`], for the given entries.
     pub(crate) fn move_entries(
         &mut self,
-        cx: &mut Context,
         command: u64,
         from: QueueId,
         sequences: &[Sequence],
@@ -126,7 +117,7 @@ impl Operator<'_> {
         progress: Move,
     ) {
         self.driver.relocations.moves.insert(command, progress);
-        self.driver.change(cx, from, |queue, turn, out| queue.move_entries(command, sequences, kind, turn, out));
+        self.driver.change(self.cx, from, |queue, turn, out| queue.move_entries(command, sequences, kind, turn, out));
     }
 
     /// Ends a move, finished or not, and returns its progress.

@@ -22,6 +22,7 @@ use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
 use crate::publish::{RemoteQueue, Rounds};
 use crate::sorted::SortedSet;
+use crate::topology::virtual_topic_of;
 use cluster::Elsewhere;
 use deferred::Deferred;
 use hosted::Hosted;
@@ -239,6 +240,13 @@ impl TopicsMut<'_> {
             self.connect_subscription(source, id, since);
         }
         announce(cx, pattern);
+    }
+
+    fn bind_virtual(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
+        if let Some(topic) = virtual_topic_of(&name) {
+            let binding = Binding { key: None, shared: true, topic, selector: None, no_local: None };
+            self.bind(cx, id, name, Arc::new(binding), true);
+        }
     }
 
     /// Returns the sources that fed them. Waiting for the next routing would give the subscription messages twice.

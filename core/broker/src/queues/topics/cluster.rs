@@ -138,18 +138,12 @@ impl TopicsMut<'_> {
 
 impl Subscriptions<'_> {
     /// Takes a node's new list. Returns the subscriptions of this shard whose pairing with that node may have changed.
-    pub(crate) fn set_names_of(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        node: BrokerId,
-        list: Vec<NamedSubscription>,
-    ) -> Vec<QueueId> {
+    pub(crate) fn set_names_of(&mut self, node: BrokerId, list: Vec<NamedSubscription>) -> Vec<QueueId> {
         let old = self.queues.topics_mut().topics.elsewhere.0.remove(&node).unwrap_or_default().by_key;
         let no_local = list.iter().filter_map(|name| Some((name.definition, ClientKey(name.no_local?)))).collect();
         let new: SortedMap<_, _> = list.into_iter().map(|name| (name.key, name)).collect();
         let (mut replaced, mut changed) = (Vec::new(), Vec::new());
-        let mut differing = vec![BTreeSet::new(); cx.config.shards.into()];
+        let mut differing = vec![BTreeSet::new(); self.cx.config.shards.into()];
         for (id, binding) in self.queues.topics().bindings() {
             let Some((key, definition)) = binding.key.as_ref().map(|key| key.digest()).zip(binding.digest()) else {
                 continue;
@@ -158,46 +152,44 @@ impl Subscriptions<'_> {
             // Only a consumer that has just attached is known to be newer than the definition on this node.
             if now.is_some_and(|name| name.active) && now != before && self.queues.topics().consumers(id) == 0 {
                 replaced.push(id);
-            } else if before.is_some() != now.is_some() && cx.owns(id) {
+            } else if before.is_some() != now.is_some() && self.cx.owns(id) {
                 changed.push(id);
             }
-            differing[usize::from(cx.outbox.owner(id).0)].extend(now.map(|_| id));
+            differing[usize::from(self.cx.outbox.owner(id).0)].extend(now.map(|_| id));
         }
         for (differing, shard) in differing.into_iter().zip(0..).filter(|(_, shard)| ShardId(*shard) != REGISTRY) {
-            cx.outbox.send(ShardId(shard), TargetMail::NodeList(node, Some(differing)).into());
+            self.cx.outbox.send(ShardId(shard), TargetMail::NodeList(node, Some(differing)).into());
         }
         self.queues.topics_mut().topics.elsewhere.0.insert(node, Names { is_connected: true, by_key: new, no_local });
-        replaced
-            .into_iter()
-            .for_each(|id| self.end_subscription(cx, topology, id, DiscardReason::SubscriptionReplaced));
-        self.end_abandoned(cx, topology);
+        replaced.into_iter().for_each(|id| self.end_subscription(id, DiscardReason::SubscriptionReplaced));
+        self.end_abandoned();
         changed
     }
 
     /// Forgets the consumers of the nodes that are not connected any more.
-    pub(crate) fn retain_nodes(&mut self, cx: &mut Context, topology: &mut Topology, connected: &SortedSet<BrokerId>) {
+    pub(crate) fn retain_nodes(&mut self, connected: &SortedSet<BrokerId>) {
         let mut has_changed = false;
         self.queues.topics_mut().topics.elsewhere.0.retain(|node, names| {
             if !connected.contains(node) && std::mem::take(&mut names.is_connected) {
                 has_changed |= !std::mem::take(&mut names.by_key).is_empty();
-                cx.outbox.send_to_others(|| TargetMail::NodeList(*node, None).into());
+                self.cx.outbox.send_to_others(|| TargetMail::NodeList(*node, None).into());
             }
             names.is_connected || !names.no_local.is_empty()
         });
         if has_changed {
-            self.end_abandoned(cx, topology);
+            self.end_abandoned();
         }
     }
 
     /// Ends the non-durable subscriptions that only held messages for consumers on other nodes, once those have left.
-    fn end_abandoned(&mut self, cx: &mut Context, topology: &mut Topology) {
+    fn end_abandoned(&mut self) {
         let shared =
             self.queues.topics().bindings().filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
         let unused = shared
             .map(|(id, _)| id)
             .filter(|id| self.queues.topics().consumers(*id) == 0 && !self.queues.topics().is_active_elsewhere(*id));
         for id in unused.collect::<Vec<_>>() {
-            self.end_subscription(cx, topology, id, DiscardReason::SubscriberLeft);
+            self.end_subscription(id, DiscardReason::SubscriberLeft);
         }
     }
 }

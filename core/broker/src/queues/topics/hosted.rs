@@ -8,7 +8,7 @@ use crate::publish::{Intake, Targets};
 use crate::queues::driver::Driver;
 use crate::sorted::SortedMap;
 use crate::storage::Due;
-use crate::topology::{FIRST_RESERVE, Topology};
+use crate::topology::FIRST_RESERVE;
 use packhorse_model::{BrokerId, QueueId, QueueKind};
 use packhorse_queue::{DiscardReason, Input, Queue};
 use packhorse_store::Op;
@@ -77,18 +77,18 @@ impl Targets for Driver {
 
 /// Carries out the registry's decisions on the shard that owns the queue.
 impl Subscriptions<'_> {
-    pub(in crate::queues) fn on_target_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TargetMail) {
+    pub(in crate::queues) fn on_target_mail(&mut self, mail: TargetMail) {
         let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
         match mail {
-            TargetMail::Create(queue) => self.create_hosted(cx, topology, queue),
+            TargetMail::Create(queue) => self.create_hosted(queue),
             TargetMail::Announce(queue) => {
-                topology.announce(cx, &queue);
+                self.topology.announce(self.cx, &queue);
                 if driver.slots.find(queue.id).is_none() {
                     // It was deleted as unused while the flush stalled, before any other shard knew of it.
-                    cx.when_durable(Due::mail(cx.shard(), Body::Topology(TopologyMail::Deleted(queue.id))));
-                } else if cx.shard() != REGISTRY {
+                    self.cx.when_durable(Due::mail(self.cx.shard(), Body::Topology(TopologyMail::Deleted(queue.id))));
+                } else if self.cx.shard() != REGISTRY {
                     hosted.named.insert(queue.id);
-                    cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![queue.id])));
+                    self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![queue.id])));
                 }
             }
             TargetMail::Pair(id, differing) => {
@@ -96,7 +96,7 @@ impl Subscriptions<'_> {
                 for node in differing {
                     hosted.differing.get_or_default(node).insert(id);
                 }
-                cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
+                self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
             }
             TargetMail::NodeList(node, differing) => {
                 let before = hosted.differing.remove(&node);
@@ -107,18 +107,18 @@ impl Subscriptions<'_> {
                 if let Some(differing) = differing {
                     hosted.differing.insert(node, differing);
                 }
-                cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(changed)));
+                self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(changed)));
             }
             TargetMail::Subscribe(id, join) => {
                 let Join { from, subscription, options, .. } = *join;
-                self.queues.consumers().subscribe(cx, id, from, subscription, options);
+                self.queues.consumers().subscribe(self.cx, id, from, subscription, options);
             }
-            TargetMail::End(id, reason) => self.end_hosted(cx, id, reason),
-            TargetMail::Round(round) => hosted.intake.on_round(cx, driver, *round),
-            TargetMail::Release => hosted.intake.on_release(cx, driver),
+            TargetMail::End(id, reason) => self.end_hosted(id, reason),
+            TargetMail::Round(round) => hosted.intake.on_round(self.cx, driver, *round),
+            TargetMail::Release => hosted.intake.on_release(self.cx, driver),
             TargetMail::Polled(id) => {
                 if let Some(slot) = driver.slots.find(id) {
-                    hosted.intake.on_polled(cx, slot, id);
+                    hosted.intake.on_polled(self.cx, slot, id);
                 }
             }
             TargetMail::Blocked { target, source, producers } => {
@@ -127,47 +127,47 @@ impl Subscriptions<'_> {
                     hosted.blocked.insert((target, source), producers);
                 }
             }
-            TargetMail::Forward(to, body) => cx.outbox.send(to, *body),
+            TargetMail::Forward(to, body) => self.cx.outbox.send(to, *body),
         }
     }
 
     /// Deletes the recovered queues of subscriptions that had ended, and reports on the others.
-    pub(super) fn restore_hosted(&mut self, cx: &mut Context, topology: &Topology) {
+    pub(super) fn restore_hosted(&mut self) {
         let ids = self.queues.iter().map(Queue::id).filter(|id| is_bindable(*id));
         for id in ids.collect::<Vec<_>>() {
-            let is_defined = topology.subscriptions().by_id(id).is_some();
+            let is_defined = self.topology.subscriptions().by_id(id).is_some();
             if id.kind() == QueueKind::Subscription && !is_defined {
-                self.end_hosted(cx, id, DiscardReason::Unsubscribed);
-            } else if cx.shard() != REGISTRY {
+                self.end_hosted(id, DiscardReason::Unsubscribed);
+            } else if self.cx.shard() != REGISTRY {
                 let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
                 let slot = driver.slots.find(id).expect("the queue was just listed");
                 hosted.named.extend(is_defined.then_some(id));
-                hosted.intake.report(cx);
-                hosted.intake.observe(cx, slot, &driver.slots[slot]);
+                hosted.intake.report(self.cx);
+                hosted.intake.observe(self.cx, slot, &driver.slots[slot]);
             }
         }
     }
 
-    fn create_hosted(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
+    fn create_hosted(&mut self, queue: QueueDefinition) {
         let QueueDefinition { id, ref name, ref settings } = queue;
         if id.kind() != QueueKind::Subscription || id.is_transient() {
-            return self.queues.create(cx, topology, queue);
+            return self.queues.create(self.cx, self.topology, queue);
         }
         // This shard writes the record, so that it precedes all else that the shard writes about the queue.
         let (name, settings) = (name.clone(), (**settings).clone());
-        cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
-        self.queues.insert(cx, topology, queue, 1, FIRST_RESERVE);
+        self.cx.storage.batch().push(Op::QueueCreate { id, name, settings, reserved: FIRST_RESERVE });
+        self.queues.insert(self.cx, self.topology, queue, 1, FIRST_RESERVE);
     }
 
-    fn end_hosted(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
+    fn end_hosted(&mut self, id: QueueId, reason: DiscardReason) {
         let TopicsMut { topics: Topics { hosted, .. }, driver, .. } = self.queues.topics_mut();
         let Some(slot) = driver.slots.find(id) else { return };
         if !driver.slots[slot].has_work_in_progress() {
-            return self.queues.delete(cx, id, reason);
+            return self.queues.delete(self.cx, id, reason);
         }
         hosted.named.remove(&id);
         hosted.ended.insert(id, reason);
-        driver.subscribers.links_of(slot).for_each(|link| cx.outbox.answer(link, Answer::Ended(Error::deleted())));
+        driver.subscribers.links_of(slot).for_each(|link| self.cx.outbox.answer(link, Answer::Ended(Error::deleted())));
     }
 }
 

@@ -11,9 +11,9 @@ use crate::mail::{
 };
 use crate::queues::QueueSet;
 use crate::storage::Due;
-use crate::topology::{Topology, virtual_topic_of};
+use crate::topology::Topology;
 use packhorse_access::Right;
-use packhorse_model::{QueueId, QueueKind, QueueName, ShardId};
+use packhorse_model::{QueueId, QueueKind, ShardId};
 use packhorse_queue::DiscardReason;
 use std::sync::Arc;
 
@@ -62,47 +62,49 @@ impl TopicView<'_> {
 /// Creates and ends subscriptions. That creates and deletes queues, so it is a client of the whole set.
 pub(crate) struct Subscriptions<'a> {
     pub(in crate::queues) queues: &'a mut QueueSet,
+    pub(in crate::queues) cx: &'a mut Context,
+    pub(in crate::queues) topology: &'a mut Topology,
 }
 
 impl Subscriptions<'_> {
-    pub(in crate::queues) fn on_topics_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
-        let Some((key, from)) = self.queues.topics().subject(&mail) else { return self.handle(cx, topology, mail) };
+    pub(in crate::queues) fn on_topics_mail(&mut self, mail: TopicsMail) {
+        let Some((key, from)) = self.queues.topics().subject(&mail) else { return self.handle(mail) };
         let topics = self.queues.topics_mut().topics;
         if let Some(later) = topics.detours.get_mut(&key) {
             return later.push(mail);
         }
-        let id = topology.subscriptions().by_key(&key).map(|(id, _)| id).filter(|id| !cx.owns(*id));
+        let id = self.topology.subscriptions().by_key(&key).map(|(id, _)| id).filter(|id| !self.cx.owns(*id));
         let Some((id, queue)) = id.and_then(|id| Some((id, topics.bound.get(&id).filter(|it| it.consumers > 0)?)))
         else {
-            return self.handle(cx, topology, mail);
+            return self.handle(mail);
         };
         // A consumer may have closed just before, on this connection or on one whose client id it has taken over. The
         // request takes the way of that news, from the link's shard over the queue's, and so arrives behind it.
         let shares = matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
         let others = queue.consumer_shards.keys().copied().filter(|shard| !shares && *shard != from);
-        let way = others.chain([from]).flat_map(|shard| [cx.outbox.owner(id), shard]);
+        let way = others.chain([from]).flat_map(|shard| [self.cx.outbox.owner(id), shard]);
         let arrival = (REGISTRY, TopicsMail::Synchronized(Box::new((key.clone(), mail))).into());
         let (first, body) = way.fold(arrival, |(to, body), via| (via, TargetMail::Forward(to, Box::new(body)).into()));
-        cx.outbox.send(first, body);
+        self.cx.outbox.send(first, body);
         topics.detours.insert(key, Vec::new());
     }
 
-    fn handle(&mut self, cx: &mut Context, topology: &mut Topology, mail: TopicsMail) {
+    fn handle(&mut self, mail: TopicsMail) {
         match mail {
-            TopicsMail::Join(mut join) => match self.subscription_for(cx, topology, &join) {
+            TopicsMail::Join(mut join) => match self.subscription_for(&join) {
                 Ok(id) => {
                     if !join.is_lookup {
                         self.queues.topics_mut().set_preceding(id, std::mem::take(&mut join.preceding));
                     }
-                    self.count_consumer(cx, id, Some(join.from.shard));
-                    self.tell_owner(cx, topology, id, TargetMail::Subscribe(id, join));
+                    self.count_consumer(id, Some(join.from.shard));
+                    self.tell_owner(id, TargetMail::Subscribe(id, join));
                 }
-                Err(error) => cx.outbox.answer(join.from, Answer::Ended(error)),
+                Err(error) => self.cx.outbox.answer(join.from, Answer::Ended(error)),
             },
             TopicsMail::Left(id) => {
-                self.count_consumer(cx, id, None);
+                self.count_consumer(id, None);
                 if id.is_transient() {
-                    self.handle(cx, topology, TopicsMail::EndUnused(id, None));
+                    self.handle(TopicsMail::EndUnused(id, None));
                 }
             }
             TopicsMail::EndUnused(id, link) => {
@@ -113,53 +115,53 @@ impl Subscriptions<'_> {
                 {
                     let reason =
                         if id.is_transient() { DiscardReason::SubscriberLeft } else { DiscardReason::Unsubscribed };
-                    self.end_subscription(cx, topology, id, reason);
+                    self.end_subscription(id, reason);
                 }
                 if let Some(to) = link {
                     let answer = LinksMail::Answer { to, answer: Answer::Unsubscribed };
-                    cx.when_durable(Due::mail(to.shard, Body::Links(answer)));
+                    self.cx.when_durable(Due::mail(to.shard, Body::Links(answer)));
                 }
             }
             TopicsMail::Remove(key, user, receipt) => {
-                match self.queues.topics().removable_subscription(cx, topology, &user, &key) {
+                match self.queues.topics().removable_subscription(self.cx, self.topology, &user, &key) {
                     Ok(id) => {
-                        self.end_subscription(cx, topology, id, DiscardReason::Unsubscribed);
-                        cx.when_durable(Due::Settled(receipt));
+                        self.end_subscription(id, DiscardReason::Unsubscribed);
+                        self.cx.when_durable(Due::Settled(receipt));
                     }
-                    Err(error) => cx.outbox.answer(receipt.link, receipt.refusal(error)),
+                    Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
                 }
             }
-            TopicsMail::End(id, reason) => self.end_subscription(cx, topology, id, reason),
+            TopicsMail::End(id, reason) => self.end_subscription(id, reason),
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
                 let later = self.queues.topics_mut().topics.detours.remove(&key).unwrap_or_default();
-                self.handle(cx, topology, request);
-                later.into_iter().for_each(|request| self.on_topics_mail(cx, topology, request));
+                self.handle(request);
+                later.into_iter().for_each(|request| self.on_topics_mail(request));
             }
             TopicsMail::CreateVirtual(queue) => {
                 let (id, name) = (queue.id, queue.name.clone());
-                self.tell_owner(cx, topology, id, TargetMail::Create(queue));
-                self.bind_virtual(cx, id, name);
+                self.tell_owner(id, TargetMail::Create(queue));
+                self.queues.topics_mut().bind_virtual(self.cx, id, name);
             }
-            TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(cx, id),
-            TopicsMail::Poll(id) => self.queues.topics_mut().topics.polls.push((id, cx.now.mono_ms())),
-            TopicsMail::Report(report) => self.queues.topics_mut().on_report(cx, *report),
+            TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(self.cx, id),
+            TopicsMail::Poll(id) => self.queues.topics_mut().topics.polls.push((id, self.cx.now.mono_ms())),
+            TopicsMail::Report(report) => self.queues.topics_mut().on_report(self.cx, *report),
         }
     }
 
     /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when that is durable.
-    fn tell_owner(&mut self, cx: &mut Context, topology: &mut Topology, id: QueueId, mail: TargetMail) {
-        if cx.owns(id) {
-            self.on_target_mail(cx, topology, mail);
+    fn tell_owner(&mut self, id: QueueId, mail: TargetMail) {
+        if self.cx.owns(id) {
+            self.on_target_mail(mail);
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
-            cx.when_durable(Due::mail(cx.outbox.owner(id), mail.into()));
+            self.cx.when_durable(Due::mail(self.cx.outbox.owner(id), mail.into()));
         } else {
-            cx.outbox.send(cx.outbox.owner(id), mail.into());
+            self.cx.outbox.send(self.cx.outbox.owner(id), mail.into());
         }
     }
 
     /// Counts a consumer that joins from a shard, or with `None` one that has left.
-    fn count_consumer(&mut self, cx: &mut Context, id: QueueId, from: Option<ShardId>) {
+    fn count_consumer(&mut self, id: QueueId, from: Option<ShardId>) {
         let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else { return };
         let before = queue.consumers;
         queue.consumers = if from.is_some() { before + 1 } else { before.saturating_sub(1) };
@@ -168,73 +170,64 @@ impl Subscriptions<'_> {
             queue.consumer_shards.add(shard);
         }
         if before == 0 || queue.consumers == 0 {
-            self.queues.topics().announce_activity(cx, id);
+            self.queues.topics().announce_activity(self.cx, id);
         }
     }
 
     /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and those of virtual topics.
-    pub(crate) fn restore_subscriptions(&mut self, cx: &mut Context, topology: &Topology) {
-        self.restore_hosted(cx, topology);
-        if cx.shard() != REGISTRY {
+    pub(crate) fn restore_subscriptions(&mut self) {
+        self.restore_hosted();
+        if self.cx.shard() != REGISTRY {
             return;
         }
-        let directory = topology.directory();
-        let defined = topology.subscriptions().iter().filter_map(|(id, _)| directory.by_id(id));
+        let directory = self.topology.directory();
+        let defined = self.topology.subscriptions().iter().filter_map(|(id, _)| directory.by_id(id));
         for &QueueDefinition { id, ref name, .. } in
             defined.chain(directory.queues().filter(|it| it.id.has_virtual_topic()))
         {
-            match topology.subscriptions().by_id(id) {
-                Some(binding) => self.queues.topics_mut().bind(cx, id, name.clone(), binding.clone(), true),
-                None => self.bind_virtual(cx, id, name.clone()),
+            match self.topology.subscriptions().by_id(id) {
+                Some(binding) => self.queues.topics_mut().bind(self.cx, id, name.clone(), binding.clone(), true),
+                None => self.queues.topics_mut().bind_virtual(self.cx, id, name.clone()),
             }
-            if !cx.owns(id) {
-                self.queues.topics_mut().topics.rounds.expect_report(cx.outbox.owner(id));
+            if !self.cx.owns(id) {
+                self.queues.topics_mut().topics.rounds.expect_report(self.cx.outbox.owner(id));
             }
         }
-        self.queues.topics_mut().restore_overlaps(topology);
+        self.queues.topics_mut().restore_overlaps(self.topology);
     }
 
-    fn bind_virtual(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
-        if let Some(topic) = virtual_topic_of(&name) {
-            let binding = Binding { key: None, shared: true, topic, selector: None, no_local: None };
-            self.queues.topics_mut().bind(cx, id, name, Arc::new(binding), true);
-        }
-    }
-
-    fn subscription_for(&mut self, cx: &mut Context, topology: &mut Topology, join: &Join) -> Result<QueueId, Error> {
+    fn subscription_for(&mut self, join: &Join) -> Result<QueueId, Error> {
         let Join { from, user, binding: wanted, is_lookup, .. } = join;
-        let topic = topology.directory().topic(wanted.topic.as_str());
+        let topic = self.topology.directory().topic(wanted.topic.as_str());
         if !wanted.topic.has_wildcards() && topic.is_none_or(|topic| self.queues.get(topic.id).is_none()) {
             return Err(Error::new(ErrorKind::NotFound, format!("topic \"{}\" was deleted", wanted.topic)));
         }
-        let Some(key) = &wanted.key else { return self.create_subscription(cx, topology, user, wanted, from.shard) };
-        let existing = self.queues.topics().find_subscription(topology, key);
+        let Some(key) = &wanted.key else { return self.create_subscription(user, wanted, from.shard) };
+        let existing = self.queues.topics().find_subscription(self.topology, key);
         if *is_lookup && existing.as_ref().is_none_or(|(_, current)| **current != *wanted) {
             return Err(Error::new(ErrorKind::NotFound, format!("there is no durable {key}")));
         }
-        self.queues.topics().check_other_nodes(cx, join)?;
+        self.queues.topics().check_other_nodes(self.cx, join)?;
         let Some((id, current)) = existing else {
-            return self.create_subscription(cx, topology, user, wanted, from.shard);
+            return self.create_subscription(user, wanted, from.shard);
         };
         // Knowing the name must not be enough to destroy a subscription to another topic.
-        if current.topic != wanted.topic || !cx.may_use_temporary(user, current.topic.as_name()) {
-            cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
+        if current.topic != wanted.topic || !self.cx.may_use_temporary(user, current.topic.as_name()) {
+            self.cx.access.authorize(user, Right::Receive, current.topic.as_str())?;
         }
         if let Some(problem) = conflict(&current, join).filter(|_| self.queues.topics().consumers(id) > 0) {
             return Err(Error::new(ErrorKind::Locked, format!("{key} has an active consumer, {problem}")));
         }
         if !current.takes_same_messages(wanted) {
-            return self.create_subscription(cx, topology, user, wanted, from.shard);
+            return self.create_subscription(user, wanted, from.shard);
         }
-        topology.define_subscription(cx, id, Some(wanted.clone().into()));
+        self.topology.define_subscription(self.cx, id, Some(wanted.clone().into()));
         Ok(id)
     }
 
     /// Creates a subscription, in place of any that has the same key. Unless it is durable, it lives on `consumer_shard`.
     pub(crate) fn create_subscription(
         &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
         user: &Principal,
         binding: &Binding,
         consumer_shard: ShardId,
@@ -243,47 +236,41 @@ impl Subscriptions<'_> {
         if binding.is_durable() && binding.topic.as_name().is_temporary() {
             return Err(Error::new(ErrorKind::Invalid, "a temporary topic cannot have a durable subscription"));
         }
-        let replaced = binding.key.as_ref().and_then(|key| topology.subscriptions().by_key(key)).map(|(id, _)| id);
-        let queue = topology.new_subscription(cx, user, binding, replaced, consumer_shard)?;
+        let replaced = binding.key.as_ref().and_then(|key| self.topology.subscriptions().by_key(key)).map(|(id, _)| id);
+        let queue = self.topology.new_subscription(self.cx, user, binding, replaced, consumer_shard)?;
         if let Some(replaced) = replaced {
-            self.end_subscription(cx, topology, replaced, DiscardReason::SubscriptionReplaced);
+            self.end_subscription(replaced, DiscardReason::SubscriptionReplaced);
         }
         let (id, binding) = (queue.id, Arc::new(binding.clone()));
-        let owner = cx.outbox.owner(id);
-        if cx.owns(id) {
-            self.on_target_mail(cx, topology, TargetMail::Create(queue.clone()));
+        let owner = self.cx.outbox.owner(id);
+        if self.cx.owns(id) {
+            self.on_target_mail(TargetMail::Create(queue.clone()));
         } else {
-            cx.outbox.send(owner, TargetMail::Create(queue.clone()).into());
+            self.cx.outbox.send(owner, TargetMail::Create(queue.clone()).into());
         }
-        topology.define_subscription(cx, id, Some(binding.clone()));
+        self.topology.define_subscription(self.cx, id, Some(binding.clone()));
         if binding.is_durable() {
             // A queue without a definition is deleted at the next start, so only copies may reach it before that.
-            self.tell_owner(cx, topology, id, TargetMail::Announce(queue.clone()));
-            if !cx.owns(id) {
-                self.queues.topics_mut().topics.rounds.write_after(cx, owner);
+            self.tell_owner(id, TargetMail::Announce(queue.clone()));
+            if !self.cx.owns(id) {
+                self.queues.topics_mut().topics.rounds.write_after(self.cx, owner);
             }
         }
-        if binding.key.is_some() && !cx.owns(id) {
+        if binding.key.is_some() && !self.cx.owns(id) {
             let differing = self.queues.topics().topics.elsewhere.differing(&binding).collect();
-            cx.outbox.send(owner, TargetMail::Pair(id, differing).into());
+            self.cx.outbox.send(owner, TargetMail::Pair(id, differing).into());
         }
         // In a cluster, the subscription may be older on another node, which stops getting this node's messages now.
-        let gets_backlog = binding.key.is_some() && cx.network.cluster.is_some();
-        self.queues.topics_mut().bind(cx, id, queue.name, binding, gets_backlog);
+        let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
+        self.queues.topics_mut().bind(self.cx, id, queue.name, binding, gets_backlog);
         Ok(id)
     }
 
     /// Ends a subscription and its consumers. Its queue stays until transactions that consumed from it are decided.
-    pub(crate) fn end_subscription(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        id: QueueId,
-        reason: DiscardReason,
-    ) {
-        topology.define_subscription(cx, id, None);
-        self.queues.topics_mut().unbind(cx, id);
-        self.tell_owner(cx, topology, id, TargetMail::End(id, reason));
+    pub(crate) fn end_subscription(&mut self, id: QueueId, reason: DiscardReason) {
+        self.topology.define_subscription(self.cx, id, None);
+        self.queues.topics_mut().unbind(self.cx, id);
+        self.tell_owner(id, TargetMail::End(id, reason));
     }
 }
 
