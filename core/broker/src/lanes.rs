@@ -32,7 +32,7 @@ use crate::command::Traffic;
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef};
-use crate::queues::QueueSet;
+use crate::queues::{QueueSet, Subscriptions};
 use crate::sorted::SortedMap;
 use crate::storage::{Due, Pressure};
 use crate::topology::Topology;
@@ -82,6 +82,19 @@ struct Shared {
     starved: BTreeSet<QueueId>,
     /// The totals of lanes that no longer exist.
     retired: SortedMap<Arc<Label>, Traffic>,
+}
+
+/// The owners below the lanes, for work that may create queues.
+pub(crate) struct Host<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) topology: &'a mut Topology,
+    pub(crate) queues: &'a mut QueueSet,
+}
+
+impl Host<'_> {
+    fn subscriptions(&mut self) -> Subscriptions<'_> {
+        self.queues.subscriptions(self.cx, self.topology)
+    }
 }
 
 /// What the lanes of one queue work with.
@@ -155,13 +168,8 @@ impl Lanes {
         self.at(cx, queues, lane.id.queue, |station, env| station.recover(env, lane));
     }
 
-    pub(crate) fn on_mail(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        mail: LanesMail,
-    ) {
+    pub(crate) fn on_mail(&mut self, host: &mut Host<'_>, mail: LanesMail) {
+        let Host { cx, topology, queues } = host;
         match mail {
             LanesMail::Configure(options) => {
                 let before = std::mem::replace(&mut cx.network, options);
@@ -189,8 +197,8 @@ impl Lanes {
                 cx.when_durable(Due::mail(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay })))
             }
             LanesMail::SyncStored { from, relay } => self.on_sync_stored(cx, from, relay),
-            LanesMail::Missed(nodes) => self.on_missed(cx, topology, queues, &nodes),
-            LanesMail::TopicsChanged(pattern) => self.route_topics(cx, topology, queues, &pattern),
+            LanesMail::Missed(nodes) => self.on_missed(host, &nodes),
+            LanesMail::TopicsChanged(pattern) => self.route_topics(host, &pattern),
             LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
             LanesMail::Unsubscribed(key) => self.on_unsubscribed(key),
             LanesMail::BridgeRemoved { name, may_be_renamed } => {
@@ -199,13 +207,13 @@ impl Lanes {
             LanesMail::RemoveBridge(removal) => self.remove_bridge(cx, queues, *removal),
             LanesMail::Defined(defined) => self.topics.defined = Some(defined),
             LanesMail::DiscardStranded(id) => self.discard_stranded(cx, queues, id),
-            LanesMail::Received(session, bytes) => self.on_received(cx, topology, queues, session, bytes),
+            LanesMail::Received(session, bytes) => self.on_received(host, session, bytes),
             LanesMail::Accepted(session) => self.on_accepted(cx, queues, session),
             LanesMail::Up(session) => {
                 plain::create_pulled_queues(cx, topology, &session);
                 self.on_up(cx, queues, session);
             }
-            LanesMail::Frames(session, bytes) => self.on_frames(cx, topology, queues, session, &bytes),
+            LanesMail::Frames(session, bytes) => self.on_frames(host, session, &bytes),
             LanesMail::Down(session) => {
                 self.inlets.remove(&session);
                 if self.shared.outlets.remove(|other| other.id == session) {
@@ -216,8 +224,8 @@ impl Lanes {
                 self.shared.outlets.end(cx, session, self.stations.keys());
                 self.review();
             }
-            LanesMail::Resolved(session, advert) => self.on_resolved(cx, topology, queues, session, *advert),
-            LanesMail::Lookup(session, advert) => self.on_lookup(cx, topology, queues, session, *advert),
+            LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
+            LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
             LanesMail::Large(id, event) => self.at(cx, queues, id, |station, env| station.on_large(env, event)),
             LanesMail::Plain(session, id, role, status) => {
                 self.at(cx, queues, id, |station, env| station.on_plain_status(env, session, role, *status))

@@ -29,6 +29,7 @@ mod waiting;
 mod watch;
 
 pub(crate) use relocation::Move;
+pub(crate) use topics::Subscriptions;
 pub(crate) use watch::{Demand, POLL_WAIT_MS, capacity_for_peers};
 
 use crate::command::{Alarm, Blocked, Command, Rates};
@@ -58,7 +59,7 @@ use retired::Retired;
 use std::sync::Arc;
 use subscribers::Consumers;
 use temporary::ReservedIds;
-use topics::{Subscriptions, TopicView, Topics, TopicsMut};
+use topics::{TopicView, Topics, TopicsMut};
 use watch::Watches;
 
 /// Maximum entries per dispatch call, so that links can send and renew credit between calls.

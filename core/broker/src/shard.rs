@@ -14,6 +14,7 @@ use crate::command::{Command, Counters, Reply, ShardReport};
 use crate::config::Config;
 use crate::frontend::{Closing, Frontend};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
+use crate::lanes::Host;
 use crate::mail::{AdminMail, Body, FrontendMail, QueueDefinition, REGISTRY};
 use crate::options::Options;
 use connections::Connections;
@@ -167,7 +168,7 @@ impl<S: Store> Shard<S> {
             lanes.configure_topics(cx, topology);
             topology.resolve_default_dead_letter_queue(cx);
             queues.subscriptions(cx, topology).restore_subscriptions();
-            lanes.route_topics(cx, topology, queues, &Pattern::any());
+            lanes.route_topics(&mut Host { cx, topology, queues }, &Pattern::any());
             self.owners.deliver_events(&mut self.connections);
             self.owners.peers.update_join(&mut self.owners.cx);
             self.owners.deliver_events(&mut self.connections);
@@ -269,9 +270,10 @@ impl<S: Store> Shard<S> {
             }
         }
         owners.deliver_all(connections);
-        owners.lanes.update_topics(&mut owners.cx, &mut owners.topology, &mut owners.queues);
-        owners.lanes.end_turn(&mut owners.cx, &mut owners.queues);
-        owners.queues.consumers().answer_drains(&mut owners.cx);
+        let Owners { cx, topology, queues, lanes, .. } = owners;
+        lanes.update_topics(&mut Host { cx, topology, queues });
+        lanes.end_turn(cx, queues);
+        queues.consumers().answer_drains(cx);
         owners.deliver_all(connections);
         owners.cx.storage.set_other_memory(connections.memory_bytes() + owners.queues.memory_bytes());
         // Every delivery has reached its link by now, so no link still needs a body from the cache.

@@ -3,13 +3,12 @@
 //! The publisher's broker puts one copy into it. Lanes push that to the forwarder of the same topic and audience on
 //! the next broker, and the last one fans it out. Nothing is copied on the way, so no ring of bridges duplicates it.
 
-use super::Env;
 use super::interests::{GRACE_MS, Interests, Way, audience_of, is_in_own_cluster, key_of, own_tag};
+use super::{Env, Host};
 use crate::context::Context;
 use crate::mail::{Binding, Session};
 use crate::queues::QueueSet;
 use crate::sorted::SortedSet;
-use crate::topology::Topology;
 use packhorse_lane::wire::{Audience, Terms, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName};
 use packhorse_queue::{DiscardReason, Queue};
@@ -140,21 +139,14 @@ impl Forwarders {
     }
 
     /// Creates a forwarder unless it exists. It does nothing before the next [`Forwarders::route`].
-    pub(super) fn require(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        topic: &QueueName,
-        audience: Audience,
-    ) {
+    pub(super) fn require(&mut self, host: &mut Host<'_>, topic: &QueueName, audience: Audience) {
         if self.find(topic, audience).is_none()
-            && let Some(queue) = topology.new_forwarder(cx, topic, self.by_id.len())
+            && let Some(queue) = host.topology.new_forwarder(host.cx, topic, self.by_id.len())
         {
-            let forwarder = Forwarder { is_kept: !is_in_own_cluster(cx, audience), ..Forwarder::new(audience) };
-            forwarder.store(cx, queue.id);
+            let forwarder = Forwarder { is_kept: !is_in_own_cluster(host.cx, audience), ..Forwarder::new(audience) };
+            forwarder.store(host.cx, queue.id);
             self.insert(queue.id, topic, forwarder);
-            queues.create(cx, topology, queue);
+            host.queues.create(host.cx, host.topology, queue);
         }
     }
 
@@ -189,14 +181,8 @@ impl Forwarders {
     }
 
     /// Brings the forwarders of a topic in line with the subscriptions here and elsewhere. Returns those that changed.
-    pub(super) fn route(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        interests: &Interests,
-        topic: &QueueName,
-    ) -> Vec<QueueId> {
+    pub(super) fn route(&mut self, host: &mut Host<'_>, interests: &Interests, topic: &QueueName) -> Vec<QueueId> {
+        let Host { cx, topology, queues } = host;
         let mut local = BTreeSet::new();
         local.extend([Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))]);
         local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
@@ -210,11 +196,13 @@ impl Forwarders {
         let source =
             topology.directory().topic(topic.as_str()).map(|topic| topic.id).filter(|id| queues.get(*id).is_some());
         if let Some(source) = source {
-            ways.keys().for_each(|audience| self.require(cx, topology, queues, topic, *audience));
+            ways.keys().for_each(|audience| self.require(host, topic, *audience));
             let is_missing =
                 |(audience, way): (&Audience, &Way<'_>)| way.durable && self.find(topic, *audience).is_none();
-            queues.topics_mut().set_lacks_forwarder(source, interests.is_incomplete() || ways.iter().any(is_missing));
+            let lacks_one = interests.is_incomplete() || ways.iter().any(is_missing);
+            host.queues.topics_mut().set_lacks_forwarder(source, lacks_one);
         }
+        let Host { cx, queues, .. } = host;
         let mut changed = Vec::new();
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let (forwarder, way) = (self.by_id.get_mut(&id).expect("the indexes agree"), ways.get(&audience));

@@ -3,10 +3,10 @@
 //! *Hearsay* comes from a third node or from the database. It may be out of date, so it only adds durable interests, and
 //! only while their node is not connected. That node's next list corrects them.
 
-use super::Lanes;
 use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
 use super::outlet::Outlets;
 use super::untracked::Informant;
+use super::{Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Binding, REGISTRY, Session, SessionRef, stable_hash};
 use crate::queues::QueueSet;
@@ -142,22 +142,16 @@ impl Lanes {
     }
 
     /// The outbox cannot continue without these subscriptions, so they count even for a node that was abandoned.
-    pub(super) fn on_missed(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        nodes: &[OtherNode],
-    ) {
+    pub(super) fn on_missed(&mut self, host: &mut Host<'_>, nodes: &[OtherNode]) {
         let (topics, mut has_changed) = (&mut self.topics, false);
         for node in nodes {
             topics.hearsay.abandoned.remove(&node.broker);
-            let interests = stored_interests(cx, node);
-            has_changed |= topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests, None);
-            node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
+            let interests = stored_interests(host.cx, node);
+            has_changed |= topics.hearsay.learn(host.cx, &mut topics.interests, node.broker, interests, None);
+            node.virtual_queues.iter().for_each(|name| require_virtual_queue(host.cx, host.topology, name));
         }
         if has_changed {
-            self.route_topics(cx, topology, queues, &Pattern::any());
+            self.route_topics(host, &Pattern::any());
         }
     }
 }

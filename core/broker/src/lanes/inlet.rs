@@ -2,7 +2,7 @@
 
 use super::topics::SUBSCRIPTION_ADVERT;
 use super::transit::{Transit, aged};
-use super::{Lanes, replies};
+use super::{Host, Lanes, replies};
 use crate::command::Stall;
 use crate::context::Context;
 use crate::mail::{Body, LanesMail, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
@@ -47,14 +47,7 @@ impl Lanes {
         self.on_up(cx, queues, session);
     }
 
-    pub(super) fn on_received(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        id: SessionRef,
-        mut bytes: Vec<u8>,
-    ) {
+    pub(super) fn on_received(&mut self, host: &mut Host<'_>, id: SessionRef, mut bytes: Vec<u8>) {
         let inlet = self.inlets.get_or_default(id);
         if inlet.failed {
             return;
@@ -64,28 +57,22 @@ impl Lanes {
             bytes = std::mem::take(&mut inlet.partial);
         }
         let mut rest = &bytes[..];
-        let result = self.split(cx, topology, queues, id, &mut rest);
+        let result = self.split(host, id, &mut rest);
         let inlet = self.inlets.get_or_default(id);
         inlet.partial = if rest.len() == bytes.len() { bytes } else { rest.to_vec() };
         if let Err(malformed) = result {
             inlet.failed = true;
             let why = Stall::new("protocol-error", format!("a lane frame has an {malformed}"));
-            cx.outbox.post(id.event(PeerEvent::Close(Box::new(why))));
+            host.cx.outbox.post(id.event(PeerEvent::Close(Box::new(why))));
         }
     }
 
-    fn split(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        id: SessionRef,
-        stream: &mut &[u8],
-    ) -> Result<(), Malformed> {
+    fn split(&mut self, host: &mut Host<'_>, id: SessionRef, stream: &mut &[u8]) -> Result<(), Malformed> {
         let mut forwarded = SortedMap::<ShardId, Vec<u8>>::default();
         let mut session = self.shared.outlets.session(id).cloned();
         let mut rewritten = Vec::new();
         while let Some((mut frame, mut bytes)) = Frame::read(stream)? {
+            let Host { cx, topology, queues } = host;
             if self.count_transit(cx, id, &mut frame, bytes) {
                 rewritten.clear();
                 frame.write(&mut rewritten);
@@ -100,9 +87,7 @@ impl Lanes {
                 }
                 (_, None) => return Err(Malformed("handshake before it")),
                 (Frame::Refresh, _) => cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
-                (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => {
-                    self.on_topic_frame(cx, topology, queues, from, frame)
-                }
+                (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => self.on_topic_frame(host, from, frame),
                 (Frame::Topic(_), _) => forwarded.get_or_default(REGISTRY).extend_from_slice(bytes),
                 (frame, Some(session)) => match (local_queue(topology, &frame), frame) {
                     (Some(queue), _) if !cx.owns(queue) => {
@@ -112,13 +97,13 @@ impl Lanes {
                         cx.outbox.send(REGISTRY, Body::Lanes(LanesMail::Lookup(id, Box::new(advert))))
                     }
                     (None, Frame::Advert(advert)) => self.on_missing(cx, topology, session, advert),
-                    (queue, frame) => self.on_frame(cx, queues, session, queue, frame),
+                    (queue, frame) => self.on_frame(host, session, queue, frame),
                 },
             }
         }
         forwarded
             .into_entries()
-            .for_each(|(shard, bytes)| cx.outbox.send(shard, Body::Lanes(LanesMail::Frames(id, bytes))));
+            .for_each(|(shard, bytes)| host.cx.outbox.send(shard, Body::Lanes(LanesMail::Frames(id, bytes))));
         Ok(())
     }
 
@@ -138,31 +123,18 @@ impl Lanes {
         true
     }
 
-    pub(super) fn on_frames(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        id: SessionRef,
-        mut stream: &[u8],
-    ) {
+    pub(super) fn on_frames(&mut self, host: &mut Host<'_>, id: SessionRef, mut stream: &[u8]) {
         let Some(session) = self.shared.outlets.session(id).cloned() else { return };
         while let Ok(Some((frame, _))) = Frame::read(&mut stream) {
             match frame {
-                Frame::Topic(frame) => self.on_topic_frame(cx, topology, queues, &session, frame),
-                frame => self.on_frame(cx, queues, &session, local_queue(topology, &frame), frame),
+                Frame::Topic(frame) => self.on_topic_frame(host, &session, frame),
+                frame => self.on_frame(host, &session, local_queue(host.topology, &frame), frame),
             }
         }
     }
 
-    fn on_frame(
-        &mut self,
-        cx: &mut Context,
-        queues: &mut QueueSet,
-        from: &Session,
-        to: Option<QueueId>,
-        frame: Frame<'_>,
-    ) {
+    fn on_frame(&mut self, host: &mut Host<'_>, from: &Session, to: Option<QueueId>, frame: Frame<'_>) {
+        let Host { cx, queues, .. } = host;
         match frame {
             Frame::ToTarget { source, target, body } => {
                 self.at(cx, queues, target, |station, env| station.on_source_frame(env, from, source, body))
@@ -203,19 +175,12 @@ impl Lanes {
         }
     }
 
-    pub(super) fn on_resolved(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        id: SessionRef,
-        advert: Advert,
-    ) {
+    pub(super) fn on_resolved(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
         let (frame, mut bytes) = (Frame::Advert(advert), Vec::new());
         frame.write(&mut bytes);
-        match local_queue(topology, &frame).filter(|queue| !cx.owns(*queue)) {
-            Some(queue) => cx.outbox.send(cx.outbox.owner(queue), Body::Lanes(LanesMail::Frames(id, bytes))),
-            None => self.on_frames(cx, topology, queues, id, &bytes),
+        match local_queue(host.topology, &frame).filter(|queue| !host.cx.owns(*queue)) {
+            Some(queue) => host.cx.outbox.send(host.cx.outbox.owner(queue), Body::Lanes(LanesMail::Frames(id, bytes))),
+            None => self.on_frames(host, id, &bytes),
         }
     }
 

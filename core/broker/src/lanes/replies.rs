@@ -7,11 +7,10 @@
 use super::inlet::relays;
 use super::pairing::Pairing;
 use super::station::Station;
-use super::{Env, Lanes};
+use super::{Env, Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Session, SessionRef};
-use crate::queues::{Demand, QueueSet};
-use crate::topology::Topology;
+use crate::queues::Demand;
 use packhorse_lane::wire::{Advert, LaneRefusal, Patterns, Terms};
 use packhorse_model::{BrokerId, LaneId, QueueName, Temporary};
 use std::sync::Arc;
@@ -65,29 +64,22 @@ pub(super) fn reply_session(cx: &Context, session: &Session, name: &QueueName) -
 
 impl Lanes {
     /// Registry only: handles an advert for a temporary name that the connection's shard did not know.
-    pub(super) fn on_lookup(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        id: SessionRef,
-        advert: Advert,
-    ) {
+    pub(super) fn on_lookup(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
         let Some(from) = self.shared.outlets.session(id).cloned() else { return };
         let hops = advert.state.supply.min(MAX_HOPS.into()) as u8;
         if advert.question > 0
             && hops > 1
-            && topology.temporary(&advert.name).is_none()
-            && self.can_pass_on(cx, &from, &advert.name)
-            && let Ok(queue) = topology.define_temporary(cx, advert.name.clone(), from.principal.user())
+            && host.topology.temporary(&advert.name).is_none()
+            && self.can_pass_on(host.cx, &from, &advert.name)
+            && let Ok(queue) = host.topology.define_temporary(host.cx, advert.name.clone(), from.principal.user())
         {
             let proxy = queue.id;
-            queues.create(cx, topology, queue);
-            self.at(cx, queues, proxy, |station, _| {
+            host.queues.create(host.cx, host.topology, queue);
+            self.at(host.cx, host.queues, proxy, |station, _| {
                 station.reply_path.iter_mut().for_each(|path| path.hops = hops - 1)
             });
         }
-        self.on_resolved(cx, topology, queues, id, advert);
+        self.on_resolved(host, id, advert);
     }
 
     fn can_pass_on(&self, cx: &Context, from: &Session, name: &QueueName) -> bool {

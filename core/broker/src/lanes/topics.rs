@@ -3,13 +3,13 @@
 use super::hearsay::Hearsay;
 use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
 use super::propagation::Propagation;
-use super::{Env, Lanes};
+use super::{Env, Host, Lanes};
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
 use crate::sorted::{SortedMap, SortedSet};
-use crate::topology::{Topology, Waiter};
+use crate::topology::Waiter;
 use packhorse_access::Right;
 use packhorse_lane::wire::{
     Advert, Audience, Interest, LaneRefusal, NamedSubscription, QueueState, Standing, TopicFrame, Wire,
@@ -89,27 +89,19 @@ impl Lanes {
     }
 
     /// Routes the topics that match `pattern` again, and schedules new lists for the peers.
-    pub(crate) fn route_topics(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        pattern: &Pattern,
-    ) {
+    pub(crate) fn route_topics(&mut self, host: &mut Host<'_>, pattern: &Pattern) {
         self.topics.is_outdated |= !self.shared.outlets.is_empty();
-        if self.topics.interests.is_empty() && self.shared.forwarders.is_empty() && !queues.topics().lacks_forwarders()
-        {
+        let local = host.queues.topics();
+        if self.topics.interests.is_empty() && self.shared.forwarders.is_empty() && !local.lacks_forwarders() {
             return;
         }
         let names = if pattern.has_wildcards() {
-            SortedSet::of(
-                queues.topics().sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned(),
-            )
+            SortedSet::of(local.sources_matching(pattern).chain(self.shared.forwarders.topics(pattern)).cloned())
         } else {
             SortedSet::of([pattern.as_name().clone()])
         };
         for name in names.keys().filter(|name| !name.is_temporary()) {
-            for id in self.shared.forwarders.route(cx, topology, queues, &self.topics.interests, name) {
+            for id in self.shared.forwarders.route(host, &self.topics.interests, name) {
                 self.stations.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
             }
@@ -125,30 +117,30 @@ impl Lanes {
     }
 
     #[inline]
-    pub(crate) fn update_topics(&mut self, cx: &mut Context, topology: &mut Topology, queues: &mut QueueSet) {
-        if cx.shard() != REGISTRY {
+    pub(crate) fn update_topics(&mut self, host: &mut Host<'_>) {
+        if host.cx.shard() != REGISTRY {
             return;
         }
-        let (topics, now_ms) = (&mut self.topics, cx.now.mono_ms());
+        let (topics, now_ms) = (&mut self.topics, host.cx.now.mono_ms());
         let has_expired = topics.interests.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
         if std::mem::replace(&mut topics.generation, self.shared.generation) != topics.generation || has_expired {
             let is_up = |session| self.shared.outlets.session(session).is_some();
             topics.interests.expire(now_ms, is_up);
-            topics.hearsay.end_sessions(cx, &mut topics.interests, is_up);
+            topics.hearsay.end_sessions(host.cx, &mut topics.interests, is_up);
             topics.propagation.end_sessions(is_up);
             topics.sent.retain(|session, _| is_up(*session));
             topics.withdrawn.retain(|session, _| is_up(*session));
             let nodes = self.shared.outlets.sessions().filter(|session| session.is_cluster());
-            queues.subscriptions(cx, topology).retain_nodes(&SortedSet::of(nodes.map(|node| node.peer())));
-            self.route_topics(cx, topology, queues, &Pattern::any());
+            host.subscriptions().retain_nodes(&SortedSet::of(nodes.map(|node| node.peer())));
+            self.route_topics(host, &Pattern::any());
         }
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
             self.shared.agenda.push(id);
         }
         if self.topics.is_outdated && now_ms >= self.topics.paused_until_ms {
-            self.send_interests(cx, queues);
+            self.send_interests(host.cx, host.queues);
         }
-        self.topics.propagation.update(cx, queues, &mut self.shared.outlets, !self.topics.is_outdated);
+        self.topics.propagation.update(host.cx, host.queues, &mut self.shared.outlets, !self.topics.is_outdated);
     }
 
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
@@ -204,85 +196,68 @@ impl Lanes {
         }
     }
 
-    pub(super) fn on_topic_frame(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        from: &Session,
-        frame: TopicFrame,
-    ) {
+    pub(super) fn on_topic_frame(&mut self, host: &mut Host<'_>, from: &Session, frame: TopicFrame) {
         match frame {
             TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
-                let mut changed = self.topics.interests.replace(cx, from, interests);
-                let is_renamed = self.forget_former_names(cx, from);
+                let mut changed = self.topics.interests.replace(host.cx, from, interests);
+                let is_renamed = self.forget_former_names(host.cx, from);
                 if is_renamed || changed.keys().filter(|pattern| pattern.has_wildcards()).count() > 1 {
                     changed = SortedSet::of([Pattern::any()]);
                 }
-                changed.keys().for_each(|pattern| self.route_topics(cx, topology, queues, pattern));
+                changed.keys().for_each(|pattern| self.route_topics(host, pattern));
                 if from.is_cluster() {
                     self.topics.hearsay.on_own_list(from);
                 }
                 if from.is_cluster() && !from.reports_standing {
-                    cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
+                    host.cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
                 }
             }
-            TopicFrame::Hearsay { node, interests } if from.is_cluster() && node != cx.storage.broker_id() => {
+            TopicFrame::Hearsay { node, interests } if from.is_cluster() && node != host.cx.storage.broker_id() => {
                 let informant = Some((from.peer(), from.id));
-                if self.topics.hearsay.learn(cx, &mut self.topics.interests, node, interests, informant) {
-                    self.route_topics(cx, topology, queues, &Pattern::any());
+                if self.topics.hearsay.learn(host.cx, &mut self.topics.interests, node, interests, informant) {
+                    self.route_topics(host, &Pattern::any());
                 }
             }
             TopicFrame::VirtualQueues(names) if from.is_cluster() => {
-                self.topics.hearsay.on_virtual_queues(cx, topology, from, names)
+                self.topics.hearsay.on_virtual_queues(host.cx, host.topology, from, names)
             }
-            TopicFrame::Sync { relay } if from.is_cluster() => self.topics.propagation.on_sync(cx, from.id, relay),
+            TopicFrame::Sync { relay } if from.is_cluster() => self.topics.propagation.on_sync(host.cx, from.id, relay),
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
             TopicFrame::Standing(standing) if from.is_cluster() => {
                 // The standing follows all hearsay that a session begins with.
                 if self.topics.interests.untracked.remove_outdated(from.peer(), from.id) {
-                    self.route_topics(cx, topology, queues, &Pattern::any());
+                    self.route_topics(host, &Pattern::any());
                 }
-                cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, standing)))
+                host.cx.outbox.post(Body::Peers(PeersMail::Heard(from.id, standing)))
             }
-            TopicFrame::Advert { audience, advert } => {
-                self.on_forwarder_advert(cx, topology, queues, from, audience, advert)
-            }
+            TopicFrame::Advert { audience, advert } => self.on_forwarder_advert(host, from, audience, advert),
             TopicFrame::Unsubscribed { key } if from.is_cluster() => {
-                let named = queues.topics().bindings().find(|(_, binding)| binding.digest() == Some(key));
-                if let Some(id) = named.map(|(id, _)| id).filter(|id| queues.topics().consumers(*id) == 0) {
+                let named = host.queues.topics().bindings().find(|(_, binding)| binding.digest() == Some(key));
+                if let Some(id) = named.map(|(id, _)| id).filter(|id| host.queues.topics().consumers(*id) == 0) {
                     self.topics.removing.insert(key);
-                    queues.subscriptions(cx, topology).end_subscription(id, DiscardReason::Unsubscribed);
+                    host.subscriptions().end_subscription(id, DiscardReason::Unsubscribed);
                 }
             }
             TopicFrame::Named(names) if from.is_cluster() => {
-                let changed = queues.subscriptions(cx, topology).set_names_of(from.peer(), names);
-                self.renew_pairings(cx, changed);
+                let changed = host.subscriptions().set_names_of(from.peer(), names);
+                self.renew_pairings(host.cx, changed);
             }
-            TopicFrame::Handover(definition) if from.is_cluster() => take_over(cx, topology, queues, from, &definition),
+            TopicFrame::Handover(definition) if from.is_cluster() => take_over(host, from, &definition),
             _ => {}
         }
     }
 
-    fn on_forwarder_advert(
-        &mut self,
-        cx: &mut Context,
-        topology: &mut Topology,
-        queues: &mut QueueSet,
-        from: &Session,
-        audience: Audience,
-        advert: Advert,
-    ) {
+    fn on_forwarder_advert(&mut self, host: &mut Host<'_>, from: &Session, audience: Audience, advert: Advert) {
         let (topic, pattern) = (&advert.name, Pattern::of_topic(&advert.name));
         let is_carried =
             from.terms.receives && from.terms.covers(topic) && !pattern.has_wildcards() && !topic.is_temporary();
-        let may_send = cx.access.rights(&from.principal, topic.as_str()).contains(Right::Send);
+        let may_send = host.cx.access.rights(&from.principal, topic.as_str()).contains(Right::Send);
         if is_carried && may_send && advert.state.supply > 0 && self.shared.forwarders.find(topic, audience).is_none() {
-            self.shared.forwarders.require(cx, topology, queues, topic, audience);
-            self.route_topics(cx, topology, queues, &pattern);
+            self.shared.forwarders.require(host, topic, audience);
+            self.route_topics(host, &pattern);
         }
         if let Some(id) = self.shared.forwarders.find(topic, audience) {
-            self.at(cx, queues, id, |station, env| station.on_advert(env, from.id, advert));
+            self.at(host.cx, host.queues, id, |station, env| station.on_advert(env, from.id, advert));
         } else if advert.question > 0 {
             let refusal = Some(if may_send { LaneRefusal::NotFound } else { LaneRefusal::Unauthorized });
             let state = QueueState { refusal, ..QueueState::default() };
@@ -293,14 +268,15 @@ impl Lanes {
 }
 
 /// Creates a durable subscription of a draining node here. Lanes then bring its messages.
-fn take_over(cx: &mut Context, topology: &mut Topology, queues: &mut QueueSet, from: &Session, definition: &[u8]) {
+fn take_over(host: &mut Host<'_>, from: &Session, definition: &[u8]) {
     let Ok(ref binding @ Binding { key: Some(ref key), .. }) = Binding::decode(definition) else { return };
-    if !key.durable || queues.topics().find_subscription(topology, key).is_some() {
+    if !key.durable || host.queues.topics().find_subscription(host.topology, key).is_some() {
         return;
     }
-    if let Err(error) = queues.subscriptions(cx, topology).create_subscription(&from.principal, binding, REGISTRY) {
-        cx.outbox.log(Level::Warn, None, format!("cannot take over {key} from a draining node: {}", error.text));
-    } else if !binding.topic.has_wildcards() && topology.directory().topic(binding.topic.as_str()).is_none() {
-        topology.require_address(cx, &from.principal, Address::Topic(binding.topic.as_name().clone()), Waiter::Nobody);
+    if let Err(error) = host.subscriptions().create_subscription(&from.principal, binding, REGISTRY) {
+        host.cx.outbox.log(Level::Warn, None, format!("cannot take over {key} from a draining node: {}", error.text));
+    } else if !binding.topic.has_wildcards() && host.topology.directory().topic(binding.topic.as_str()).is_none() {
+        let topic = Address::Topic(binding.topic.as_name().clone());
+        host.topology.require_address(host.cx, &from.principal, topic, Waiter::Nobody);
     }
 }

@@ -6,7 +6,7 @@ use crate::config::Config;
 use crate::context::{Context, Notices};
 use crate::frontend::LinkNames;
 use crate::io::Effect;
-use crate::lanes::Lanes;
+use crate::lanes::{Host, Lanes};
 use crate::links::{Broker, Event, Links, OTHER_NODES};
 use crate::mail::Body;
 use crate::outbox::Outbox;
@@ -74,6 +74,7 @@ impl Owners {
     }
 
     pub(super) fn deliver(&mut self, connections: &mut Connections, body: Body) {
+        let Owners { cx, topology, queues, .. } = self;
         match body {
             Body::Access(access) => {
                 self.lanes.review();
@@ -81,11 +82,11 @@ impl Owners {
                 broker.set_access(access, |broker, id, event| connections.notify(broker, id, event));
                 connections.for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
             }
-            Body::Topology(mail) => self.topology.on_mail(&mut self.cx, mail),
-            Body::Queues(mail) => self.queues.on_mail(&mut self.cx, &mut self.topology, mail),
-            Body::Transactions(mail) => self.transactions.on_mail(&mut self.cx, &mut self.queues, mail),
-            Body::Lanes(mail) => self.lanes.on_mail(&mut self.cx, &mut self.topology, &mut self.queues, mail),
-            Body::Peers(mail) => self.peers.on_mail(&mut self.cx, mail),
+            Body::Topology(mail) => topology.on_mail(cx, mail),
+            Body::Queues(mail) => queues.on_mail(cx, topology, mail),
+            Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
+            Body::Lanes(mail) => self.lanes.on_mail(&mut Host { cx, topology, queues }, mail),
+            Body::Peers(mail) => self.peers.on_mail(cx, mail),
             Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| connections.notify(broker, id, event)),
             Body::Admin(mail) => self.executor().on_mail(mail),
             Body::Frontend(mail) => self.names.on_mail(&mut self.cx.outbox, self.cx.now.mono_ms(), mail),
