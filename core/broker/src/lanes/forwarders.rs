@@ -183,14 +183,13 @@ impl Forwarders {
     /// Brings the forwarders of a topic in line with the subscriptions here and elsewhere. Returns those that changed.
     pub(super) fn route(&mut self, host: &mut Host<'_>, interests: &Interests, topic: &QueueName) -> Vec<QueueId> {
         let Host { cx, topology, queues } = host;
-        let mut local = BTreeSet::new();
-        local.extend([Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))]);
+        let mut local = vec![Audience::Broker(own_tag(cx)), Audience::Node(own_tag(cx))];
         local.extend(queues.topics().bindings_of(topic).map(|binding| audience_of(cx, binding)));
         let mut ways = interests.ways(cx, topic, &|_| true);
         // The cluster's name may be configured only after recovery, so `audience_of` is not enough.
         let keys = SortedSet::of(queues.topics().bindings_of(topic).filter_map(Binding::digest));
         let also_here = ways.iter().filter(|(_, way)| way.cluster_key.is_some_and(|key| keys.contains(&key)));
-        local.extend(also_here.map(|(audience, _)| *audience));
+        let mut local = SortedSet::of(local.into_iter().chain(also_here.map(|(audience, _)| *audience)));
         ways.retain(|audience, _| !local.contains(audience));
         self.follow_renamed_clusters(queues, topic, &mut local, &mut ways);
         let source =
@@ -208,7 +207,7 @@ impl Forwarders {
             let (forwarder, way) = (self.by_id.get_mut(&id).expect("the indexes agree"), ways.get(&audience));
             let selectors = way.and_then(parse_selectors).unwrap_or_default();
             queues.topics_mut().feed_forwarder(id, way.and(source), selectors, way.and_then(|way| way.cluster_key));
-            queues.topics_mut().deliver_forwarded(cx, id, local.get(&audience).copied());
+            queues.topics_mut().deliver_forwarded(cx, id, local.contains(&audience).then_some(audience));
             let Forwarder { role, next_hop, is_kept, .. } = *forwarder;
             (forwarder.role, forwarder.next_hop, forwarder.is_kept) = match way {
                 Some(way) => (
@@ -242,7 +241,7 @@ impl Forwarders {
         &self,
         queues: &QueueSet,
         topic: &QueueName,
-        local: &mut BTreeSet<Audience>,
+        local: &mut SortedSet<Audience>,
         ways: &mut BTreeMap<Audience, Way<'_>>,
     ) {
         for (&old, &id) in self.by_topic.get(topic).into_iter().flatten() {
@@ -251,7 +250,7 @@ impl Forwarders {
             if next_hop.is_none()
                 && queues.topics().bindings_of(topic).any(|it| it.is_durable() && it.digest() == Some(key))
             {
-                local.insert(old);
+                local.add(old);
                 continue;
             }
             let is_same = |(new, way): &(&Audience, &Way<'_>)| {
@@ -274,7 +273,8 @@ fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
 
 /// Returns `None` if the audience gets every message.
 fn parse_selectors(way: &Way<'_>) -> Option<Vec<Arc<Selector>>> {
-    way.selectors.iter().map(|text| Selector::parse((*text)?).ok().map(Arc::new)).collect()
+    let distinct = SortedSet::of(way.selectors.iter().copied());
+    distinct.keys().map(|text| Selector::parse((*text)?).ok().map(Arc::new)).collect()
 }
 
 impl Env<'_> {

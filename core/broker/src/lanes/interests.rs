@@ -14,7 +14,7 @@ use packhorse_lane::{Tag, wire_struct};
 use packhorse_model::{BrokerId, Pattern, QueueName};
 use packhorse_routing::subscribes_to;
 use packhorse_store::{Meta, MetaKind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// How long non-durable interests outlast their session, and unused forwarders their last use.
 pub(super) const GRACE_MS: u64 = 60_000;
@@ -109,7 +109,7 @@ pub(super) struct Way<'a> {
     rank: (bool, usize, BrokerId),
     /// Whether the audience has a durable subscription.
     pub(super) durable: bool,
-    pub(super) selectors: BTreeSet<Option<&'a str>>,
+    pub(super) selectors: Vec<Option<&'a str>>,
 }
 
 impl Way<'_> {
@@ -280,12 +280,8 @@ impl Interests {
         {
             for interest in table.received.matching(topic) {
                 let rank = (table.is_interrupted(interest), interest.path.len(), neighbor.peer);
-                let way = ways.entry(interest.audience).or_insert(Way {
-                    rank,
-                    selectors: BTreeSet::new(),
-                    cluster_key: None,
-                    durable: false,
-                });
+                let new = Way { rank, selectors: Vec::new(), cluster_key: None, durable: false };
+                let way = ways.entry(interest.audience).or_insert(new);
                 if let (Audience::Subscription { key, .. }, None, 0) =
                     (interest.audience, &neighbor.bridge, interest.hops)
                 {
@@ -293,7 +289,7 @@ impl Interests {
                 }
                 way.durable |= interest.durable;
                 way.rank = way.rank.min(rank);
-                way.selectors.insert(interest.selector.as_deref());
+                way.selectors.push(interest.selector.as_deref());
             }
         }
         ways

@@ -10,7 +10,7 @@ use crate::command::{Alarm, NetworkReply, Reply, conflict};
 use crate::context::Context;
 use crate::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
 use crate::queues::QueueSet;
-use crate::sorted::SortedSet;
+use crate::sorted::{SortedSet, sort_by};
 use packhorse_lane::wire::Audience;
 use packhorse_model::QueueId;
 use packhorse_queue::DiscardReason;
@@ -120,10 +120,11 @@ impl Lanes {
     }
 
     pub(super) fn stranded_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
-        let mut topics = BTreeMap::new();
-        self.stranded(cx, queues).iter().for_each(|it| *topics.entry(it.topic).or_insert(0) += it.messages);
-        let others: u64 = topics.values().skip(MAX_ALARMS).sum();
-        let named = topics.iter().take(MAX_ALARMS).map(|(name, messages)| (format!("topic \"{name}\""), *messages));
+        let mut stranded = self.stranded(cx, queues);
+        sort_by(&mut stranded, |a, b| a.topic.cmp(b.topic));
+        let topics = || stranded.chunk_by(|a, b| a.topic == b.topic).map(|same| (same[0].topic, total(same).1));
+        let others: u64 = topics().skip(MAX_ALARMS).map(|(_, messages)| messages).sum();
+        let named = topics().take(MAX_ALARMS).map(|(name, messages)| (format!("topic \"{name}\""), messages));
         let alarm = |(topics, messages)| Alarm {
             code: "messages-stranded",
             text: format!(

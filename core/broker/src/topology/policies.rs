@@ -24,8 +24,7 @@ pub(super) struct Policies {
     expiry_queue: QueueName,
     discard_expired: bool,
     rules: Vec<AddressRule>,
-    declared: BTreeMap<QueueId, PolicyPatch>,
-    choosers: BTreeMap<QueueId, Choosers>,
+    declared: BTreeMap<QueueId, (PolicyPatch, Choosers)>,
     in_force: BTreeMap<QueueId, Arc<Policy>>,
     /// The policy that was derived last. Most queues share it.
     recent: Arc<Policy>,
@@ -40,7 +39,6 @@ impl Policies {
             discard_expired: options.discard_expired,
             rules: options.addresses.clone(),
             declared: BTreeMap::new(),
-            choosers: BTreeMap::new(),
             in_force: BTreeMap::new(),
             recent: Arc::default(),
             targets: BTreeSet::new(),
@@ -105,7 +103,7 @@ impl Topology {
 
     /// Returns what a queue's own settings override. For one that was not declared, they follow from its record.
     pub(crate) fn own_settings(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
-        if let Some(own) = self.policies.declared.get(&queue.id) {
+        if let Some((own, _)) = self.policies.declared.get(&queue.id) {
             return own.clone();
         }
         let mut defaults = QueueSettings::default();
@@ -157,7 +155,6 @@ impl Topology {
     }
 
     pub(super) fn remove_policy(&mut self, cx: &mut Context, id: QueueId) {
-        self.policies.choosers.remove(&id);
         if self.policies.declared.remove(&id).is_some() && cx.owns(id) {
             store(cx, id, None);
         }
@@ -177,18 +174,13 @@ impl Topology {
     }
 
     pub(super) fn set_own_settings(&mut self, cx: &mut Context, id: QueueId, own: PolicyPatch, choosers: Choosers) {
-        self.policies.declared.insert(id, own);
-        if choosers.is_empty() {
-            self.policies.choosers.remove(&id);
-        } else {
-            self.policies.choosers.insert(id, choosers);
-        }
+        self.policies.declared.insert(id, (own, choosers));
         self.refresh_policy(cx, id);
     }
 
     /// Returns who has chosen the targets of a queue once `user` has given it the settings in `set`.
     pub(crate) fn choosers_after(&self, id: QueueId, user: &Principal, set: &PolicyPatch) -> Choosers {
-        let mut choosers = self.policies.choosers.get(&id).cloned().unwrap_or_default();
+        let mut choosers = self.policies.declared.get(&id).map(|(_, by)| by.clone()).unwrap_or_default();
         for (setting, _) in set.iter().filter(|(setting, _)| setting.kind == SettingKind::Queue) {
             choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
         }
@@ -196,7 +188,7 @@ impl Topology {
     }
 
     fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
-        let recorded = self.policies.choosers.get(&source).and_then(|choosers| choosers.get(setting));
+        let recorded = self.policies.declared.get(&source).and_then(|(_, choosers)| choosers.get(setting));
         recorded.or_else(|| self.creators.of(source)).filter(|name| !name.is_empty())
     }
 
