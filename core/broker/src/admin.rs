@@ -29,6 +29,7 @@ use declare::AwaitingQueue;
 use forced::Forced;
 use messages::Insertion;
 use packhorse_model::{QueueId, ShardId};
+use packhorse_txn::Act;
 use scan::Reading;
 use std::collections::BTreeMap;
 
@@ -65,7 +66,8 @@ impl Admin {
     pub(crate) fn stop(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         use std::mem::take;
         self.stopping = true;
-        let decisions = take(&mut self.questions).into_values().filter_map(|question| question.deciding_command());
+        let questions = take(&mut self.questions).into_values();
+        let decisions = questions.filter(|asked| !matches!(asked.act, Act::Force(_))).map(|asked| asked.id);
         let waiting = Vec::from_iter(take(&mut self.deletions).keys().chain(take(&mut self.forced).keys()).copied());
         let purges = self.emptying.iter().filter_map(|&(id, queue)| {
             queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true))?.map(|purged| (id, purged))
@@ -114,8 +116,8 @@ impl Executor<'_> {
             AdminMail::FileSynced { id, file } => (id, self.on_file_synced(id, file)),
             AdminMail::InDoubt { id, queue, txns, command } => (id, self.force(id, queue, &txns, command)),
             AdminMail::Decided { question, code } => match self.admin.questions.remove(&question) {
-                Some(Question::Decide { id, xid, act }) => (id, self.on_decided(&xid, act, code)),
-                Some(Question::Force { id, xid }) => (id, self.on_forced(id, xid, code)),
+                Some(Question { id, xid, act: Act::Force(_) }) => (id, self.on_forced(id, xid, code)),
+                Some(Question { id, xid, act }) => (id, self.on_decided(&xid, act, code)),
                 None => return,
             },
             AdminMail::DeleteUnused { queue, receipt } => return self.delete_unused(queue, receipt),

@@ -16,23 +16,10 @@ const SCAN_CHUNKS: usize = 16;
 
 /// What command `id` has asked of the home.
 #[derive(Debug)]
-pub(super) enum Question {
-    Decide {
-        id: u64,
-        xid: Xid,
-        act: TxAct,
-    },
-    /// Roll back the branch's part in one queue.
-    Force {
-        id: u64,
-        xid: Xid,
-    },
-}
-
-impl Question {
-    pub(super) fn deciding_command(&self) -> Option<u64> {
-        if let Question::Decide { id, .. } = self { Some(*id) } else { None }
-    }
+pub(super) struct Question {
+    pub(super) id: u64,
+    pub(super) xid: Xid,
+    pub(super) act: Act,
 }
 
 impl Executor<'_> {
@@ -114,26 +101,26 @@ impl Executor<'_> {
         if act == TxAct::Forget && by.reason.trim().is_empty() {
             by.reason = "no reason given".into();
         }
-        let home_act = match act {
+        let act = match act {
             TxAct::Commit => Act::Commit,
             TxAct::Rollback => Act::Rollback,
             TxAct::Forget => Act::Forget,
         };
-        self.ask_home(Question::Decide { id, xid: xid.clone(), act }, xid, home_act, by);
+        self.ask_home(id, xid, act, by);
         Ok(None)
     }
 
-    pub(super) fn ask_home(&mut self, question: Question, xid: Xid, act: Act, By { who, reason }: By) {
+    pub(super) fn ask_home(&mut self, id: u64, xid: Xid, act: Act, By { who, reason }: By) {
         self.admin.last_question = self.admin.last_question.wrapping_add(1);
-        self.admin.questions.insert(self.admin.last_question, question);
+        self.admin.questions.insert(self.admin.last_question, Question { id, xid: xid.clone(), act });
         let to = ReplyTo { control: OPERATORS, question: self.admin.last_question };
         self.transactions.submit(self.cx, self.queues, Input::Operate { to, xid, act, who, reason });
     }
 
-    pub(super) fn on_decided(&self, xid: &Xid, act: TxAct, code: Code) -> Step {
+    pub(super) fn on_decided(&self, xid: &Xid, act: Act, code: Code) -> Step {
         match (code, self.branch(xid)) {
             (Code::Ok, view) => {
-                let branch = view.filter(|_| act != TxAct::Forget).map(|view| Box::new(self.transaction_report(view)));
+                let branch = view.filter(|_| act != Act::Forget).map(|view| Box::new(self.transaction_report(view)));
                 Ok(Some(Reply::Decided { branch }))
             }
             (Code::NotThere, _) | (_, None) => Err(no_branch(xid)),
@@ -165,7 +152,7 @@ fn no_branch(xid: &Xid) -> Refusal {
 }
 
 /// Explains why the home refused a decision.
-fn not_decided(xid: &Xid, act: TxAct, code: Code, branch: &View) -> Refusal {
+fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
     let state = branch.state.word();
     let (kind, code, problem) = match code {
         Code::Invalid => {
@@ -186,7 +173,7 @@ fn not_decided(xid: &Xid, act: TxAct, code: Code, branch: &View) -> Refusal {
             let problem = format!("is {state} already{by}; forget it once its transaction manager knows the outcome");
             (RefusalKind::Conflict, "branch-decided", problem)
         }
-        _ if branch.state == State::Prepared && act == TxAct::Forget => {
+        _ if branch.state == State::Prepared && act == Act::Forget => {
             let problem = "is in doubt and cannot be forgotten; commit it or roll it back first";
             (RefusalKind::Conflict, "branch-in-doubt", problem.into())
         }

@@ -2,7 +2,6 @@
 //!
 //! With an operator's name and reason, that work is rolled back first. The branches stay in doubt in other queues.
 
-use super::branches::Question;
 use super::{Executor, Step, conflict};
 use crate::command::{By, Command};
 use crate::mail::AdminMail;
@@ -62,7 +61,7 @@ impl Executor<'_> {
             .forced
             .insert(id, Forced { queue, command, unanswered: xids.len(), any_rolled_back: false, last_failure: None });
         for xid in xids {
-            self.ask_home(Question::Force { id, xid: xid.clone() }, xid, Act::Force(queue), by.clone());
+            self.ask_home(id, xid, Act::Force(queue), by.clone());
         }
         Ok(None)
     }
