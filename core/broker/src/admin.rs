@@ -18,7 +18,7 @@ use crate::command::{
 };
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AdminMail, Body, PeersMail, Principal, REGISTRY, ReportAs};
+use crate::mail::{AdminMail, Body, CommandStep, PeersMail, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
 use crate::sorted::SortedMap;
 use crate::storage::Due;
@@ -58,7 +58,7 @@ impl Admin {
 
     pub(crate) fn resume_deletions(&mut self, cx: &mut Context, queues: &QueueSet) {
         for (id, (_, command)) in self.deletions.extract_if(|_, (queue, _)| !queues.has_record_in_flight(*queue)) {
-            cx.outbox.post(Body::Admin(AdminMail::Command { id, command }));
+            cx.outbox.post(CommandStep::Run(command).of(id));
         }
     }
 
@@ -105,16 +105,7 @@ type Step = Result<Option<Reply>, Refusal>;
 impl Executor<'_> {
     pub(crate) fn on_mail(&mut self, mail: AdminMail) {
         let (id, step) = match mail {
-            AdminMail::Command { id, command } => (id, self.execute(id, command)),
-            AdminMail::Reply { id, reply } => (id, Ok(Some(reply))),
-            AdminMail::Report { id, queue, report } => (id, self.report_queue(id, queue, report)),
-            AdminMail::QueueCreated { id, result } => (id, self.on_queue_created(id, result)),
-            AdminMail::Purged { id, messages } => (id, self.on_purged(id, messages)),
-            AdminMail::Moved { id } => (id, self.on_moved(id)),
-            AdminMail::Peeked { id, loaded } => (id, self.on_peeked(id, &loaded)),
-            AdminMail::Chunk { id, bytes } => (id, self.on_chunk(id, bytes)),
-            AdminMail::FileSynced { id, file } => (id, self.on_file_synced(id, file)),
-            AdminMail::InDoubt { id, queue, txns, command } => (id, self.force(id, queue, &txns, command)),
+            AdminMail::Step(id, step) => (id, self.advance(id, step)),
             AdminMail::Decided { question, code } => match self.admin.questions.remove(&question) {
                 Some(Question { id, xid, act: Act::Force(_) }) => (id, self.on_forced(id, xid, code)),
                 Some(Question { id, xid, act }) => (id, self.on_decided(&xid, act, code)),
@@ -127,6 +118,21 @@ impl Executor<'_> {
         if let Some(reply) = step.unwrap_or_else(|refusal| Some(Reply::Refused(refusal))) {
             self.queues.unpin(self.cx, id);
             self.cx.outbox.reply(id, reply);
+        }
+    }
+
+    fn advance(&mut self, id: u64, step: CommandStep) -> Step {
+        match step {
+            CommandStep::Run(command) => self.execute(id, command),
+            CommandStep::Reply(reply) => Ok(Some(reply)),
+            CommandStep::Report(queue, report) => self.report_queue(id, queue, report),
+            CommandStep::QueueCreated(result) => self.on_queue_created(id, result),
+            CommandStep::Purged(messages) => self.on_purged(id, messages),
+            CommandStep::Moved => self.on_moved(id),
+            CommandStep::Peeked(loaded) => self.on_peeked(id, &loaded),
+            CommandStep::Chunk(bytes) => self.on_chunk(id, bytes),
+            CommandStep::FileSynced(file) => self.on_file_synced(id, file),
+            CommandStep::InDoubt(queue, txns, command) => self.force(id, queue, &txns, command),
         }
     }
 
@@ -151,7 +157,7 @@ impl Executor<'_> {
         let shard = self.shard_of(&command)?;
         if shard != self.cx.shard() {
             let command = Command::As { user, command: Box::new(command) };
-            return self.continue_on(shard, AdminMail::Command { id, command });
+            return self.continue_on(shard, CommandStep::Run(command).of(id));
         }
         match command {
             // The shard answers a plain `Status`, `Blocked` and `Clients`, because it owns the connections.
@@ -227,18 +233,13 @@ impl Executor<'_> {
         }
     }
 
-    fn continue_on(&mut self, shard: ShardId, next: AdminMail) -> Step {
-        self.cx.outbox.send(shard, Body::Admin(next));
+    fn continue_on(&mut self, shard: ShardId, next: Body) -> Step {
+        self.cx.outbox.send(shard, next);
         Ok(None)
     }
 
-    fn continue_when_propagated(&mut self, queue: QueueId, next: AdminMail) -> Step {
-        self.cx.when_propagated(queue, None, Due::mail(self.cx.shard(), Body::Admin(next)));
-        Ok(None)
-    }
-
-    fn continue_when_durable(&mut self, next: AdminMail) -> Step {
-        self.cx.when_durable(Due::mail(self.cx.shard(), Body::Admin(next)));
+    fn continue_when_durable(&mut self, next: Body) -> Step {
+        self.cx.when_durable(Due::mail(self.cx.shard(), next));
         Ok(None)
     }
 }

@@ -258,72 +258,47 @@ pub(crate) enum LinksMail {
     },
 }
 
-/// In all variants, `id` is that of an operator's command.
 #[derive(Debug)]
 pub(crate) enum AdminMail {
-    Command {
-        id: u64,
-        command: Command,
-    },
-    /// A reply that waited for durability.
-    Reply {
-        id: u64,
-        reply: Reply,
-    },
-    /// To the queue's shard: reply with a report on the queue.
-    Report {
-        id: u64,
-        queue: QueueId,
-        report: ReportAs,
-    },
-    /// The queue that the command waits for exists, or cannot be created.
-    QueueCreated {
-        id: u64,
-        result: Result<QueueDefinition, Error>,
-    },
-    Purged {
-        id: u64,
-        messages: u64,
-    },
-    Moved {
-        id: u64,
-    },
+    /// Advances the operator's command with this id.
+    Step(u64, CommandStep),
     /// A queue of this shard is gone, which ends its purges and moves.
     /// Each purge that this interrupts is listed with the number of messages that it had removed.
     QueueDeleted(QueueId, Vec<(u64, u64)>),
-    /// Bodies that the command asked the store for.
-    Peeked {
-        id: u64,
-        loaded: Box<Loaded>,
-    },
-    /// A part of a large message, or `None` if its file is unreadable.
-    Chunk {
-        id: u64,
-        bytes: Option<Bytes>,
-    },
-    FileSynced {
-        id: u64,
-        file: LargeId,
-    },
-    /// To the registry: these prepared transactions have work in the queue that the command names.
-    InDoubt {
-        id: u64,
-        queue: QueueId,
-        txns: Vec<TxnId>,
-        command: Command,
-    },
     /// The home has answered an operator's decision.
-    Decided {
-        question: u32,
-        code: Code,
-    },
+    Decided { question: u32, code: Code },
     /// To the queue's shard: a client deletes a queue or topic.
-    DeleteUnused {
-        queue: QueueId,
-        receipt: Receipt,
-    },
+    DeleteUnused { queue: QueueId, receipt: Receipt },
     /// An operator's decision is durable and must be logged.
     Audit(Box<Audit>),
+}
+
+#[derive(Debug)]
+pub(crate) enum CommandStep {
+    Run(Command),
+    /// A reply that waited for durability.
+    Reply(Reply),
+    /// To the queue's shard: reply with a report on the queue.
+    Report(QueueId, ReportAs),
+    /// The queue that the command waits for exists, or cannot be created.
+    QueueCreated(Result<QueueDefinition, Error>),
+    /// So many messages were removed.
+    Purged(u64),
+    Moved,
+    /// Bodies that the command asked the store for.
+    Peeked(Box<Loaded>),
+    /// A part of a large message, or `None` if its file is unreadable.
+    Chunk(Option<Bytes>),
+    FileSynced(LargeId),
+    /// To the registry: these prepared transactions have work in the queue that the command names.
+    InDoubt(QueueId, Vec<TxnId>, Command),
+}
+
+impl CommandStep {
+    /// Addresses the step to command `id`.
+    pub(crate) fn of(self, id: u64) -> Body {
+        Body::Admin(AdminMail::Step(id, self))
+    }
 }
 
 /// The reply that a queue report is wrapped in.

@@ -404,7 +404,7 @@ impl QueueSet {
         }
     }
 
-    /// Begins a purge, which ends with [`AdminMail::Purged`].
+    /// Begins a purge, which ends with `CommandStep::Purged`.
     pub(crate) fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
         self.driver.apply_to(cx, id, Input::Purge { token: command });
     }

@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::frontend::{Closing, Frontend};
 use crate::io::{Effect, Endpoint, Input, Lost, Security};
 use crate::lanes::Host;
-use crate::mail::{AdminMail, Body, FrontendMail, QueueDefinition, REGISTRY};
+use crate::mail::{Body, CommandStep, FrontendMail, QueueDefinition, REGISTRY};
 use crate::options::Options;
 use connections::Connections;
 use owners::Owners;
@@ -214,9 +214,7 @@ impl<S: Store> Shard<S> {
                 let reports = clients::execute(connections, &mut owners.broker(), command);
                 owners.cx.outbox.reply(id, Reply::Clients(reports));
             }
-            Input::Admin { id, command } => {
-                owners.deliver(connections, Body::Admin(AdminMail::Command { id, command }))
-            }
+            Input::Admin { id, command } => owners.deliver(connections, CommandStep::Run(command).of(id)),
             Input::Mail(mail) => {
                 let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
                 owners.deliver(connections, mail.0);

@@ -20,8 +20,8 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
-    AdminMail, Answer, Body, Choosers, LanesMail, LinkRef, LinksMail, OpenStep, Principal, QueueDefinition, QueuesMail,
-    REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
+    Answer, Body, Choosers, CommandStep, LanesMail, LinkRef, LinksMail, OpenStep, Principal, QueueDefinition,
+    QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
 };
 use crate::options::Options;
 use crate::sorted::SortedMap;
@@ -360,7 +360,7 @@ impl Topology {
                 (Waiter::Nobody, _) => {}
                 (Waiter::Command(id), _) => {
                     let result = result.cloned().map_err(Error::clone);
-                    cx.outbox.post(Body::Admin(AdminMail::QueueCreated { id, result }));
+                    cx.outbox.post(CommandStep::QueueCreated(result).of(id));
                 }
             }
         }

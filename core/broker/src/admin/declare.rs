@@ -4,7 +4,8 @@ use super::settings::invalid;
 use super::{Executor, Step, conflict};
 use crate::command::{Command, QueuePatch};
 use crate::error::Error;
-use crate::mail::{AdminMail, Principal, QueueDefinition, ReportAs};
+use crate::mail::{CommandStep, Principal, QueueDefinition, ReportAs};
+use crate::storage::Due;
 use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueName};
 
 /// A command that continues when a queue has been created.
@@ -80,7 +81,8 @@ impl Executor<'_> {
         }
         let (queue, report) = (queue.id, ReportAs::Created { new });
         if self.cx.must_propagate(queue) {
-            return self.continue_when_propagated(queue, AdminMail::Report { id, queue, report });
+            self.cx.when_propagated(queue, None, Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)));
+            return Ok(None);
         }
         self.report_queue(id, queue, report)
     }

@@ -4,7 +4,7 @@
 
 use super::{Executor, Step, conflict};
 use crate::command::{By, Command};
-use crate::mail::AdminMail;
+use crate::mail::CommandStep;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_txn::state::State;
 use packhorse_txn::{Act, Code};
@@ -86,6 +86,6 @@ impl Executor<'_> {
             return Err(conflict("queue-in-doubt", detail));
         }
         // Mail keeps its order, so the rollbacks reach the queue first.
-        self.continue_on(self.cx.outbox.owner(forced.queue), AdminMail::Command { id, command: forced.command })
+        self.continue_on(self.cx.outbox.owner(forced.queue), CommandStep::Run(forced.command).of(id))
     }
 }

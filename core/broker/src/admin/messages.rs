@@ -6,7 +6,7 @@ use super::{Executor, Step, conflict, invalid, queue_missing, same_queue};
 use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply};
 use crate::error::Error;
 use crate::links::LARGE_FROM_BYTES;
-use crate::mail::{AdminMail, Payload, Principal};
+use crate::mail::{CommandStep, Payload, Principal};
 use crate::queues::Move;
 use crate::storage::Client;
 use crate::topology::{Waiter, check_not_service};
@@ -58,7 +58,7 @@ impl Executor<'_> {
                 {
                     return self.remove(id, queue, &sequences, removal);
                 }
-                self.continue_when_durable(AdminMail::Command { id, command: retry() })
+                self.continue_when_durable(CommandStep::Run(retry()).of(id))
             }
             MessageCommand::Insert(messages) => {
                 check_not_service(self.topology.queue_name(&name)?.as_str())?;
@@ -204,10 +204,8 @@ impl Executor<'_> {
     }
 
     fn finish(&mut self, id: u64, messages: u64, stopped: Option<Refusal>) -> Step {
-        self.continue_when_durable(AdminMail::Reply {
-            id,
-            reply: Reply::Messages(MessageReply::Done { messages, stopped }),
-        })
+        let reply = Reply::Messages(MessageReply::Done { messages, stopped });
+        self.continue_when_durable(CommandStep::Reply(reply).of(id))
     }
 }
 

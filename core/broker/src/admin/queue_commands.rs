@@ -5,7 +5,7 @@ use super::{Executor, Step, conflict, not_found, queue_missing, same_queue};
 use crate::command::{By, Command, Refusal, Reply};
 use crate::error::{Error, ErrorKind};
 use crate::io::Level;
-use crate::mail::{AdminMail, Principal, REGISTRY, Receipt};
+use crate::mail::{Body, CommandStep, Principal, REGISTRY, Receipt};
 use crate::storage::Due;
 use crate::topology::Waiter;
 use packhorse_model::{QueueId, QueueKind};
@@ -51,7 +51,7 @@ impl Executor<'_> {
         if messages > 0 {
             self.log(format!("{}: deleting it discards {messages} messages", self.describe(queue)));
         }
-        self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Deleted { messages } })
+        self.continue_when_durable(CommandStep::Reply(Reply::Deleted { messages }).of(id))
     }
 
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
@@ -100,7 +100,7 @@ impl Executor<'_> {
     pub(super) fn on_purged(&mut self, id: u64, messages: u64) -> Step {
         let Some(queue) = self.admin.emptying.remove(&id) else { return Ok(None) };
         self.log(format!("{} purged: {messages} messages removed", self.describe(queue)));
-        self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Purged { messages } })
+        self.continue_when_durable(CommandStep::Reply(Reply::Purged { messages }).of(id))
     }
 
     pub(super) fn move_messages(&mut self, id: u64, user: &Principal, from: String, to: String, limit: u64) -> Step {
@@ -138,7 +138,7 @@ impl Executor<'_> {
             });
         }
         self.log(format!("{}: {messages} messages moved to {target}", self.describe(source)));
-        self.continue_when_durable(AdminMail::Reply { id, reply: Reply::Moved { messages } })
+        self.continue_when_durable(CommandStep::Reply(Reply::Moved { messages }).of(id))
     }
 
     pub(super) fn log(&mut self, text: String) {
@@ -150,6 +150,6 @@ fn deletion_reason(id: QueueId) -> DiscardReason {
     if id.kind() == QueueKind::Topic { DiscardReason::TopicDeleted } else { DiscardReason::QueueDeleted }
 }
 
-fn in_doubt(id: u64, queue: &Queue, command: Command) -> AdminMail {
-    AdminMail::InDoubt { id, queue: queue.id(), txns: queue.prepared().collect(), command }
+fn in_doubt(id: u64, queue: &Queue, command: Command) -> Body {
+    CommandStep::InDoubt(queue.id(), queue.prepared().collect(), command).of(id)
 }

@@ -2,7 +2,7 @@
 
 use super::{Executor, Step, conflict, queue_missing};
 use crate::command::{Alarm, Counters, ListPage, QueueInDoubt, QueueReport, Reply, ShardReport, TxFigures};
-use crate::mail::{AdminMail, Principal, REGISTRY, ReportAs};
+use crate::mail::{CommandStep, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
 use packhorse_access::Right;
 use packhorse_model::{QueueId, QueueKind, Reason};
@@ -84,7 +84,7 @@ impl Executor<'_> {
     /// Replies with a report on a queue of any shard.
     pub(super) fn report_queue(&mut self, id: u64, queue: QueueId, report: ReportAs) -> Step {
         if !self.cx.owns(queue) {
-            return self.continue_on(self.cx.outbox.owner(queue), AdminMail::Report { id, queue, report });
+            return self.continue_on(self.cx.outbox.owner(queue), CommandStep::Report(queue, report).of(id));
         }
         match (self.queues.get(queue).map(|queue| Box::new(self.queue_report(queue))), report) {
             (Some(queue), ReportAs::Queue) => Ok(Some(Reply::Queue(queue))),

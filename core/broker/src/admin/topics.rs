@@ -5,7 +5,7 @@ use super::{Executor, Step, conflict, invalid, missing};
 use crate::command::{
     Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicTotals,
 };
-use crate::mail::{AdminMail, Binding, Body, ClientKey, Principal, REGISTRY, SubscriptionKey, TargetMail};
+use crate::mail::{Binding, ClientKey, CommandStep, Principal, REGISTRY, SubscriptionKey, TargetMail};
 use crate::storage::Due;
 use crate::topology::{Waiter, check_new_name, check_publishable};
 use packhorse_access::Right;
@@ -20,7 +20,7 @@ impl Executor<'_> {
         // Right after a start, a subscription must not pass for empty because its shard has not reported yet.
         if let Some(shard) = self.queues.topics().silent_shard() {
             let command = Command::As { user: user.clone(), command: Box::new(Command::Topics(command)) };
-            let again = Box::new(Body::Admin(AdminMail::Command { id, command }));
+            let again = Box::new(CommandStep::Run(command).of(id));
             self.cx.outbox.send(shard, TargetMail::Forward(REGISTRY, again).into());
             return Ok(None);
         }
@@ -117,7 +117,7 @@ impl Executor<'_> {
         }
         self.queues.delete(self.cx, topic, DiscardReason::TopicDeleted);
         let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
-        self.continue_when_durable(AdminMail::Reply { id, reply })
+        self.continue_when_durable(CommandStep::Reply(reply).of(id))
     }
 
     /// Returns the subscriptions that a user may see, in the order of their queues' names.
@@ -247,7 +247,7 @@ impl Executor<'_> {
     /// Sends a reply through the shard of a subscription and back, so that its queue has come or gone by then. The reply
     /// follows that shard's announcement of a new queue, so the next command finds the queue by name.
     fn reply_via_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
-        let reply = Box::new(Body::Admin(AdminMail::Reply { id, reply }));
+        let reply = Box::new(CommandStep::Reply(reply).of(id));
         Due::mail(self.cx.outbox.owner(queue), TargetMail::Forward(REGISTRY, reply).into())
     }
 }

@@ -7,7 +7,9 @@ use super::{DialKey, Peers, bridges, hex};
 use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{AbandonCause, Abandonment, AdminMail, Body, BridgeRemoval, LanesMail, LinksMail, REGISTRY, Subject};
+use crate::mail::{
+    AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, LanesMail, LinksMail, REGISTRY, Subject,
+};
 use crate::options::{Bridge, NetworkOptions};
 use crate::storage::Due;
 use packhorse_model::BrokerId;
@@ -189,7 +191,7 @@ impl Peers {
 }
 
 pub(super) fn reply_when_durable(cx: &mut Context, id: u64, reply: NetworkReply) {
-    cx.when_durable(Due::mail(REGISTRY, Body::Admin(AdminMail::Reply { id, reply: Reply::Network(reply) })));
+    cx.when_durable(Due::mail(REGISTRY, CommandStep::Reply(Reply::Network(reply)).of(id)));
 }
 
 fn log(cx: &mut Context, text: String) {

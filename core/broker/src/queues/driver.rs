@@ -10,7 +10,7 @@ use super::subscribers::Subscribers;
 use super::topics::Source;
 use crate::context::Context;
 use crate::io::Level;
-use crate::mail::{AdminMail, Body};
+use crate::mail::CommandStep;
 use crate::per_slot::PerSlot;
 use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
@@ -148,9 +148,9 @@ impl Driver {
                 Effect::Relocate(relocation) => self.relocations.begin(cx, queue.id(), relocation),
                 Effect::Purged { token, count } => {
                     self.relocations.settle_removed(cx, queue);
-                    cx.outbox.post(Body::Admin(AdminMail::Purged { id: token, messages: count }));
+                    cx.outbox.post(CommandStep::Purged(count).of(token));
                 }
-                Effect::Moved { token, .. } => cx.outbox.post(Body::Admin(AdminMail::Moved { id: token })),
+                Effect::Moved { token, .. } => cx.outbox.post(CommandStep::Moved.of(token)),
                 Effect::Discard(file) => cx.storage.large().abort(file),
                 Effect::Ahead(ops) => self.staged.write_ahead(cx, ops),
                 Effect::Gathered(part) => self.staged.hand_over(cx, queue.id(), *part, self.sources.get_mut(slot)),

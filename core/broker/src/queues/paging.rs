@@ -6,7 +6,7 @@
 use super::slots::Slots;
 use crate::command::Command;
 use crate::context::Context;
-use crate::mail::{AdminMail, Body};
+use crate::mail::CommandStep;
 use crate::sorted::SortedMap;
 use packhorse_model::{QueueId, Sequence};
 use packhorse_queue::{Queue, Window};
@@ -122,7 +122,7 @@ impl Paging {
     fn resume_commands(&mut self, cx: &mut Context, queue: QueueId) {
         for (&id, (_, command)) in self.pins.iter_mut().filter(|(_, (other, _))| *other == queue) {
             if let Some(command) = command.take() {
-                cx.outbox.post(Body::Admin(AdminMail::Command { id, command }));
+                cx.outbox.post(CommandStep::Run(command).of(id));
             }
         }
     }

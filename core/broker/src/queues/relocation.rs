@@ -101,7 +101,7 @@ impl Relocations {
 }
 
 impl Operator<'_> {
-    /// Begins to move at most `limit` messages. The move ends with `AdminMail::Moved`.
+    /// Begins to move at most `limit` messages. The move ends with `CommandStep::Moved`.
     pub(crate) fn begin_move(&mut self, command: u64, from: QueueId, to: QueueId, limit: u64, strip_ttl: bool) {
         self.driver.relocations.moves.insert(command, Move::new(to));
         self.driver.apply_to(self.cx, from, Input::Move { token: command, limit, strip_ttl });

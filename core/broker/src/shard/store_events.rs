@@ -5,7 +5,7 @@ use super::owners::Owners;
 use crate::command::Alarm;
 use crate::context::Context;
 use crate::io::{Effect, Level};
-use crate::mail::{AdminMail, Body, HomeInput, REGISTRY};
+use crate::mail::{CommandStep, HomeInput, REGISTRY};
 use packhorse_store::{Capacity, Event, Store};
 
 const LOW_SPACE: &str = "the disk of the data directory is full: producers are paused and will resume when space is \
@@ -64,7 +64,7 @@ impl StoreEvents {
                 cx.storage.release_waiters(&mut cx.outbox);
             }
             Event::Loaded(loaded) => match cx.storage.finish_peek(loaded.load) {
-                Some(id) => cx.outbox.post(Body::Admin(AdminMail::Peeked { id, loaded })),
+                Some(id) => cx.outbox.post(CommandStep::Peeked(loaded).of(id)),
                 None => queues.on_loaded(cx, &loaded),
             },
             Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),

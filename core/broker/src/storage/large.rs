@@ -1,6 +1,6 @@
 //! Large bodies, which stream into and out of files of their own.
 
-use crate::mail::{AdminMail, Answer, Body, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal, QueuesMail};
+use crate::mail::{Answer, Body, CommandStep, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal, QueuesMail};
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, LargeId, QueueId, ShardId};
@@ -105,7 +105,7 @@ impl LargeBodies {
 
     pub(crate) fn on_synced(&mut self, id: LargeId, outbox: &mut Outbox) {
         match self.writers.remove(&id.0) {
-            Some(Client::Command(command)) => outbox.post(Body::Admin(AdminMail::FileSynced { id: command, file: id })),
+            Some(Client::Command(command)) => outbox.post(CommandStep::FileSynced(id).of(command)),
             Some(Client::Link(link)) => outbox.post(Body::Links(LinksMail::LargeSynced { link, id })),
             Some(Client::Lanes(queue)) => outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Synced(id)))),
             Some(Client::Prefix(_)) | None => {}
@@ -114,7 +114,7 @@ impl LargeBodies {
 
     pub(crate) fn on_read(&mut self, token: u64, bytes: Option<Bytes>, outbox: &mut Outbox) {
         match self.readers.remove(&token) {
-            Some(Client::Command(id)) => outbox.post(Body::Admin(AdminMail::Chunk { id, bytes })),
+            Some(Client::Command(id)) => outbox.post(CommandStep::Chunk(bytes).of(id)),
             Some(Client::Link(link)) => outbox.answer(link, Answer::LargeLoaded(bytes)),
             Some(Client::Lanes(queue)) => {
                 outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Read(token, bytes))))
