@@ -11,8 +11,8 @@ use crate::io::Level;
 use crate::mail::{AdminMail, Body, DecidedBy, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle};
 use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, TxnId};
-use packhorse_store::{Recovered, Ticket, TxnPart};
-use packhorse_txn::{Control, Effect, Home, Input, NoWork, Part, SessionInput, Turn, Work};
+use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
+use packhorse_txn::{Control, Decision, Effect, Home, Input, NoWork, Part, SessionInput, Turn, Work};
 use sessions::ClientSessions;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,11 +54,19 @@ impl Transactions {
     }
 
     pub(crate) fn recover(&mut self, cx: &mut Context, queues: &mut QueueSet, recovered: Recovered) {
-        match records::recovered(recovered) {
-            Some(records::Recovered::ForHome(branch)) => self.submit(cx, queues, Input::Recovered(Box::new(branch))),
-            Some(records::Recovered::ForSessions(input)) => self.sessions.handle(cx, input),
-            None => {}
-        }
+        let branch = match recovered {
+            Recovered::Branch(branch) => packhorse_txn::Recovered::Branch(records::recovered_branch(*branch)),
+            Recovered::Completed { xid, committed, at_ms } => {
+                let decision = if committed { Decision::Commit } else { Decision::Rollback };
+                packhorse_txn::Recovered::Completed { xid, decision, at_ms }
+            }
+            Recovered::Session(session) => {
+                let RecoveredSession { session, floor, runs, used_ms } = *session;
+                return self.sessions.handle(cx, SessionInput::Recovered { session, floor, runs, used_ms });
+            }
+            _ => return,
+        };
+        self.submit(cx, queues, Input::Recovered(Box::new(branch)));
     }
 
     /// Takes an input from this shard to the home that it concerns.

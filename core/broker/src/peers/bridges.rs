@@ -1,13 +1,14 @@
 //! The definitions of bridges: those of the configuration, those that operators added, and which are stopped.
 
-use super::records::{self, Record};
+use super::records::encode_bridge;
 use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{Body, LanesMail};
 use crate::options::{Bridge, BridgeDirection, BridgeMode};
 use crate::sorted::SortedMap;
-use packhorse_lane::wire::Terms;
+use packhorse_lane::wire::{Terms, Wire};
 use packhorse_model::{Pattern, QueueName};
+use packhorse_store::MetaKind;
 
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
@@ -43,13 +44,13 @@ impl Bridges {
     }
 
     pub(super) fn put(&mut self, cx: &mut Context, bridge: Bridge) {
-        records::write(cx, Record::Bridge(&bridge.name, Some(&bridge)));
+        cx.storage.set_meta(MetaKind::Bridge, bridge.name.encode(), Some(encode_bridge(&bridge)));
         self.reset_switch(cx, &bridge.name);
         self.recover(bridge);
     }
 
     pub(super) fn remove(&mut self, cx: &mut Context, name: &str) {
-        records::write(cx, Record::Bridge(name, None));
+        cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
         self.reset_switch(cx, name);
         self.stored.remove(&name.into());
     }
@@ -58,7 +59,7 @@ impl Bridges {
         if self.get(cx, name).is_some_and(|bridge| bridge.enabled == enabled) {
             return self.reset_switch(cx, name);
         }
-        records::write(cx, Record::Switch(name, Some(enabled)));
+        cx.storage.set_meta(MetaKind::BridgeSwitch, name.encode(), Some(enabled.encode()));
         self.switched.insert(name.into(), enabled);
     }
 
@@ -67,7 +68,7 @@ impl Bridges {
         let shadowed: Vec<_> =
             cx.network.bridges.iter().filter_map(|bridge| self.stored.remove(&bridge.name)).collect();
         for Bridge { name, .. } in shadowed {
-            records::write(cx, Record::Bridge(&name, None));
+            cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
             cx.outbox.log(Level::Info, None, format!("bridge \"{name}\" is now defined by the configuration file"));
         }
         for (name, enabled) in self.switched.clone().into_entries() {
@@ -90,7 +91,7 @@ impl Bridges {
 
     fn reset_switch(&mut self, cx: &mut Context, name: &str) {
         if self.switched.remove(&name.into()).is_some() {
-            records::write(cx, Record::Switch(name, None));
+            cx.storage.set_meta(MetaKind::BridgeSwitch, name.encode(), None);
         }
     }
 }

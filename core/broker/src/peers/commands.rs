@@ -2,7 +2,7 @@
 
 use super::connection::Stage;
 use super::handshake::MAX_PEERS;
-use super::records::{self, KnownPeer, Record};
+use super::records::KnownPeer;
 use super::{DialKey, Peers, bridges, hex};
 use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
@@ -12,7 +12,9 @@ use crate::mail::{
 };
 use crate::options::{Bridge, NetworkOptions};
 use crate::storage::Due;
+use packhorse_lane::wire::Wire;
 use packhorse_model::BrokerId;
+use packhorse_store::MetaKind;
 use std::sync::Arc;
 
 impl Peers {
@@ -173,7 +175,7 @@ impl Peers {
         match done.cause {
             AbandonCause::Command(id) => {
                 if let Some(known) = self.known.remove(&done.peer) {
-                    records::write(cx, Record::Peer(done.peer, None));
+                    cx.storage.set_meta(MetaKind::Peer, done.peer.encode(), None);
                     log(cx, format!("peer \"{}\" abandoned", known.node));
                 }
                 (self.token_key, self.refusal) = (None, None);

@@ -3,7 +3,7 @@
 
 use super::connection::{Connection, Stage};
 use super::dials::DialKey;
-use super::records::{self, KnownPeer, Record};
+use super::records::KnownPeer;
 use super::{Peers, bridges, hex};
 use crate::command::Stall;
 use crate::context::Context;
@@ -11,9 +11,10 @@ use crate::io::Level;
 use crate::mail::{AbandonCause, Body, DialPlan, LanesMail, Opened, SessionRef, cluster_terms};
 use crate::options::{Bridge, BridgeProtocol};
 use crate::storage::Due;
-use packhorse_lane::wire::{Control, Frame, Hello, Terms, VERSION};
+use packhorse_lane::wire::{Control, Frame, Hello, Terms, VERSION, Wire};
 use packhorse_model::{BrokerId, Planted, Seed, planted};
 use packhorse_sasl::scram::hmac;
+use packhorse_store::MetaKind;
 use std::hash::BuildHasher;
 
 const HANDSHAKE_MS: u64 = 30_000;
@@ -88,7 +89,7 @@ impl Peers {
     fn send_hello(&mut self, cx: &mut Context, session: SessionRef) {
         if self.lineage.current() != cx.incarnation {
             self.lineage.begin(cx.incarnation);
-            records::write(cx, Record::Lineage(&self.lineage));
+            cx.storage.set_meta(MetaKind::Lineage, Vec::new(), Some(self.lineage.encode()));
         }
         let Connection { opened, terms, .. } = &self.connections[&session];
         let cluster = cx.network.cluster.as_ref().filter(|_| opened.member.is_some());
@@ -185,7 +186,7 @@ impl Peers {
             {
                 known.copies.insert(0, copy);
                 known.copies.truncate(MAX_COPIES);
-                records::write(cx, Record::Peer(original.broker, Some(known)));
+                cx.storage.set_meta(MetaKind::Peer, original.broker.encode(), Some(known.encode()));
             }
             self.close(cx, session, Stall::same_broker(false));
         }
@@ -262,7 +263,7 @@ impl Peers {
             known.address = connection.advertised_address();
         }
         self.supersede(cx, session)?;
-        records::write(cx, Record::Peer(peer, Some(&known)));
+        cx.storage.set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
         self.known.insert(peer, known);
         self.set_stage(session, Stage::AwaitingReady, Some(cx.now.mono_ms() + HANDSHAKE_MS));
         cx.when_durable(Due::mail(session.shard, Body::Lanes(LanesMail::Accepted(accepted))));

@@ -5,7 +5,6 @@
 
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
-use super::records::{self, Record};
 use super::{Peers, host_port};
 use crate::command::{Alarm, Refusal, RefusalKind};
 use crate::context::Context;
@@ -13,8 +12,9 @@ use crate::io::Level;
 use crate::mail::{Body, LanesMail, REGISTRY, Routing};
 use crate::options::{Cluster, HostPort};
 use crate::storage::Due;
-use packhorse_lane::wire::Standing;
+use packhorse_lane::wire::{Standing, Wire};
 use packhorse_model::BrokerId;
+use packhorse_store::MetaKind;
 
 /// How long after a start topic messages wait for the answers of other nodes.
 const WAIT_MS: u64 = 10_000;
@@ -107,7 +107,8 @@ impl Peers {
         let state = if is_open { self.join.state } else { self.assess(cx, cluster, has_joined) };
         let has_joined = has_joined || state.0 == Routing::Open && self.standings().next().is_some();
         if stored != Some(has_joined) {
-            records::write(cx, Record::Joined(self.join.stored.insert((cluster.name.clone(), has_joined))));
+            let joined = self.join.stored.insert((cluster.name.clone(), has_joined));
+            cx.storage.set_meta(MetaKind::JoinedCluster, Vec::new(), Some(joined.encode()));
         }
         state
     }

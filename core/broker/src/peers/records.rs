@@ -6,8 +6,8 @@ use crate::io::Level;
 use crate::mail::REGISTRY;
 use crate::options::{Bridge, BridgeDirection, BridgeMode, BridgeProtocol, DialTls, Secret};
 use packhorse_lane::wire::{Malformed, Wire};
-use packhorse_lane::{Lineage, wire_struct};
-use packhorse_model::{BrokerId, QueueName};
+use packhorse_lane::wire_struct;
+use packhorse_model::QueueName;
 use packhorse_store::{Meta, MetaKind};
 
 wire_struct! {
@@ -28,26 +28,6 @@ wire_struct! {
         pub(super) cluster: Option<String>,
         pub(super) address: Option<(String, u16)>,
     }
-}
-
-/// A key and its value. `None` deletes the key.
-pub(super) enum Record<'a> {
-    Lineage(&'a Lineage),
-    Peer(BrokerId, Option<&'a KnownPeer>),
-    Bridge(&'a str, Option<&'a Bridge>),
-    Switch(&'a str, Option<bool>),
-    Joined(&'a (String, bool)),
-}
-
-pub(super) fn write(cx: &mut Context, record: Record<'_>) {
-    let (kind, key, value) = match record {
-        Record::Lineage(lineage) => (MetaKind::Lineage, Vec::new(), Some(lineage.encode())),
-        Record::Peer(id, peer) => (MetaKind::Peer, id.encode(), peer.map(Wire::encode)),
-        Record::Bridge(name, bridge) => (MetaKind::Bridge, name.encode(), bridge.map(encode_bridge)),
-        Record::Switch(name, enabled) => (MetaKind::BridgeSwitch, name.encode(), enabled.as_ref().map(Wire::encode)),
-        Record::Joined(joined) => (MetaKind::JoinedCluster, Vec::new(), Some(joined.encode())),
-    };
-    cx.storage.set_meta(kind, key, value);
 }
 
 impl Peers {
@@ -75,7 +55,7 @@ impl Peers {
     }
 }
 
-fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
+pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
     let mut out = (bridge.peer.host.as_str(), bridge.peer.port).encode();
     bridge.tls.clone().map(|tls| (tls.ca_file, (tls.cert_file, tls.key_file))).put(&mut out);
     bridge.user.put(&mut out);

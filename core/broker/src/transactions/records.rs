@@ -3,7 +3,7 @@
 use packhorse_model::QueueId;
 use packhorse_store as store;
 use packhorse_store::{Batch, Figures, Numbers, Op, TxnPart};
-use packhorse_txn::{Act, Audit, Decision, Heuristic, Record, RecoveredBranch, SessionInput};
+use packhorse_txn::{Act, Audit, Decision, Heuristic, Record, RecoveredBranch};
 
 /// A record in the store's words. The bodies that it has go into the batch.
 pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
@@ -47,31 +47,7 @@ fn numbers(parts: &[(QueueId, TxnPart)]) -> Vec<(QueueId, Numbers)> {
     parts.iter().filter_map(|(queue, part)| Some((*queue, part.numbers?))).collect()
 }
 
-/// Something recovered, and for whom.
-pub(super) enum Recovered {
-    ForHome(packhorse_txn::Recovered),
-    ForSessions(SessionInput),
-}
-
-/// What of transactions a start recovers, in the words of homes; `None`: it is something else.
-pub(super) fn recovered(recovered: store::Recovered) -> Option<Recovered> {
-    Some(match recovered {
-        store::Recovered::Branch(branch) => {
-            Recovered::ForHome(packhorse_txn::Recovered::Branch(recovered_branch(*branch)))
-        }
-        store::Recovered::Completed { xid, committed, at_ms } => {
-            let decision = if committed { Decision::Commit } else { Decision::Rollback };
-            Recovered::ForHome(packhorse_txn::Recovered::Completed { xid, decision, at_ms })
-        }
-        store::Recovered::Session(session) => {
-            let store::RecoveredSession { session, floor, runs, used_ms } = *session;
-            Recovered::ForSessions(SessionInput::Recovered { session, floor, runs, used_ms })
-        }
-        _ => return None,
-    })
-}
-
-fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranch {
+pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranch {
     let store::RecoveredBranch { txn, xid, client, wall_ms, at_ms, parts, lost, volatile, decided } = branch;
     let audit =
         |act, who: String, reason: String, wall_ms| Box::new(Audit { xid: xid.clone(), act, who, reason, wall_ms });
