@@ -67,21 +67,7 @@ impl Forwarder {
     /// Returns the session as this forwarder uses it: always pushing, and only to the next hop.
     pub(super) fn view_of(&self, session: &Session) -> Arc<Session> {
         let sends = session.terms.sends && self.next_hop == Some(session.peer());
-        let Terms { ref bridge, receives, prefer_local, window, .. } = session.terms;
-        let (bridge, (include, exclude)) = (bridge.clone(), Default::default());
-        let terms = Terms {
-            bridge,
-            sends,
-            receives,
-            on_demand: false,
-            prefer_local,
-            max_hops: u8::MAX,
-            window,
-            include,
-            exclude,
-        };
-        let (label, principal, address) = (session.label.clone(), session.principal.clone(), session.address.clone());
-        Arc::new(Session { terms, label, principal, address, ..*session })
+        session.with_terms(Terms { sends, on_demand: false, max_hops: u8::MAX, ..session.bare_terms() })
     }
 }
 

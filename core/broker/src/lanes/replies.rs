@@ -11,7 +11,7 @@ use super::{Env, Host, Lanes};
 use crate::context::Context;
 use crate::mail::{Session, SessionRef};
 use crate::queues::Demand;
-use packhorse_lane::wire::{Advert, LaneRefusal, Patterns, Terms};
+use packhorse_lane::wire::{Advert, LaneRefusal, Terms};
 use packhorse_model::{BrokerId, LaneId, QueueName, Temporary};
 use std::sync::Arc;
 
@@ -43,23 +43,13 @@ impl ReplyPath {
 /// under names that no operator can list, so of a bridge's terms only the exclusions apply.
 pub(super) fn reply_session(cx: &Context, session: &Session, name: &QueueName) -> Option<Arc<Session>> {
     let home = Temporary::parse(name.as_str())?.home;
-    let Session { id, label, terms, principal, plain, address, .. } = session;
-    if *plain || terms.exclude.matches(name.as_str()) {
+    if session.plain || session.terms.exclude.matches(name.as_str()) {
         return None;
     }
-    let terms = Terms {
-        bridge: terms.bridge.clone(),
-        sends: home != cx.storage.broker_id(),
-        receives: home != session.peer(),
-        on_demand: true,
-        prefer_local: false,
-        max_hops: MAX_HOPS,
-        window: terms.window,
-        include: Patterns::default(),
-        exclude: Patterns::default(),
-    };
-    let (label, principal, address) = (label.clone(), principal.clone(), address.clone());
-    Some(Arc::new(Session { id: *id, label, terms, principal, address, ..*session }))
+    let (sends, receives) = (home != cx.storage.broker_id(), home != session.peer());
+    let terms =
+        Terms { sends, receives, on_demand: true, prefer_local: false, max_hops: MAX_HOPS, ..session.bare_terms() };
+    Some(session.with_terms(terms))
 }
 
 impl Lanes {

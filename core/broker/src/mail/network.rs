@@ -63,6 +63,17 @@ impl Session {
     pub(crate) fn is_cluster(&self) -> bool {
         self.terms.bridge.is_none()
     }
+
+    /// Returns the terms without their patterns, for a queue that these do not apply to.
+    pub(crate) fn bare_terms(&self) -> Terms {
+        let (include, exclude) = Default::default();
+        Terms { bridge: self.terms.bridge.clone(), include, exclude, ..self.terms }
+    }
+
+    pub(crate) fn with_terms(&self, terms: Terms) -> Arc<Session> {
+        let (label, principal, address) = (self.label.clone(), self.principal.clone(), self.address.clone());
+        Arc::new(Session { terms, label, principal, address, ..*self })
+    }
 }
 
 /// Returns what a session between two nodes carries.
