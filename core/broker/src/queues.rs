@@ -74,6 +74,7 @@ const DISPATCH_RUN: u32 = 64;
 /// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner that they address.
 /// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while [`QueueSet::has_ready`], and then
 ///    [`QueueSet::evict_bodies`] and [`QueueSet::send_to_shards`]. The next turn is due at [`QueueSet::next_deadline`].
+#[derive(Default)]
 pub(crate) struct QueueSet {
     driver: Driver,
     backpressure: Backpressure,
@@ -90,19 +91,7 @@ pub(crate) struct QueueSet {
 
 impl QueueSet {
     pub(crate) fn new(seed: Seed) -> QueueSet {
-        let mut queues = QueueSet {
-            driver: Driver::new(seed),
-            backpressure: Backpressure::default(),
-            id_budget: IdBudget::default(),
-            topics: Topics::default(),
-            watches: Watches::default(),
-            auto_delete: AutoDelete::default(),
-            reserved_ids: ReservedIds::default(),
-            memory: Memory::default(),
-            meters: Meters::default(),
-            retired: Retired::default(),
-            clock: ClockWatch::default(),
-        };
+        let mut queues = QueueSet { driver: Driver::new(seed), ..QueueSet::default() };
         queues.set_options(&Options::default());
         queues
     }

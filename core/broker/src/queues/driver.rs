@@ -17,6 +17,7 @@ use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
 /// The queues, together with the tables that their effects address. Any input may have any effect, so whoever gives
 /// inputs borrows all of these. Each table keeps its contents private.
+#[derive(Default)]
 pub(super) struct Driver {
     pub(super) slots: Slots,
     pub(super) subscribers: Subscribers,
@@ -34,16 +35,7 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(seed: Seed) -> Driver {
-        Driver {
-            slots: Slots::new(seed),
-            subscribers: Subscribers::new(seed),
-            relocations: Relocations::default(),
-            staged: Staged::default(),
-            sources: PerSlot::default(),
-            prefixes: Prefixes::default(),
-            paging: None,
-            effects: Vec::new(),
-        }
+        Driver { slots: Slots::new(seed), subscribers: Subscribers::new(seed), ..Driver::default() }
     }
 
     /// Gives an input to a queue, unless the queue was deleted.

@@ -18,7 +18,7 @@ struct QueueSlot {
     deadline: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: slab::Slab<QueueSlot>,
     by_id: Map<QueueId, usize>,
@@ -32,8 +32,7 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn new(seed: Seed) -> Slots {
-        let (ready, awaiting, deadlines) = Default::default();
-        Slots { slots: slab::Slab::new(), by_id: seed.map(), ready, awaiting, deadlines }
+        Slots { by_id: seed.map(), ..Slots::default() }
     }
 
     /// Returns the slot of a queue, unless its deletion has begun.

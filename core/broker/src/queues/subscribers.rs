@@ -21,7 +21,7 @@ struct Subscriber {
     further: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Subscribers {
     last_id: u64,
     by_id: Map<ConsumerId, Subscriber>,
@@ -32,7 +32,7 @@ pub(super) struct Subscribers {
 
 impl Subscribers {
     pub(super) fn new(seed: Seed) -> Subscribers {
-        Subscribers { last_id: 0, by_id: seed.map(), by_queue: BTreeSet::new(), drains: BTreeMap::new() }
+        Subscribers { by_id: seed.map(), ..Subscribers::default() }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -34,8 +34,9 @@ pub(crate) struct Spill {
 }
 
 /// Whether the store can take non-persistent bodies now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Spilling {
+    #[default]
     Allowed,
     /// Not before the next flush.
     Throttled,
@@ -45,7 +46,7 @@ pub(crate) enum Spilling {
 }
 
 /// Cache of message bodies. Evicts whole buffers, oldest first.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Ring {
     slots: VecDeque<Slot>,
     /// For each slot, the claimed bytes that lapse when it is evicted.
@@ -85,22 +86,7 @@ const UNCLAIMED_BYTES: u64 = 4 << 20;
 impl Ring {
     /// A ring for about `budget` bytes, and what it pins besides.
     pub(crate) fn new(budget: u64, pinned_max: u64) -> Ring {
-        Ring {
-            slots: VecDeque::new(),
-            claims: VecDeque::new(),
-            claimed: 0,
-            oldest: 1,
-            bytes: 0,
-            pinned: 0,
-            read: 0,
-            volatile: 0,
-            volatile_from: 1,
-            budget,
-            reserved: 0,
-            spilling: Spilling::Allowed,
-            pinned_max,
-            spare: Vec::new(),
-        }
+        Ring { oldest: 1, volatile_from: 1, budget, pinned_max, ..Ring::default() }
     }
 
     /// Numbers below this one are not in memory.

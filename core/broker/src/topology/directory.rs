@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Directory {
     shards: u16,
     by_name: BTreeMap<QueueName, QueueId>,
@@ -20,13 +20,7 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub(super) fn new(shards: u16, seed: Seed) -> Directory {
-        Directory {
-            shards,
-            by_name: BTreeMap::new(),
-            topics: BTreeMap::new(),
-            by_id: seed.map(),
-            recent_settings: Arc::default(),
-        }
+        Directory { shards, by_id: seed.map(), ..Directory::default() }
     }
 
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
