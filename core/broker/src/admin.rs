@@ -21,7 +21,6 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{AdminMail, Body, CommandStep, PeersMail, Principal, REGISTRY, ReportAs};
 use crate::queues::QueueSet;
 use crate::sorted::SortedMap;
-use crate::storage::Due;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
 use branches::Question;
@@ -239,7 +238,7 @@ impl Executor<'_> {
     }
 
     fn continue_when_durable(&mut self, next: Body) -> Step {
-        self.cx.when_durable(Due::mail(self.cx.shard(), next));
+        self.cx.send_when_durable(self.cx.shard(), next);
         Ok(None)
     }
 }

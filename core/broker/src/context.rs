@@ -74,6 +74,11 @@ impl Context {
         self.outbox.send(REGISTRY, Body::Lanes(LanesMail::Propagate(Box::new(Acknowledgement { queue, link, due }))));
     }
 
+    /// Sends mail once everything that this shard has written so far is durable.
+    pub(crate) fn send_when_durable(&mut self, to: ShardId, body: Body) {
+        self.when_durable(Due::mail(to, body));
+    }
+
     /// Shorthand for [`Storage::when_durable`].
     pub(crate) fn when_durable(&mut self, due: Due) {
         self.storage.when_durable(due, &mut self.outbox);

@@ -30,7 +30,6 @@ pub(crate) use reports::outgoing_lane_id;
 
 use crate::command::Traffic;
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::{QueueSet, Subscriptions};
 use crate::sorted::SortedMap;
@@ -141,7 +140,7 @@ impl Env<'_> {
 
     fn warn(&mut self, text: &str) {
         let name = self.queue().map_or_else(|| format!("with id {}", self.id), |queue| format!("\"{}\"", queue.name()));
-        self.cx.outbox.log(Level::Warn, None, format!("{} {name}: {text}", self.id.kind()));
+        self.cx.outbox.warn(format!("{} {name}: {text}", self.id.kind()));
     }
 }
 
@@ -194,7 +193,7 @@ impl Lanes {
             LanesMail::OpenCancelled(link) => self.topics.propagation.cancel(cx, link),
             LanesMail::Connecting(is_connecting) => self.topics.propagation.is_connecting = is_connecting,
             LanesMail::SyncReceived { from, relay } => {
-                cx.when_durable(Due::mail(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay })))
+                cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay }))
             }
             LanesMail::SyncStored { from, relay } => self.on_sync_stored(cx, from, relay),
             LanesMail::Missed(nodes) => self.on_missed(host, &nodes),

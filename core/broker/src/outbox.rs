@@ -53,6 +53,14 @@ impl Outbox {
         self.effect(Effect::Log { level, connection, text });
     }
 
+    pub(crate) fn info(&mut self, text: String) {
+        self.log(Level::Info, None, text);
+    }
+
+    pub(crate) fn warn(&mut self, text: String) {
+        self.log(Level::Warn, None, text);
+    }
+
     /// Answers an operator's command.
     pub(crate) fn reply(&mut self, id: u64, reply: Reply) {
         self.effect(Effect::AdminReply { id, reply: Box::new(reply) });

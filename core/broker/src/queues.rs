@@ -39,7 +39,6 @@ use crate::mail::{
     AdminMail, Answer, Body, LinkRef, LinksMail, Message, OpenStep, QueueDefinition, QueuesMail, Request, TopologyMail,
 };
 use crate::options::Options;
-use crate::storage::Due;
 use crate::topology::{FIRST_RESERVE, Topology};
 use auto_delete::AutoDelete;
 use backpressure::Backpressure;
@@ -341,7 +340,7 @@ impl QueueSet {
         if id.is_transient() {
             cx.outbox.send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
         } else {
-            cx.when_durable(Due::mail(cx.shard(), Body::Topology(TopologyMail::Deleted(id))));
+            cx.send_when_durable(cx.shard(), Body::Topology(TopologyMail::Deleted(id)));
         }
     }
 
@@ -352,7 +351,7 @@ impl QueueSet {
         let is_subscribed =
             id.kind() == QueueKind::Topic && self.topics().exact_subscriptions(queue.name()).next().is_some();
         if self.auto_delete.is_due(slot, queue) && !is_subscribed && !self.has_record_in_flight(id) {
-            cx.outbox.log(Level::Info, None, format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
+            cx.outbox.info(format!("queue \"{}\" is unused and has auto_delete set", queue.name()));
             self.delete(cx, id, DiscardReason::QueueDeleted);
         }
     }

@@ -18,7 +18,6 @@ use crate::command::Alarm;
 use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::io::Level;
 use crate::mail::{
     Answer, Body, Choosers, CommandStep, LanesMail, LinkRef, LinksMail, OpenStep, Principal, QueueDefinition,
     QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail, TopologyMail,
@@ -283,11 +282,7 @@ impl Topology {
     /// Tells all shards that a new queue of this shard is ready for use.
     pub(crate) fn announce(&mut self, cx: &mut Context, queue: &QueueDefinition) {
         if !queue.id.is_transient() {
-            cx.outbox.log(
-                Level::Info,
-                None,
-                format!("{} \"{}\" created (id {})", queue.id.kind(), queue.name, queue.id),
-            );
+            cx.outbox.info(format!("{} \"{}\" created (id {})", queue.id.kind(), queue.name, queue.id));
         }
         cx.outbox.send_to_others(|| Body::Topology(TopologyMail::Created(queue.clone())));
         self.insert(cx, queue);
@@ -324,7 +319,7 @@ impl Topology {
             cx.outbox.send(REGISTRY, Body::Topology(TopologyMail::Deleted(id)));
         }
         if cx.owns(id) {
-            cx.outbox.log(Level::Info, None, format!("{} \"{}\" deleted (id {id})", id.kind(), queue.name));
+            cx.outbox.info(format!("{} \"{}\" deleted (id {id})", id.kind(), queue.name));
         }
         cx.outbox.post(Body::Links(LinksMail::QueueDeleted(id)));
     }

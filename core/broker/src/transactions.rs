@@ -7,7 +7,6 @@ mod records;
 mod sessions;
 
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{AdminMail, Body, DecidedBy, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer, TxnHandle};
 use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, TxnId};
@@ -249,7 +248,7 @@ impl Transactions {
                         "transaction {xid} is committed without {count} of its operations: their messages were not \
                          persistent, and the broker restarted after the prepare"
                     );
-                    cx.outbox.log(Level::Warn, None, text);
+                    cx.outbox.warn(text);
                 }
             }
         }

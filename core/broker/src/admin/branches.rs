@@ -2,7 +2,6 @@
 
 use super::{Executor, Step, missing, queue_missing};
 use crate::command::{By, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport};
-use crate::io::Level;
 use crate::transactions::OPERATORS;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_queue::PartItem;
@@ -140,7 +139,7 @@ impl Executor<'_> {
             Act::Force(queue) => format!("rolled back only in {}", self.describe(queue)),
         };
         let text = format!("transaction {} {action} by operator {:?}: {:?}", audit.xid, audit.who, audit.reason);
-        self.cx.outbox.log(Level::Warn, None, text);
+        self.cx.outbox.warn(text);
     }
 }
 

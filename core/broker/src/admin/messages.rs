@@ -71,7 +71,7 @@ impl Executor<'_> {
             }
             MessageCommand::Pause(paused) => {
                 self.queues.operator(self.cx).set_paused(queue, paused);
-                self.log(format!("{} {}", self.describe(queue), if paused { "paused" } else { "resumed" }));
+                self.cx.outbox.info(format!("{} {}", self.describe(queue), if paused { "paused" } else { "resumed" }));
                 self.finish(id, 0, None)
             }
         }

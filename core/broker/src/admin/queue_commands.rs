@@ -4,7 +4,6 @@ use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, not_found, queue_missing, same_queue};
 use crate::command::{By, Command, Refusal, Reply};
 use crate::error::{Error, ErrorKind};
-use crate::io::Level;
 use crate::mail::{Body, CommandStep, Principal, REGISTRY, Receipt};
 use crate::storage::Due;
 use crate::topology::Waiter;
@@ -49,7 +48,7 @@ impl Executor<'_> {
         }
         self.queues.delete(self.cx, queue, deletion_reason(queue));
         if messages > 0 {
-            self.log(format!("{}: deleting it discards {messages} messages", self.describe(queue)));
+            self.cx.outbox.info(format!("{}: deleting it discards {messages} messages", self.describe(queue)));
         }
         self.continue_when_durable(CommandStep::Reply(Reply::Deleted { messages }).of(id))
     }
@@ -80,7 +79,7 @@ impl Executor<'_> {
                 let text = format!("{subject} cannot be deleted while it has consumers, subscriptions or open work");
                 return self.cx.outbox.answer(receipt.link, receipt.refusal(Error::new(ErrorKind::Locked, text)));
             }
-            self.log(format!("{subject}: a client deletes it with {messages} messages"));
+            self.cx.outbox.info(format!("{subject}: a client deletes it with {messages} messages"));
             self.queues.delete(self.cx, id, deletion_reason(id));
         }
         self.cx.when_durable(Due::Settled(receipt));
@@ -99,7 +98,7 @@ impl Executor<'_> {
 
     pub(super) fn on_purged(&mut self, id: u64, messages: u64) -> Step {
         let Some(queue) = self.admin.emptying.remove(&id) else { return Ok(None) };
-        self.log(format!("{} purged: {messages} messages removed", self.describe(queue)));
+        self.cx.outbox.info(format!("{} purged: {messages} messages removed", self.describe(queue)));
         self.continue_when_durable(CommandStep::Reply(Reply::Purged { messages }).of(id))
     }
 
@@ -137,12 +136,8 @@ impl Executor<'_> {
                 None => queue_missing("the destination queue was deleted".into()),
             });
         }
-        self.log(format!("{}: {messages} messages moved to {target}", self.describe(source)));
+        self.cx.outbox.info(format!("{}: {messages} messages moved to {target}", self.describe(source)));
         self.continue_when_durable(CommandStep::Reply(Reply::Moved { messages }).of(id))
-    }
-
-    pub(super) fn log(&mut self, text: String) {
-        self.cx.outbox.log(Level::Info, None, text);
     }
 }
 

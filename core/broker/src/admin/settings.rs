@@ -91,7 +91,7 @@ impl Executor<'_> {
             own.set(setting.name, value).map_err(invalid)?;
         }
         let values: Vec<_> = own.iter().map(|(setting, value)| format!("{}={value}", setting.name)).collect();
-        self.log(format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", ")));
+        self.cx.outbox.info(format!("{}: its own settings are now [{}]", self.describe(queue), values.join(", ")));
         let choosers = self.topology.choosers_after(queue, user, set);
         self.topology.change_settings(self.cx, queue, own, choosers);
         self.continue_when_durable(CommandStep::Report(queue, ReportAs::Changed).of(id))

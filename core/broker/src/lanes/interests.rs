@@ -4,7 +4,6 @@
 
 use super::untracked::{Informant, Untracked};
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{Binding, Session, SessionRef, cluster_terms, stable_hash};
 use crate::queues::QueueSet;
 use crate::sorted::{SortedMap, SortedSet, sort_by};
@@ -205,7 +204,7 @@ impl Interests {
             );
             let is_new = self.untracked.insert(node, from);
             if is_new {
-                cx.outbox.log(Level::Warn, None, text);
+                cx.outbox.warn(text);
             }
             return is_new;
         }

@@ -8,7 +8,6 @@ use super::agenda::Line;
 use crate::context::Context;
 use crate::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
 use crate::sorted::SortedMap;
-use crate::storage::Due;
 use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
 use packhorse_model::{BrokerId, Planted, QueueId, planted};
 use packhorse_store::Ticket;
@@ -157,11 +156,11 @@ impl Outlets {
                     cx.outbox.send(id.shard, frames);
                 } else {
                     outlet.held_until = cx.storage.last_written();
-                    cx.when_durable(Due::mail(id.shard, frames));
+                    cx.send_when_durable(id.shard, frames);
                 }
             }
             if outlet.unfinished.take_if(|queues| queues.is_empty()).is_some() {
-                cx.when_durable(Due::mail(REGISTRY, Body::Peers(PeersMail::Quiet(id))));
+                cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
             }
         }
     }

@@ -6,7 +6,6 @@
 use super::Lanes;
 use super::outlet::Outlets;
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{Acknowledgement, Body, LanesMail, LinkRef, Session, SessionRef};
 use crate::queues::QueueSet;
 use crate::sorted::{SortedMap, SortedSet};
@@ -171,7 +170,7 @@ impl Propagation {
                 node.label.node,
                 TIMEOUT_MS / 1000
             );
-            cx.outbox.log(Level::Warn, None, text);
+            cx.outbox.warn(text);
         }
         while let Some((to, _)) = self.relayed.pop(cx, outlets, false) {
             self.answer(outlets, to, true);

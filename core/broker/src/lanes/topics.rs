@@ -5,7 +5,6 @@ use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
 use super::propagation::Propagation;
 use super::{Env, Host, Lanes};
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use crate::queues::QueueSet;
 use crate::sorted::{SortedMap, SortedSet};
@@ -274,7 +273,7 @@ fn take_over(host: &mut Host<'_>, from: &Session, definition: &[u8]) {
         return;
     }
     if let Err(error) = host.subscriptions().create_subscription(&from.principal, binding, REGISTRY) {
-        host.cx.outbox.log(Level::Warn, None, format!("cannot take over {key} from a draining node: {}", error.text));
+        host.cx.outbox.warn(format!("cannot take over {key} from a draining node: {}", error.text));
     } else if !binding.topic.has_wildcards() && host.topology.directory().topic(binding.topic.as_str()).is_none() {
         let topic = Address::Topic(binding.topic.as_name().clone());
         host.topology.require_address(host.cx, &from.principal, topic, Waiter::Nobody);

@@ -2,7 +2,6 @@
 
 use super::records::encode_bridge;
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{Body, LanesMail};
 use crate::options::{Bridge, BridgeDirection, BridgeMode};
 use crate::sorted::SortedMap;
@@ -69,7 +68,7 @@ impl Bridges {
             cx.network.bridges.iter().filter_map(|bridge| self.stored.remove(&bridge.name)).collect();
         for Bridge { name, .. } in shadowed {
             cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
-            cx.outbox.log(Level::Info, None, format!("bridge \"{name}\" is now defined by the configuration file"));
+            cx.outbox.info(format!("bridge \"{name}\" is now defined by the configuration file"));
         }
         for (name, enabled) in self.switched.clone().into_entries() {
             if self.get(cx, &name).is_some_and(|bridge| bridge.enabled == enabled) {

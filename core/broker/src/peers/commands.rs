@@ -6,12 +6,10 @@ use super::records::KnownPeer;
 use super::{DialKey, Peers, bridges, hex};
 use crate::command::{NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing};
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{
     AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, LanesMail, LinksMail, REGISTRY, Subject,
 };
 use crate::options::{Bridge, NetworkOptions};
-use crate::storage::Due;
 use packhorse_lane::wire::Wire;
 use packhorse_model::BrokerId;
 use packhorse_store::MetaKind;
@@ -50,7 +48,7 @@ impl Peers {
                 self.bridges.get(cx, &name).ok_or_else(|| no_bridge(&name))?;
                 self.bridges.switch(cx, &name, enabled);
                 self.dials.retry_now();
-                log(cx, format!("bridge \"{name}\" {}", if enabled { "started" } else { "stopped" }));
+                cx.outbox.info(format!("bridge \"{name}\" {}", if enabled { "started" } else { "stopped" }));
                 Subject::Bridge { name, new: false }
             }
             NetworkCommand::LaneList(filter) => Subject::Lanes(filter),
@@ -60,7 +58,7 @@ impl Peers {
         self.update(cx);
         let survey = Body::Lanes(LanesMail::Survey(Box::new(self.survey(cx, id, subject))));
         if is_change {
-            cx.when_durable(Due::mail(REGISTRY, survey));
+            cx.send_when_durable(REGISTRY, survey);
         } else {
             cx.outbox.post(survey);
         }
@@ -93,7 +91,7 @@ impl Peers {
                 format!("a broker has at most {MAX_PEERS} bridges; remove one first"),
             ));
         }
-        log(cx, format!("bridge \"{name}\" to {} {}", bridge.peer, if new { "added" } else { "replaced" }));
+        cx.outbox.info(format!("bridge \"{name}\" to {} {}", bridge.peer, if new { "added" } else { "replaced" }));
         self.bridges.put(cx, bridge);
         Ok(Subject::Bridge { name, new })
     }
@@ -109,7 +107,7 @@ impl Peers {
 
     pub(super) fn on_bridge_released(&mut self, cx: &mut Context, removal: &BridgeRemoval, discarded: u64) {
         self.bridges.remove(cx, &removal.name);
-        log(cx, format!("bridge \"{}\" removed", removal.name));
+        cx.outbox.info(format!("bridge \"{}\" removed", removal.name));
         let reply = if removal.force { NetworkReply::Discarded(discarded) } else { NetworkReply::Done };
         reply_when_durable(cx, removal.id, reply);
     }
@@ -120,7 +118,8 @@ impl Peers {
             return Err(conflict("not-clustered", detail));
         }
         if std::mem::replace(&mut self.draining, draining) != draining {
-            log(cx, if draining { "draining: all messages move to other nodes" } else { "drain canceled" }.into());
+            cx.outbox
+                .info(if draining { "draining: all messages move to other nodes" } else { "drain canceled" }.into());
             self.compare_bridges(cx);
             cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Draining(draining)));
         }
@@ -176,7 +175,7 @@ impl Peers {
             AbandonCause::Command(id) => {
                 if let Some(known) = self.known.remove(&done.peer) {
                     cx.storage.set_meta(MetaKind::Peer, done.peer.encode(), None);
-                    log(cx, format!("peer \"{}\" abandoned", known.node));
+                    cx.outbox.info(format!("peer \"{}\" abandoned", known.node));
                 }
                 (self.token_key, self.refusal) = (None, None);
                 self.dials.retry_now();
@@ -193,11 +192,7 @@ impl Peers {
 }
 
 pub(super) fn reply_when_durable(cx: &mut Context, id: u64, reply: NetworkReply) {
-    cx.when_durable(Due::mail(REGISTRY, CommandStep::Reply(Reply::Network(reply)).of(id)));
-}
-
-fn log(cx: &mut Context, text: String) {
-    cx.outbox.log(Level::Info, None, text);
+    cx.send_when_durable(REGISTRY, CommandStep::Reply(Reply::Network(reply)).of(id));
 }
 
 fn check_not_configured(cx: &Context, name: &str) -> Result<(), Refusal> {

@@ -10,7 +10,6 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::{AbandonCause, Body, DialPlan, LanesMail, Opened, SessionRef, cluster_terms};
 use crate::options::{Bridge, BridgeProtocol};
-use crate::storage::Due;
 use packhorse_lane::wire::{Control, Frame, Hello, Terms, VERSION, Wire};
 use packhorse_model::{BrokerId, Planted, Seed, planted};
 use packhorse_sasl::scram::hmac;
@@ -27,7 +26,7 @@ pub(super) const MAX_PEERS: usize = 4096;
 
 /// Sends a frame once this run's incarnation, and all else so far, is durable.
 fn send(cx: &mut Context, session: SessionRef, control: Control) {
-    cx.when_durable(Due::mail(session.shard, session.frame(&Frame::Control(control))));
+    cx.send_when_durable(session.shard, session.frame(&Frame::Control(control)));
 }
 
 fn protocol_error(text: &str) -> Stall {
@@ -249,7 +248,7 @@ impl Peers {
         let user = connection.login().map(String::from).or_else(|| before?.user.clone());
         if before.is_some_and(|known| known.peer_token != peer_token) {
             let text = format!("{} has abandoned this broker, so its lanes start over", connection.describe());
-            cx.outbox.log(Level::Warn, None, text);
+            cx.outbox.warn(text);
             self.abandon(cx, peer, AbandonCause::NewToken(session, peer_token));
             return Ok(());
         }
@@ -266,7 +265,7 @@ impl Peers {
         cx.storage.set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
         self.known.insert(peer, known);
         self.set_stage(session, Stage::AwaitingReady, Some(cx.now.mono_ms() + HANDSHAKE_MS));
-        cx.when_durable(Due::mail(session.shard, Body::Lanes(LanesMail::Accepted(accepted))));
+        cx.send_when_durable(session.shard, Body::Lanes(LanesMail::Accepted(accepted)));
         Ok(())
     }
 
@@ -299,7 +298,7 @@ impl Peers {
         cx.outbox.log(Level::Info, Some(session.connection), format!("connected to {peer}{guarantee}"));
         if connection.opened.member.is_some() {
             if connection.node() == cx.config.broker_name {
-                cx.outbox.log(Level::Warn, None, format!("{peer} has this node's name; give each node its own --node"));
+                cx.outbox.warn(format!("{peer} has this node's name; give each node its own --node"));
             }
             self.announce_members(cx);
         }

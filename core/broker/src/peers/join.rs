@@ -8,10 +8,8 @@ use super::dials::{Dial, DialKey};
 use super::{Peers, host_port};
 use crate::command::{Alarm, Refusal, RefusalKind};
 use crate::context::Context;
-use crate::io::Level;
 use crate::mail::{Body, LanesMail, REGISTRY, Routing};
 use crate::options::{Cluster, HostPort};
-use crate::storage::Due;
 use packhorse_lane::wire::{Standing, Wire};
 use packhorse_model::BrokerId;
 use packhorse_store::MetaKind;
@@ -63,8 +61,8 @@ impl Peers {
         let before = std::mem::replace(&mut self.join.state, state);
         if before != state {
             match (before.0, state.0) {
-                (Routing::Deferred, Routing::Refused) => cx.outbox.log(Level::Warn, None, self.describe_join(cx)),
-                (Routing::Refused, Routing::Open) => cx.outbox.log(Level::Info, None, "joined the cluster".into()),
+                (Routing::Deferred, Routing::Refused) => cx.outbox.warn(self.describe_join(cx)),
+                (Routing::Refused, Routing::Open) => cx.outbox.info("joined the cluster".into()),
                 _ => {}
             }
             // Routing stops at once, but begins only when what was learned from the other nodes is stored.
@@ -72,7 +70,7 @@ impl Peers {
             if state.0 != Routing::Open {
                 cx.outbox.post(mail());
             }
-            cx.when_durable(Due::mail(REGISTRY, mail()));
+            cx.send_when_durable(REGISTRY, mail());
         }
         let deadlines = [FAILED_WAIT_MS, WAIT_MS].map(|ms| self.join.started_ms + ms);
         deadlines.into_iter().find(|at_ms| state.0 != Routing::Open && *at_ms > now_ms)

@@ -4,7 +4,6 @@ use super::is_recorded;
 use crate::context::Context;
 use crate::mail::{Fill, Payload, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
 use crate::sorted::SortedSet;
-use crate::storage::Due;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId};
 use packhorse_store::{Op, Stored, Ticket};
@@ -232,7 +231,7 @@ fn hold(cx: &mut Context, shard: ShardId, round: &mut Round, unanswered: &mut Un
     if unanswered.held.is_none() {
         (unanswered.held, round.awaits_release) = (Some(cx.storage.hold_batch()), true);
         // This waiter precedes the confirms of the round's messages.
-        cx.when_durable(Due::mail(shard, TargetMail::Release.into()));
+        cx.send_when_durable(shard, TargetMail::Release.into());
     }
 }
 

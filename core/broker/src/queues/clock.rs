@@ -4,7 +4,6 @@
 //! would mistake the step for downtime, and deliver or expire those messages early.
 
 use crate::context::Context;
-use crate::io::Level;
 use packhorse_model::Now;
 use packhorse_store::MetaKind;
 
@@ -24,7 +23,7 @@ impl ClockWatch {
         if step_ms.unsigned_abs() >= MIN_STEP_MS {
             cx.storage.set_meta(MetaKind::ClockJump, Vec::new(), None);
             let text = format!("the system clock jumped by {step_ms} ms; delays and expiry times are not affected");
-            cx.outbox.log(Level::Info, None, text);
+            cx.outbox.info(text);
         }
     }
 

@@ -6,7 +6,6 @@ use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OpenStep};
-use crate::storage::Due;
 use packhorse_model::{Identity, Planted, QueueId, planted};
 use packhorse_queue::{self as queue, Input, Known};
 use packhorse_txn::Cause;
@@ -78,7 +77,7 @@ impl Publisher<'_> {
         if let queue::Answer::Floor(floor) = self.driver.apply(cx, slot, Input::OpenProducer { producer, lowest, next })
         {
             let step = OpenStep::ProducerRegistered { queue: id, floor: Some(floor) };
-            cx.when_durable(Due::mail(link.shard, step.of(link)));
+            cx.send_when_durable(link.shard, step.of(link));
         }
     }
 

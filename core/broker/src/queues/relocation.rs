@@ -7,7 +7,6 @@
 use super::driver::Driver;
 use super::operator::Operator;
 use crate::context::{Context, Notice};
-use crate::io::Level;
 use crate::mail::{Body, QueuesMail, Receipt, RelocatedEntry};
 use crate::sorted::SortedMap;
 use crate::storage::Due;
@@ -203,7 +202,7 @@ impl Driver {
                 queue.name(),
                 from.sequence
             );
-            cx.outbox.log(Level::Warn, None, text);
+            cx.outbox.warn(text);
         }
         self.apply(cx, slot, Input::RelocateFailed { key: relocation.key });
     }
@@ -227,7 +226,7 @@ impl Driver {
         }
         // In a move, a non-persistent message must not overtake persistent ones that wait for their flush.
         if moved && (stored || token.is_some()) {
-            cx.when_durable(Due::mail(target_shard, release(true)));
+            cx.send_when_durable(target_shard, release(true));
         } else {
             cx.outbox.send(target_shard, release(moved));
         }
@@ -255,7 +254,7 @@ impl Driver {
                 "queue \"{name}\": message {sequence} is quarantined: the broker crashed right after delivering it, \
                  three times in a row; it is in the dead-letter queue with the reason broker-crash"
             );
-            cx.outbox.log(Level::Warn, None, text);
+            cx.outbox.warn(text);
         } else {
             cx.record_notice(Some(name), Notice::DeadLettered(reason), || format!("reason {}", reason.as_str()));
         }

@@ -138,7 +138,7 @@ impl Consumers<'_> {
             cx.when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
             // The subscription may be new.
-            cx.when_durable(Due::mail(from.shard, subscribed));
+            cx.send_when_durable(from.shard, subscribed);
         } else {
             cx.outbox.send(from.shard, subscribed);
         }

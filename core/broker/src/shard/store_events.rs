@@ -4,7 +4,7 @@ use super::connections::Connections;
 use super::owners::Owners;
 use crate::command::Alarm;
 use crate::context::Context;
-use crate::io::{Effect, Level};
+use crate::io::Effect;
 use crate::mail::{CommandStep, HomeInput, REGISTRY};
 use packhorse_store::{Capacity, Event, Store};
 
@@ -90,8 +90,8 @@ impl StoreEvents {
         }
         match self.shortage(cx) {
             unchanged if unchanged == shortage => {}
-            Some(text) => cx.outbox.log(Level::Warn, None, text.into()),
-            None => cx.outbox.log(Level::Info, None, SPACE_AGAIN.into()),
+            Some(text) => cx.outbox.warn(text.into()),
+            None => cx.outbox.info(SPACE_AGAIN.into()),
         }
     }
 

@@ -7,7 +7,6 @@ use crate::mail::{Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, Targ
 use crate::publish::{Intake, Targets};
 use crate::queues::driver::Driver;
 use crate::sorted::SortedMap;
-use crate::storage::Due;
 use crate::topology::FIRST_RESERVE;
 use packhorse_model::{BrokerId, QueueId, QueueKind};
 use packhorse_queue::{DiscardReason, Input, Queue};
@@ -85,7 +84,7 @@ impl Subscriptions<'_> {
                 self.topology.announce(self.cx, &queue);
                 if driver.slots.find(queue.id).is_none() {
                     // It was deleted as unused while the flush stalled, before any other shard knew of it.
-                    self.cx.when_durable(Due::mail(self.cx.shard(), Body::Topology(TopologyMail::Deleted(queue.id))));
+                    self.cx.send_when_durable(self.cx.shard(), Body::Topology(TopologyMail::Deleted(queue.id)));
                 } else if self.cx.shard() != REGISTRY {
                     hosted.named.insert(queue.id);
                     self.cx.outbox.post(Body::Lanes(LanesMail::PairingsChanged(vec![queue.id])));

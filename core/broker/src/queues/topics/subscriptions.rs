@@ -119,7 +119,7 @@ impl Subscriptions<'_> {
                 }
                 if let Some(to) = link {
                     let answer = LinksMail::Answer { to, answer: Answer::Unsubscribed };
-                    self.cx.when_durable(Due::mail(to.shard, Body::Links(answer)));
+                    self.cx.send_when_durable(to.shard, Body::Links(answer));
                 }
             }
             TopicsMail::Remove(key, user, receipt) => {
@@ -154,7 +154,7 @@ impl Subscriptions<'_> {
         if self.cx.owns(id) {
             self.on_target_mail(mail);
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
-            self.cx.when_durable(Due::mail(self.cx.outbox.owner(id), mail.into()));
+            self.cx.send_when_durable(self.cx.outbox.owner(id), mail.into());
         } else {
             self.cx.outbox.send(self.cx.outbox.owner(id), mail.into());
         }
