@@ -39,7 +39,7 @@ use agenda::Agenda;
 use forwarders::Forwarders;
 use inlet::Inlet;
 use outlet::Outlets;
-use packhorse_lane::wire::{Credit, Terms};
+use packhorse_lane::wire::{Conflict, Credit, Terms};
 use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId};
 use packhorse_queue::Queue;
 use packhorse_store::{LaneOp, Op, RecoveredLane};
@@ -136,6 +136,11 @@ impl Env<'_> {
             self.shared.agenda.push_at(self.id, at_ms);
         }
         self.now_ms() >= at_ms
+    }
+
+    fn report_conflict(&mut self, peer: BrokerId, conflict: Conflict) {
+        self.warn(&reports::describe_conflict(conflict).text);
+        self.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Conflict(peer)));
     }
 
     fn warn(&mut self, text: &str) {

@@ -497,7 +497,8 @@ impl QueueSet {
                 self.driver.gather(cx, id, slot, txn, operations, purpose);
             }
             Request::Apply { txn, operations, resolution } => {
-                self.driver.resolve_part(cx, id, txn, operations, resolution)
+                let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
+                self.driver.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
             }
             Request::DropRefused { txn, operations } => self.driver.drop_refused(cx, id, txn, operations),
         }

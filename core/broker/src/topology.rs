@@ -117,15 +117,10 @@ impl Topology {
 
     /// Creates a missing queue with default settings, and notifies `waiter` of the result.
     pub(crate) fn require(&mut self, cx: &mut Context, name: QueueName, waiter: Waiter) {
-        self.require_for(cx, &Principal::System, name, waiter);
+        self.require_address(cx, &Principal::System, Address::Queue(name), waiter);
     }
 
-    /// Like [`Topology::require`], within the queue limit of `user`.
-    pub(crate) fn require_for(&mut self, cx: &mut Context, user: &Principal, name: QueueName, waiter: Waiter) {
-        self.require_address(cx, user, Address::Queue(name), waiter);
-    }
-
-    /// Like [`Topology::require_for`], for a queue or a topic.
+    /// Like [`Topology::require`], for a queue or a topic, and within the queue limit of `user`.
     pub(crate) fn require_address(&mut self, cx: &mut Context, user: &Principal, address: Address, waiter: Waiter) {
         // A name that another broker or a stored setting already has is not checked.
         if let Waiter::Command(_) = waiter

@@ -1,6 +1,5 @@
 //! Runs message commands on the queue's shard: removing, inserting and pausing.
 
-use super::declare::AwaitingQueue;
 use super::scan::Purpose;
 use super::{Executor, Step, conflict, invalid, queue_missing, same_queue};
 use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply};
@@ -9,7 +8,7 @@ use crate::links::LARGE_FROM_BYTES;
 use crate::mail::{CommandStep, Payload, Principal};
 use crate::queues::Move;
 use crate::storage::Client;
-use crate::topology::{Waiter, check_not_service};
+use crate::topology::check_not_service;
 use packhorse_access::{Right, Role};
 use packhorse_model::{LargeId, QueueId, Sequence};
 use packhorse_queue::MoveKind;
@@ -33,10 +32,7 @@ impl Executor<'_> {
     ) -> Step {
         if let Some(missing) = self.missing_target(&name, &command) {
             let missing = self.topology.queue_name(missing)?;
-            self.check_implicit_creation(missing.as_str())?;
-            self.admin.awaiting_queue.insert(id, AwaitingQueue::Retry(Command::Messages { queue: name, command }));
-            self.topology.require_for(self.cx, user, missing, Waiter::Command(id));
-            return Ok(None);
+            return self.create_target(id, user, missing, Command::Messages { queue: name, command });
         }
         let queue = self.local_queue(&name)?.id();
         match command {

@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, CommandStep, Principal, REGISTRY, Receipt};
 use crate::storage::Due;
 use crate::topology::Waiter;
-use packhorse_model::{QueueId, QueueKind};
+use packhorse_model::{Address, QueueId, QueueKind, QueueName};
 use packhorse_queue::{DiscardReason, Queue};
 
 impl Executor<'_> {
@@ -15,14 +15,21 @@ impl Executor<'_> {
         self.queues.get(self.find(name)?).ok_or_else(|| not_found(name))
     }
 
-    /// Checks that a command may create its missing target. A queue would take over the plain name of a topic.
-    pub(super) fn check_implicit_creation(&self, name: &str) -> Result<(), Refusal> {
+    /// Creates the missing target of a command, and then runs `retry`.
+    pub(super) fn create_target(&mut self, id: u64, user: &Principal, target: QueueName, retry: Command) -> Step {
+        let name = target.as_str();
+        // A queue would take over the plain name of a topic.
         if self.topology.directory().topic(name).is_some() {
             let detail =
                 format!("\"{name}\" is a topic, and this command needs a queue; name another or create it first");
             return Err(queue_missing(detail));
         }
-        if self.topology.address_policy(&self.cx.config, name).auto_create { Ok(()) } else { Err(not_found(name)) }
+        if !self.topology.address_policy(&self.cx.config, name).auto_create {
+            return Err(not_found(name));
+        }
+        self.admin.awaiting_queue.insert(id, AwaitingQueue::Retry(retry));
+        self.topology.require_address(self.cx, user, Address::Queue(target), Waiter::Command(id));
+        Ok(None)
     }
 
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
@@ -112,11 +119,7 @@ impl Executor<'_> {
                 self.admin.emptying.insert(id, source);
                 self.queues.operator(self.cx).begin_move(id, source, target, limit, strip_ttl);
             }
-            Err(_) => {
-                self.check_implicit_creation(name.as_str())?;
-                self.admin.awaiting_queue.insert(id, AwaitingQueue::Retry(Command::QueueMove { from, to, limit }));
-                self.topology.require_for(self.cx, user, name, Waiter::Command(id));
-            }
+            Err(_) => return self.create_target(id, user, name, Command::QueueMove { from, to, limit }),
         }
         Ok(None)
     }

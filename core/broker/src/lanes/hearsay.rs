@@ -66,6 +66,12 @@ impl Hearsay {
         !self.abandoned.contains(&node) && known.add(cx, node, list, from)
     }
 
+    fn learn_stored(&mut self, cx: &mut Context, known: &mut Interests, node: &OtherNode) -> bool {
+        let bindings = node.subscriptions.iter().filter_map(|stored| Binding::decode(stored).ok());
+        let list = bindings.map(|binding| interest_of_node(cx, node.broker, &binding)).collect();
+        self.learn(cx, known, node.broker, list, None)
+    }
+
     pub(super) fn end_sessions(&mut self, cx: &mut Context, known: &mut Interests, is_up: impl Fn(SessionRef) -> bool) {
         self.exchanges.retain(|session, _| is_up(*session));
         for (node, _) in self.reporting.extract_if(|_, session| !is_up(*session)) {
@@ -121,11 +127,6 @@ fn require_virtual_queue(cx: &mut Context, topology: &mut Topology, name: &str) 
     }
 }
 
-fn stored_interests(cx: &Context, node: &OtherNode) -> Vec<Interest> {
-    let bindings = node.subscriptions.iter().filter_map(|stored| Binding::decode(stored).ok());
-    bindings.map(|binding| interest_of_node(cx, node.broker, &binding)).collect()
-}
-
 impl Lanes {
     /// Applies the name of the cluster, and the subscriptions in the database. Topics must be routed again afterwards.
     pub(crate) fn configure_topics(&mut self, cx: &mut Context, topology: &mut Topology) {
@@ -133,8 +134,7 @@ impl Lanes {
         topics.interests.rename_cluster(cx);
         topics.interests.untracked.remove_stored();
         for node in network.other_nodes.iter().filter(|_| cx.shard() == REGISTRY).collect::<Vec<_>>() {
-            let interests = stored_interests(cx, node);
-            topics.hearsay.learn(cx, &mut topics.interests, node.broker, interests, None);
+            topics.hearsay.learn_stored(cx, &mut topics.interests, node);
             if !topics.hearsay.reporting.contains(&node.broker) {
                 node.virtual_queues.iter().for_each(|name| require_virtual_queue(cx, topology, name));
             }
@@ -146,8 +146,7 @@ impl Lanes {
         let (topics, mut has_changed) = (&mut self.topics, false);
         for node in nodes {
             topics.hearsay.abandoned.remove(&node.broker);
-            let interests = stored_interests(host.cx, node);
-            has_changed |= topics.hearsay.learn(host.cx, &mut topics.interests, node.broker, interests, None);
+            has_changed |= topics.hearsay.learn_stored(host.cx, &mut topics.interests, node);
             node.virtual_queues.iter().for_each(|name| require_virtual_queue(host.cx, host.topology, name));
         }
         if has_changed {

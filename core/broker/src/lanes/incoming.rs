@@ -1,10 +1,9 @@
 //! The host of a lane's [`Target`]: stores what arrives, and tells the source what it may send.
 
 use super::pairing::Pairing;
-use super::reports::describe_conflict;
 use super::transit::localize;
 use super::{Env, INLINE_BYTES, Meter, STREAM_WINDOW_BYTES, oversize};
-use crate::mail::{Body, Payload, PeersMail, REGISTRY, Session, SessionRef};
+use crate::mail::{Payload, Session, SessionRef};
 use crate::queues::capacity_for_peers;
 use bytes::Bytes;
 use packhorse_lane::wire::{Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage};
@@ -119,7 +118,11 @@ impl Incoming {
                 }
                 Action::Write(TargetRecord::Close(up_to)) => env.write(self.id, LaneOp::Close { up_to }),
                 Action::Send(response) => {
-                    self.note_conflict(env, response);
+                    // On an attached lane, a refused proposal is only a late one from another connection.
+                    if let (Response::Conflict { conflict, .. }, None) = (response, self.session) {
+                        self.conflict = Some(conflict);
+                        env.report_conflict(self.id.peer, conflict);
+                    }
                     self.send_on(env, Some(from.id), ToSource::Response(response));
                 }
             }
@@ -127,15 +130,6 @@ impl Incoming {
         self.session = self.session.filter(|_| self.target.is_open());
         if self.upload.as_ref().is_some_and(|u| !self.target.expects(u.transfer.epoch, u.transfer.number)) {
             self.abort_upload(env);
-        }
-    }
-
-    /// On an attached lane, a refused proposal is only a late one from another connection.
-    fn note_conflict(&mut self, env: &mut Env<'_>, response: Response) {
-        if let (Response::Conflict { conflict, .. }, None) = (response, self.session) {
-            self.conflict = Some(conflict);
-            env.warn(&describe_conflict(conflict).text);
-            env.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Conflict(self.id.peer)));
         }
     }
 

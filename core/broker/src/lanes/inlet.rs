@@ -11,7 +11,7 @@ use crate::sorted::SortedMap;
 use crate::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_access::Right;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, QueueState, ToTarget};
-use packhorse_model::{QueueId, QueueKind, ShardId};
+use packhorse_model::{Address, QueueId, QueueKind, ShardId};
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -171,7 +171,8 @@ impl Lanes {
         } else if rights.iter().any(|right| cx.access.authorize(&from.principal, *right, name.as_str()).is_err()) {
             self.answer_missing(from, advert, LaneRefusal::Unauthorized);
         } else {
-            topology.require_for(cx, &from.principal, name.clone(), Waiter::Advert(from.id, Box::new(advert)));
+            let address = Address::Queue(name.clone());
+            topology.require_address(cx, &from.principal, address, Waiter::Advert(from.id, Box::new(advert)));
         }
     }
 

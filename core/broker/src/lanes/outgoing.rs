@@ -2,9 +2,9 @@
 
 mod transfer;
 
-use super::reports::{describe_conflict, describe_refused};
+use super::reports::describe_refused;
 use super::{Env, Meter};
-use crate::mail::{Body, PeersMail, REGISTRY, SessionRef};
+use crate::mail::SessionRef;
 use packhorse_lane::wire::{Credit, Frame, LaneRefusal, MessageRefusal, Response, Shortage, ToSource, ToTarget, Wire};
 use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord};
 use packhorse_model::{LaneId, QueueName, Sequence};
@@ -211,10 +211,7 @@ impl Outgoing {
         }
         match (phase, self.source.phase(), response) {
             (Phase::Proposed, Phase::Active, _) => env.write(self.id, LaneOp::Close { up_to: self.source.epoch() - 1 }),
-            (Phase::Proposed, Phase::Conflict(conflict), _) => {
-                env.warn(&describe_conflict(conflict).text);
-                env.cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Conflict(self.id.peer)));
-            }
+            (Phase::Proposed, Phase::Conflict(conflict), _) => env.report_conflict(self.id.peer, conflict),
             (Phase::Active, _, Response::Refuse { reason, .. }) => {
                 self.refused = Some(reason);
                 self.meter.totals.refused_total += 1;

@@ -59,22 +59,6 @@ impl Overflow {
         excess_bytes.max(excess_messages * mean_bytes).max(self.withheld.len() as u64 * MIN_BYTES)
     }
 
-    /// Adds the links that wait for a confirm or are paused, and the other connections that wait for a commit.
-    fn add_blocked(&self, links: &mut BTreeSet<ClientId>) {
-        links.extend(self.paused.values().map(|link| link.id()));
-        for (_, answer) in &self.withheld {
-            if let Withheld::Confirm(link, _) = answer {
-                links.insert(link.id());
-            }
-        }
-        for (_, answer) in &self.withheld {
-            let id = ClientId { connection: answer.connection().0, number: 0 };
-            if links.range(id..).next().is_none_or(|link| link.connection != id.connection) {
-                links.insert(id);
-            }
-        }
-    }
-
     #[cold]
     fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
         // If only open transactions occupy the queue, consumers cannot help, and those may be waiting for an answer.
@@ -217,8 +201,21 @@ impl Overflows {
         }
     }
 
+    /// Adds the links that wait for a confirm or are paused, and the other connections that wait for a commit.
     pub(super) fn add_blocked(&self, slot: usize, links: &mut BTreeSet<ClientId>) {
-        self.queues.get(slot).into_iter().for_each(|overflow| overflow.add_blocked(links));
+        let Some(overflow) = self.queues.get(slot) else { return };
+        links.extend(overflow.paused.values().map(|link| link.id()));
+        for (_, answer) in &overflow.withheld {
+            if let Withheld::Confirm(link, _) = answer {
+                links.insert(link.id());
+            }
+        }
+        for (_, answer) in &overflow.withheld {
+            let id = ClientId { connection: answer.connection().0, number: 0 };
+            if links.range(id..).next().is_none_or(|link| link.connection != id.connection) {
+                links.insert(id);
+            }
+        }
     }
 
     pub(super) fn alarms(&self, slots: &Slots) -> impl Iterator<Item = Alarm> {

@@ -132,7 +132,7 @@ impl Staged {
     }
 
     /// Unpins the bodies that a decision releases. Returns the cache buffers of those that are still needed.
-    fn resolve(&mut self, cx: &mut Context, queue: QueueId, txn: TxnId, resolution: Resolution) -> Vec<u64> {
+    pub(super) fn resolve(&mut self, cx: &mut Context, queue: QueueId, txn: TxnId, resolution: Resolution) -> Vec<u64> {
         let released = if resolution == Resolution::Prepared {
             self.parts.get_mut(&(queue, txn)).map(|part| {
                 part.stage = Stage::Prepared;
@@ -168,7 +168,7 @@ fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
     cx.outbox.tell_home(HomeInput::Gathered { txn, queue, answer });
 }
 
-/// Adds operations to parts, and gathers and resolves the parts for their homes.
+/// Adds operations to parts, and gathers the parts for their homes.
 impl Driver {
     #[inline]
     pub(super) fn stage(&mut self, cx: &mut Context, slot: usize, txn: TxnId, message: Message<'_>) {
@@ -238,18 +238,6 @@ impl Driver {
         };
         self.staged.part(id, txn).stage = Stage::Requested;
         self.apply(cx, slot, Input::Gather { txn, operations, purpose });
-    }
-
-    pub(super) fn resolve_part(
-        &mut self,
-        cx: &mut Context,
-        id: QueueId,
-        txn: TxnId,
-        operations: u64,
-        resolution: Resolution,
-    ) {
-        let buffers = self.staged.resolve(cx, id, txn, resolution);
-        self.apply_to(cx, id, Input::Apply { txn, operations, resolution, buffers: &buffers });
     }
 
     pub(super) fn drop_refused(&mut self, cx: &mut Context, id: QueueId, txn: TxnId, operations: u64) {

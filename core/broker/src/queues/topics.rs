@@ -153,11 +153,6 @@ impl Topics {
         }
     }
 
-    /// Counts the producers on the registry that wait for a queue of this shard, if that is another.
-    pub(super) fn count_blocked_elsewhere(&self, id: QueueId) -> u64 {
-        self.hosted.count_blocked(id)
-    }
-
     /// Counts what must not outlast the clients.
     pub(super) fn transient_len(&self) -> usize {
         let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
@@ -312,7 +307,7 @@ impl TopicsMut<'_> {
         self.close_source(cx, slot);
         self.unbind(cx, id);
         let queue = &self.driver.slots[slot];
-        if self.topics.forwarders.remove(queue.name(), slot) && self.topics.deferred.lacks_forwarders() {
+        if self.topics.forwarders.remove(queue.name(), slot) && self.view().lacks_forwarders() {
             announce(cx, Pattern::any());
         }
         if queue.id().kind() == QueueKind::Topic {

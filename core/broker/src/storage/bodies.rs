@@ -111,8 +111,7 @@ impl Storage {
     /// Accounts for a change in the bytes that a transaction holds outside the cache.
     #[inline]
     pub(crate) fn repin(&mut self, before: u64, after: u64) {
-        self.ring.pin(after);
-        self.ring.unpin(before);
+        self.ring.repin(before, after);
     }
 
     pub(crate) fn load(&mut self, load: Load) {

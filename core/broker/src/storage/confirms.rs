@@ -44,10 +44,7 @@ impl<W> Confirms<W> {
 
     /// The next due work, in the order it was added.
     pub(crate) fn release(&mut self) -> Option<W> {
-        if self.waiting.front()?.0 > self.durable {
-            return None;
-        }
-        self.waiting.pop_front().map(|(_, work)| work)
+        self.waiting.pop_front_if(|(ticket, _)| *ticket <= self.durable).map(|(_, work)| work)
     }
 }
 

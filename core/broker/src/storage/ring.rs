@@ -104,11 +104,6 @@ impl Ring {
         self.pinned
     }
 
-    /// So many more bytes are held elsewhere.
-    pub(crate) fn pin(&mut self, bytes: u64) {
-        self.pinned += bytes;
-    }
-
     /// Whether so much is held elsewhere that it should become less soon.
     pub(crate) fn pins_much(&self) -> bool {
         self.pinned > self.pinned_max / 2
@@ -119,10 +114,10 @@ impl Ring {
         self.pinned.saturating_add(bytes) <= self.pinned_max
     }
 
-    /// So many fewer.
-    pub(crate) fn unpin(&mut self, bytes: u64) {
-        debug_assert!(bytes <= self.pinned, "what is let go was held");
-        self.pinned = self.pinned.saturating_sub(bytes);
+    /// Replaces `before` of the pinned bytes by `after`.
+    pub(crate) fn repin(&mut self, before: u64, after: u64) {
+        debug_assert!(before <= self.pinned + after, "only pinned bytes are released");
+        self.pinned = (self.pinned + after).saturating_sub(before);
     }
 
     /// Whether they are more than they should be.
@@ -293,20 +288,16 @@ impl Ring {
 
     fn oldest_volatile(&mut self) -> Option<Spill> {
         let from = self.volatile_from.max(self.oldest);
-        for number in from..self.oldest + self.slots.len() as u64 {
-            let slot = &mut self.slots[(number - self.oldest) as usize];
-            if !matches!(slot, Slot::Volatile { .. }) {
-                continue;
-            }
-            let Slot::Volatile { bytes, held, entries } = std::mem::replace(slot, Slot::Open) else {
-                unreachable!("matched above")
-            };
-            self.bytes -= held as u64;
-            self.volatile -= 1;
-            self.volatile_from = number + 1;
-            return Some(Spill { buffer: number, bytes, held, entries });
-        }
-        None
+        let index = (from - self.oldest) as usize;
+        let (slot, buffer) =
+            self.slots.iter_mut().skip(index).zip(from..).find(|(slot, _)| matches!(slot, Slot::Volatile { .. }))?;
+        let Slot::Volatile { bytes, held, entries } = std::mem::replace(slot, Slot::Open) else {
+            unreachable!("matched above")
+        };
+        self.bytes -= held as u64;
+        self.volatile -= 1;
+        self.volatile_from = buffer + 1;
+        Some(Spill { buffer, bytes, held, entries })
     }
 
     /// Keeps the memory of an evicted buffer, if nobody else has a part of it.

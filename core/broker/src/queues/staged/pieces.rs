@@ -76,13 +76,9 @@ pub(super) struct Piece {
 impl Piece {
     /// Closes the piece to further bodies, and returns a shared handle to its bytes.
     fn seal(&mut self) -> Bytes {
-        if let Bodies::Growing(bytes) = &mut self.bytes {
-            self.bytes = Bodies::Sealed(Bodies::Growing(std::mem::take(bytes)).into_bytes());
-        }
-        match &self.bytes {
-            Bodies::Sealed(bytes) => bytes.clone(),
-            Bodies::Growing(_) => unreachable!("the piece was just sealed"),
-        }
+        let bytes = std::mem::replace(&mut self.bytes, Bodies::Growing(Vec::new())).into_bytes();
+        self.bytes = Bodies::Sealed(bytes.clone());
+        bytes
     }
 }
 
@@ -211,12 +207,8 @@ impl Pieces {
             };
             last = Some((number, body.piece));
         }
-        let total = &mut self.bytes;
-        self.pieces.retain(|piece| {
-            let is_needed = piece.unwritten > 0;
-            *total -= if is_needed { 0 } else { piece.bytes.len() as u64 };
-            is_needed
-        });
+        let written = self.pieces.extract_if(.., |piece| piece.unwritten == 0);
+        self.bytes -= written.map(|piece| piece.bytes.len() as u64).sum::<u64>();
     }
 
     /// Removes and returns the pieces of persistent messages.

@@ -30,10 +30,6 @@ pub(super) struct Deferred {
 }
 
 impl Deferred {
-    pub(super) fn lacks_forwarders(&self) -> bool {
-        !self.without_forwarder.is_empty()
-    }
-
     pub(super) fn forget(&mut self, topic: QueueId) {
         self.without_forwarder.remove(&topic);
     }
@@ -55,7 +51,7 @@ impl TopicView<'_> {
     }
 
     pub(crate) fn lacks_forwarders(self) -> bool {
-        self.topics.deferred.lacks_forwarders()
+        !self.topics.deferred.without_forwarder.is_empty()
     }
 }
 
@@ -76,15 +72,13 @@ impl Publisher<'_> {
         if self.topics.deferred.routing == routing || planted(Planted::RouteBeforeJoin) {
             return;
         }
-        let without_forwarder = std::mem::take(&mut self.topics.deferred.without_forwarder);
-        let old = std::mem::replace(
-            &mut self.topics.deferred,
-            Deferred { routing, without_forwarder, ..Deferred::default() },
-        );
+        let deferred = &mut self.topics.deferred;
+        (deferred.routing, deferred.bytes, deferred.links) = (routing, 0, BTreeSet::new());
+        let messages = std::mem::take(&mut deferred.messages);
         for slot in self.topics.sources.values() {
             self.driver.slots.wake(slot);
         }
-        old.messages.into_iter().for_each(|(id, message)| self.publish(cx, id, message));
+        messages.into_iter().for_each(|(id, message)| self.publish(cx, id, message));
     }
 
     /// Keeps further topic messages in their topic's queue if they need another shard, and defers none.

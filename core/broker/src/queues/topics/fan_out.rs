@@ -1,5 +1,6 @@
 //! Gives a message to all matching targets, on any shard, in one batch in which they share its body.
 
+use super::publishers::Messages;
 use super::{Place, Source, Target, TopicsMut};
 use crate::content::{Location, MessageFields, topic_annotation};
 use crate::context::Context;
@@ -42,7 +43,8 @@ impl TopicsMut<'_> {
         let queue = &self.driver.slots[slot];
         let (id, sequence) = (queue.id(), queue.next_sequence());
         if needs_entry || queue.has_backlog() || !self.may_fan_out(cx) || self.topics.awaits_routes(id) {
-            self.source_mut(slot).note_entries(cx, id, sequence..sequence + 1, message.publisher);
+            let entry = Messages::Entries { first: sequence, end: sequence + 1 };
+            self.source_mut(slot).note(cx, id, entry, message.publisher);
             return enqueue(cx, self.driver, slot, message);
         }
         let Message { head, payload, identity, publisher, .. } = message;

@@ -34,10 +34,6 @@ impl Hosted {
         self.named.contains(&id) && self.differing.get(&node).is_some_and(|differing| !differing.contains(&id))
     }
 
-    pub(in crate::queues) fn count_blocked(&self, id: QueueId) -> u64 {
-        self.blocked.range((id, QueueId(0))..=(id, QueueId(u64::MAX))).map(|(_, producers)| producers).sum()
-    }
-
     /// Deletes an ended subscription's queue after the dispatch that has completed its work.
     pub(super) fn on_dispatched(&self, cx: &mut Context, queue: &Queue) {
         if let Some(&reason) = self.ended.get(&queue.id())
@@ -59,6 +55,13 @@ impl Hosted {
 
     pub(super) fn transient_len(&self) -> usize {
         self.ended.len() + self.intake.len()
+    }
+}
+
+impl Topics {
+    /// Counts the producers on the registry that wait for a queue of this shard, if that is another.
+    pub(in crate::queues) fn count_blocked_elsewhere(&self, id: QueueId) -> u64 {
+        self.hosted.blocked.range((id, QueueId(0))..=(id, QueueId(u64::MAX))).map(|(_, producers)| producers).sum()
     }
 }
 

@@ -7,7 +7,6 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{QueueId, Sequence, TxnId};
 use packhorse_store::{Meta, MetaKind, Numbers};
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Messages {
@@ -65,10 +64,6 @@ impl Publishers {
 }
 
 impl Source {
-    pub(super) fn note_entries(&mut self, cx: &mut Context, topic: QueueId, entries: Range<Sequence>, by: ClientKey) {
-        self.note(cx, topic, Messages::Entries { first: entries.start, end: entries.end }, by);
-    }
-
     /// Notes the publisher of a part that goes to its home. After a restart, only an earlier note knows it.
     pub(in crate::queues) fn note_part(
         &mut self,
@@ -79,13 +74,14 @@ impl Source {
         by: ClientKey,
     ) {
         let by = self.publishers.0.get(&Messages::Branch(txn)).map_or(by, |note| note.publisher);
-        match numbers {
-            Some(Numbers { first, count }) => self.note_entries(cx, topic, first..first + u64::from(count), by),
-            None => self.note(cx, topic, Messages::Branch(txn), by),
-        }
+        let messages = match numbers {
+            Some(Numbers { first, count }) => Messages::Entries { first, end: first + u64::from(count) },
+            None => Messages::Branch(txn),
+        };
+        self.note(cx, topic, messages, by);
     }
 
-    fn note(&mut self, cx: &mut Context, topic: QueueId, messages: Messages, publisher: ClientKey) {
+    pub(super) fn note(&mut self, cx: &mut Context, topic: QueueId, messages: Messages, publisher: ClientKey) {
         let concerned = self.targets.iter().filter(|(_, target)| target.no_local == Some(publisher));
         let Some(is_stored) = concerned.map(|(id, _)| !id.is_transient()).max() else { return };
         if is_stored {
