@@ -116,63 +116,7 @@ impl<S: Store> Shard<S> {
         self.owners.cx.now = now;
         let mut page = Vec::new();
         self.recovery.done = !self.store.recover(RECOVER_PAGE, &mut page);
-        for item in page {
-            let Owners { cx, topology, queues, transactions, lanes, peers, links, .. } = &mut self.owners;
-            self.recovery.entries += match &item {
-                Recovered::Entry(_) => 1,
-                Recovered::Page(page) => page.count(),
-                _ => 0,
-            };
-            match item {
-                Recovered::Queue { id, .. } if id.is_transient() => {
-                    if cx.owns(id) {
-                        cx.storage.batch().push(Op::QueueDelete { id });
-                    }
-                }
-                Recovered::Queue { id, name, settings, next, reserved } => {
-                    self.recovery.queues += 1;
-                    let queue = QueueDefinition { id, name, settings: settings.into() };
-                    topology.insert(cx, &queue);
-                    if cx.owns(id) {
-                        queues.insert(cx, topology, queue, next, reserved);
-                    }
-                    self.owners.deliver_events(&mut self.connections);
-                }
-                Recovered::Meta(meta) => match MetaKind::from_number(meta.kind) {
-                    Some(MetaKind::Creator) => topology.recover_creator(cx, &meta),
-                    Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, &meta),
-                    Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
-                    Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
-                    Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
-                    Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
-                    Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
-                    Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
-                    Some(kind) => peers.recover(cx, kind, &meta),
-                    None => {}
-                },
-                Recovered::NextQueueId(id) => topology.recover_next_id(id),
-                Recovered::Lane(lane) => lanes.recover(cx, queues, &lane),
-                Recovered::Entry(_)
-                | Recovered::Page(_)
-                | Recovered::BranchOp(_)
-                | Recovered::Origins { .. }
-                | Recovered::Producer(_)
-                | Recovered::DuplicateId { .. } => queues.recover(cx, item),
-                Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
-                    transactions.recover(cx, queues, item)
-                }
-            }
-        }
-        if self.recovery.done {
-            let Owners { cx, topology, queues, lanes, .. } = &mut self.owners;
-            lanes.configure_topics(cx, topology);
-            topology.resolve_default_dead_letter_queue(cx);
-            queues.subscriptions(cx, topology).restore_subscriptions();
-            lanes.route_topics(&mut Host { cx, topology, queues }, &Pattern::any());
-            self.owners.deliver_events(&mut self.connections);
-            self.owners.peers.update_join(&mut self.owners.cx);
-            self.owners.deliver_events(&mut self.connections);
-        }
+        self.recovery.restore(&mut self.owners, &mut self.connections, page);
         self.recovery
     }
 
@@ -401,5 +345,68 @@ impl<S: Store> Shard<S> {
             &cx.storage.table_sizes(),
         ]
         .concat()
+    }
+}
+
+impl Recovery {
+    /// Gives a page of recovered items to their owners, and completes their state after the last page.
+    fn restore(&mut self, owners: &mut Owners, connections: &mut Connections, page: Vec<Recovered>) {
+        for item in page {
+            let Owners { cx, topology, queues, transactions, lanes, peers, links, .. } = owners;
+            self.entries += match &item {
+                Recovered::Entry(_) => 1,
+                Recovered::Page(page) => page.count(),
+                _ => 0,
+            };
+            match item {
+                Recovered::Queue { id, .. } if id.is_transient() => {
+                    if cx.owns(id) {
+                        cx.storage.batch().push(Op::QueueDelete { id });
+                    }
+                }
+                Recovered::Queue { id, name, settings, next, reserved } => {
+                    self.queues += 1;
+                    let queue = QueueDefinition { id, name, settings: settings.into() };
+                    topology.insert(cx, &queue);
+                    if cx.owns(id) {
+                        queues.insert(cx, topology, queue, next, reserved);
+                    }
+                    owners.deliver_events(connections);
+                }
+                Recovered::Meta(meta) => match MetaKind::from_number(meta.kind) {
+                    Some(MetaKind::Creator) => topology.recover_creator(cx, &meta),
+                    Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, &meta),
+                    Some(MetaKind::Subscription) => topology.recover_subscription(cx, &meta),
+                    Some(MetaKind::Backoff) => queues.recover_backoff(cx, &meta),
+                    Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(&meta),
+                    Some(MetaKind::Paused) => queues.operator(cx).recover_paused(&meta),
+                    Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, &meta),
+                    Some(MetaKind::OrderedSession) => links.recover_ordered_session(&meta),
+                    Some(kind) => peers.recover(cx, kind, &meta),
+                    None => {}
+                },
+                Recovered::NextQueueId(id) => topology.recover_next_id(id),
+                Recovered::Lane(lane) => lanes.recover(cx, queues, &lane),
+                Recovered::Entry(_)
+                | Recovered::Page(_)
+                | Recovered::BranchOp(_)
+                | Recovered::Origins { .. }
+                | Recovered::Producer(_)
+                | Recovered::DuplicateId { .. } => queues.recover(cx, item),
+                Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
+                    transactions.recover(cx, queues, item)
+                }
+            }
+        }
+        if self.done {
+            let Owners { cx, topology, queues, lanes, .. } = owners;
+            lanes.configure_topics(cx, topology);
+            topology.resolve_default_dead_letter_queue(cx);
+            queues.subscriptions(cx, topology).restore_subscriptions();
+            lanes.route_topics(&mut Host { cx, topology, queues }, &Pattern::any());
+            owners.deliver_events(connections);
+            owners.peers.update_join(&mut owners.cx);
+            owners.deliver_events(connections);
+        }
     }
 }
