@@ -2,10 +2,9 @@
 //!
 //! `credit` is always the peer's unused credit, and a returned value replaces it.
 
-use super::{Broker, TxnWork};
+use super::{Broker, Producer, TxnWork};
 use crate::config::Config;
-use crate::mail::{LinkRef, Overdraft, Request};
-use crate::topology::Route;
+use crate::mail::{Overdraft, Request};
 
 /// Credit per overdraft for a transaction that has failed. The peer learns of the failure only when it commits.
 const FAILED_TXN_CREDIT: u64 = 256;
@@ -56,55 +55,45 @@ impl CreditPolicy {
         by_size.clamp(1, u64::from(config.link_credit_max)).min(self.share).min(self.window.into()) as u32
     }
 
+    /// Returns a cautious estimate of the size of the next messages.
+    fn expected_bytes(&self) -> u64 {
+        self.mean_bytes.max(self.last_bytes).max(1)
+    }
+}
+
+impl Producer {
     /// Tops the credit up when half is used, and reduces it when messages have become much larger.
     #[inline]
-    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, link: LinkRef, route: &Route, credit: u32) -> Option<u32> {
-        let (target, pressure) = (self.target(broker.config()), broker.cx.storage.pressure());
-        if credit > target / 2 && credit / 2 <= target && !pressure.low_space {
-            return None;
-        }
-        if self.window == 0 {
+    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, credit: u32) -> Option<u32> {
+        let (target, pressure) = (self.credit.target(broker.config()), broker.cx.storage.pressure());
+        if credit > target / 2 && credit / 2 <= target && !pressure.low_space || self.credit.window == 0 {
             return None;
         }
         if pressure.withholds_credit || pressure.low_space {
-            broker.links.starved.insert(link);
+            broker.links.starved.insert(self.link);
             return (pressure.low_space && credit > 0).then_some(0);
         }
-        if route.limited {
-            self.ask_queue(broker, link, route, credit);
+        if self.route.limited {
+            self.ask_queue(broker, credit);
             return None;
         }
         Some(target)
     }
 
-    /// Returns a cautious estimate of the size of the next messages.
-    fn expected_bytes(&self) -> u64 {
-        self.mean_bytes.max(self.last_bytes).max(1)
-    }
-
-    fn ask_queue(&mut self, broker: &mut Broker<'_>, link: LinkRef, route: &Route, credit: u32) {
-        if self.asked_with.is_none() {
-            (self.asked_with, self.registered) = (Some(credit), true);
-            broker.request(
-                route.queue,
-                Request::Capacity { from: link, mean_bytes: self.expected_bytes(), bridges: self.bridges() },
-            );
+    fn ask_queue(&mut self, broker: &mut Broker<'_>, credit: u32) {
+        if self.credit.asked_with.is_none() {
+            (self.credit.asked_with, self.credit.registered) = (Some(credit), true);
+            let (mean_bytes, bridges) = (self.credit.expected_bytes(), self.credit.bridges());
+            broker.request(self.route.queue, Request::Capacity { from: self.link, mean_bytes, bridges });
         }
     }
 
-    pub(super) fn on_capacity(
-        &mut self,
-        broker: &mut Broker<'_>,
-        link: LinkRef,
-        route: &Route,
-        credit: u32,
-        share: u64,
-    ) -> Option<u32> {
+    pub(super) fn on_capacity(&mut self, broker: &mut Broker<'_>, credit: u32, share: u64) -> Option<u32> {
         // The queue has not counted the messages that arrived after the link asked.
-        let uncounted = self.asked_with.take()?.saturating_sub(credit);
-        self.share = share;
-        let granted = self.target(broker.config()).saturating_sub(uncounted);
-        self.renew(broker, link, route, granted).or(Some(granted))
+        let uncounted = self.credit.asked_with.take()?.saturating_sub(credit);
+        self.credit.share = share;
+        let granted = self.credit.target(broker.config()).saturating_sub(uncounted);
+        self.renew(broker, granted).or(Some(granted))
     }
 
     /// Takes an overdraft if the link has no credit and a transaction of its connection needs some in order to end.
@@ -116,45 +105,40 @@ impl CreditPolicy {
         credit: u32,
         offer: &Overdraft,
     ) -> Option<u32> {
-        let (asked_with, pressure) = (self.asked_with?, broker.cx.storage.pressure());
+        let (asked_with, pressure) = (self.credit.asked_with?, broker.cx.storage.pressure());
         if credit > 0 || pressure.withholds_credit || pressure.low_space {
             return None;
         }
-        self.share = if txns.works_in_any(&offer.failed) {
+        self.credit.share = if txns.works_in_any(&offer.failed) {
             FAILED_TXN_CREDIT
         } else if txns.may_deadlock(offer.work) || txns.works_in_any(&offer.fillers) {
-            let by_size = offer.bytes.map(|bytes| bytes / self.expected_bytes());
+            let by_size = offer.bytes.map(|bytes| bytes / self.credit.expected_bytes());
             // If nothing fits, one more message shows the queue which transaction is waiting.
             offer.messages.into_iter().chain(by_size).min().unwrap_or(u64::MAX).max(1)
         } else {
             return None;
         };
-        let granted = self.target(broker.config());
-        self.asked_with = Some(asked_with.saturating_add(granted));
+        let granted = self.credit.target(broker.config());
+        self.credit.asked_with = Some(asked_with.saturating_add(granted));
         Some(granted)
     }
 
-    pub(super) fn on_route_changed(
-        &mut self,
-        broker: &mut Broker<'_>,
-        link: LinkRef,
-        route: &Route,
-        credit: u32,
-    ) -> Option<u32> {
-        if route.limited {
-            self.ask_queue(broker, link, route, credit);
+    pub(super) fn on_route_changed(&mut self, broker: &mut Broker<'_>, credit: u32) -> Option<u32> {
+        if self.route.limited {
+            self.ask_queue(broker, credit);
             return None;
         }
-        self.release(broker, link, route);
-        self.renew(broker, link, route, credit)
+        self.release_credit(broker);
+        self.renew(broker, credit)
     }
 
     /// Stops waiting for the store, and gives up the link's share of the queue.
-    pub(super) fn release(&mut self, broker: &mut Broker<'_>, link: LinkRef, route: &Route) {
-        broker.links.starved.remove(&link);
-        if self.registered {
-            broker.request(route.queue, Request::CloseProducer { from: link });
+    pub(super) fn release_credit(&mut self, broker: &mut Broker<'_>) {
+        broker.links.starved.remove(&self.link);
+        if self.credit.registered {
+            broker.request(self.route.queue, Request::CloseProducer { from: self.link });
         }
-        *self = CreditPolicy { mean_bytes: self.mean_bytes, window: self.window, ..CreditPolicy::new(false) };
+        let CreditPolicy { mean_bytes, window, .. } = self.credit;
+        self.credit = CreditPolicy { mean_bytes, window, ..CreditPolicy::new(false) };
     }
 }

@@ -85,12 +85,12 @@ pub(crate) struct ProducerState {
 /// A link on which the peer publishes.
 #[derive(Debug)]
 pub(crate) struct Producer {
-    link: LinkRef,
+    pub(super) link: LinkRef,
     user: Principal,
     client: ClientKey,
     pub(super) route: Route,
     relay: Option<Box<Relay>>,
-    credit: CreditPolicy,
+    pub(super) credit: CreditPolicy,
     /// The id under which the queue knows a producer that numbers its messages.
     numbered_as: Option<Box<ProducerId>>,
     upload: Option<Upload>,
@@ -338,7 +338,7 @@ impl Broker<'_> {
     /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after each message.
     #[inline]
     pub(crate) fn renew_credit(&mut self, of: &mut Producer, credit: u32) -> Option<u32> {
-        if of.closed || !of.uses_credit { None } else { of.credit.renew(self, of.link, &of.route, credit) }
+        if of.closed || !of.uses_credit { None } else { of.renew(self, credit) }
     }
 
     /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may be ready afterwards.
@@ -362,14 +362,12 @@ impl Broker<'_> {
             }
             _ if of.closed => {}
             ProducerSignal::StoreChanged => return self.renew_credit(of, credit),
-            ProducerSignal::Capacity { share } => {
-                return of.credit.on_capacity(self, of.link, &of.route, credit, share);
-            }
-            ProducerSignal::Overdraft(offer) => return of.credit.on_overdraft(self, txns, credit, &offer),
+            ProducerSignal::Capacity { share } => return of.on_capacity(self, credit, share),
+            ProducerSignal::Overdraft(offer) => return of.on_overdraft(self, txns, credit, &offer),
             ProducerSignal::SettingsChanged => {
                 of.route = self.topology.route(of.route.queue)?;
                 if of.uses_credit {
-                    return of.credit.on_route_changed(self, of.link, &of.route, credit);
+                    return of.on_route_changed(self, credit);
                 }
             }
         }
@@ -389,7 +387,7 @@ impl Broker<'_> {
         let (link, queue) = (producer.link, producer.route.queue);
         if !std::mem::replace(&mut producer.closed, true) {
             self.links.producers.remove(&(queue, link));
-            producer.credit.release(self, link, &producer.route);
+            producer.release_credit(self);
             if let Some(relay) = &mut producer.relay {
                 self.leave_limited(link, relay);
             }
