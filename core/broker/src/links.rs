@@ -187,7 +187,7 @@ pub(crate) struct Environment<'a> {
 ///
 /// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`] and [`Broker::branches`].
 /// 2. **Opening**: [`Broker::open_link`], which ends with an event or with [`Broker::cancel_open`].
-/// 3. **Publishing**, for each message in this order: [`Broker::address_message`] on a relay, [`Broker::write_large`] and
+/// 3. **Publishing**, for each message in this order: [`Broker::check_message`], [`Broker::write_large`] and
 ///    [`Broker::finish_large`] if it is large, [`Broker::publish`], and [`Broker::renew_credit`]. After
 ///    [`Broker::on_signal`], call [`Broker::publish_backlog`] until it returns `None`.
 /// 4. **Requests that need no link**, such as [`Broker::operate`], [`Broker::watch_directory`] and

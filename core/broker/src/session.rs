@@ -137,7 +137,7 @@ pub(crate) enum Link {
 ///    [`Session::on_event`] and [`Session::poll_timeout`]. They produce [`Notice`]s.
 /// 2. **The handshake**: [`Session::log_in`], then [`Session::admit`] and [`Session::claim_client_id`] in the order that
 ///    the protocol needs, and [`Session::start_heartbeats`].
-/// 3. **Publishing**, for each message: [`Session::check_message`], [`Session::upload`] if it is large, and
+/// 3. **Publishing**, for each message: [`Broker::check_message`], [`Session::upload`] if it is large, and
 ///    [`Session::publish`]. [`Session::on_signal`] continues with messages that had to wait.
 /// 4. **Ending**: [`Session::close_link`] for each link, then [`Session::log_out`].
 ///

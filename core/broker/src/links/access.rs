@@ -1,6 +1,6 @@
 //! Permissions and per-user limits. A link is checked when it opens, and again whenever the users change.
 
-use super::{Addresses, Broker, Event, Producer, TxnWork, XaMode};
+use super::{Addresses, Broker, Event, TxnWork, XaMode};
 use crate::error::Error;
 use crate::mail::{Answer, LinkRef, Principal};
 use packhorse_access::{Access, Permit, Resource, Right};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The right that a user's link depends on.
 #[derive(Debug)]
 pub(super) struct Grant {
-    user: Principal,
+    pub(super) user: Principal,
     right: Right,
     /// `None` for a producer without an address, whose messages are checked one by one.
     queue: Option<QueueName>,
@@ -47,26 +47,6 @@ impl Broker<'_> {
     /// Fails if the login is no longer valid. The front end must then close the connection.
     pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
         Ok(self.cx.access.account(user).map(drop)?)
-    }
-
-    /// Returns the name of the user who opened a link, if it has an account.
-    pub(super) fn user_of(&self, link: LinkRef) -> Option<&Arc<str>> {
-        self.links.grants.get(&link)?.user.user()
-    }
-
-    /// Checks the sender that a message names. `user_id` is not called on a broker without users.
-    #[inline]
-    pub(crate) fn check_user_id<'m>(
-        &self,
-        from: &Producer,
-        user_id: impl FnOnce() -> Option<&'m [u8]>,
-    ) -> Result<(), Error> {
-        if !self.cx.access.is_open()
-            && let Some(user_id) = user_id()
-        {
-            self.cx.access.check_user_id(from.user(), user_id)?;
-        }
-        Ok(())
     }
 
     /// Authorizes a link until its name is released. A guest's rights end only with its connection.

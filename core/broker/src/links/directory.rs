@@ -96,7 +96,8 @@ impl Broker<'_> {
     /// Returns the temporary destination with this name, if it exists and belongs to the user of `consumer`.
     pub(crate) fn own_temporary(&self, consumer: LinkRef, name: &QueueName) -> Option<&TemporaryInfo> {
         let temporary = self.links.directory.temporaries.get(&self.topology.temporary(name)?)?;
-        (self.cx.access.is_open() || temporary.creator.as_ref() == self.user_of(consumer)).then_some(temporary)
+        let user = || self.links.grants.get(&consumer)?.user.user();
+        (self.cx.access.is_open() || temporary.creator.as_ref() == user()).then_some(temporary)
     }
 
     pub(super) fn on_queue_created(&self, id: QueueId) -> Option<DirectoryEvent> {

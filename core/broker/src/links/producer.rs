@@ -74,7 +74,7 @@ struct Backlogged {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProducerState {
     pub(crate) link: LinkRef,
-    /// Each message names its destination, which must be passed to [`Broker::address_message`].
+    /// Each message names its destination, which must be passed to [`Broker::check_message`].
     pub(crate) is_relay: bool,
     /// Complete messages have not reached their queue.
     pub(crate) has_backlog: bool,
@@ -124,15 +124,6 @@ impl Producer {
         ProducerState { link: self.link, is_relay, has_backlog, is_finished: self.closed && !has_backlog }
     }
 
-    pub(super) fn user(&self) -> &Principal {
-        &self.user
-    }
-
-    /// Returns whether a message that does not state its durability is persistent.
-    pub(crate) fn default_durable(&self) -> bool {
-        self.route.default_durable
-    }
-
     /// Declares that the protocol has no credit, so that the producer takes no share of its queue's capacity.
     pub(crate) fn waive_credit(&mut self) {
         self.uses_credit = false;
@@ -173,8 +164,30 @@ impl Producer {
 }
 
 impl Broker<'_> {
+    /// Checks a message before it is stored. Returns whether it is persistent if it does not say.
+    ///
+    /// A relay needs `to`: the address, and whether a bare name means a topic, or `None` if the directory decides that.
+    /// `user_id` is the sender that the message names. It is not called on a broker without users.
+    #[inline]
+    pub(crate) fn check_message<'m>(
+        &self,
+        from: &mut Producer,
+        to: Option<(&str, Option<bool>)>,
+        user_id: impl FnOnce() -> Option<&'m [u8]>,
+    ) -> Result<bool, Error> {
+        if let Some((to, bare_is_topic)) = to {
+            self.address_message(from, to, bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(to)))?;
+        }
+        if !self.cx.access.is_open()
+            && let Some(user_id) = user_id()
+        {
+            self.cx.access.check_user_id(&from.user, user_id)?;
+        }
+        Ok(from.route.default_durable)
+    }
+
     /// Sets the destination of a relay's next message.
-    pub(crate) fn address_message(&self, from: &mut Producer, to: &str, bare_is_topic: bool) -> Result<(), Error> {
+    fn address_message(&self, from: &mut Producer, to: &str, bare_is_topic: bool) -> Result<(), Error> {
         let recipient = self.addresses().find_recipient(&from.user, to, bare_is_topic)?;
         from.route.default_durable = match &recipient {
             Recipient::Found(route) => route.default_durable,

@@ -37,25 +37,6 @@ pub(crate) enum Upload {
 }
 
 impl Session {
-    /// Checks a message before it is stored. Returns whether it is persistent if it does not say.
-    ///
-    /// A relay needs `to`: the address, and whether a bare name means a topic, or `None` if the directory decides that.
-    /// `user_id` is the sender that the message names. It is not called on a broker without users.
-    #[inline]
-    pub(crate) fn check_message<'m>(
-        &self,
-        broker: &Broker<'_>,
-        from: &mut Producer,
-        to: Option<(&str, Option<bool>)>,
-        user_id: impl FnOnce() -> Option<&'m [u8]>,
-    ) -> Result<bool, Error> {
-        if let Some((to, bare_is_topic)) = to {
-            broker.address_message(from, to, bare_is_topic.unwrap_or_else(|| broker.addresses().is_only_topic(to)))?;
-        }
-        broker.check_user_id(from, user_id)?;
-        Ok(from.default_durable())
-    }
-
     /// An error discards the message.
     pub(crate) fn upload(&mut self, broker: &mut Broker<'_>, from: &mut Producer, step: Upload) -> Result<(), Error> {
         let written = match &step {

@@ -87,9 +87,9 @@ impl Connection {
         }
         let mut envelope = Envelope::new(frame, identity);
         if frame.first && frame.last {
-            let read = envelope.update(broker, &self.session.txns, frame).and_then(|()| {
-                envelope.read(broker, &self.session, &mut inbound.producer, frame.payload, &self.limits)
-            });
+            let read = envelope
+                .update(broker, &self.session.txns, frame)
+                .and_then(|()| envelope.read(broker, &mut inbound.producer, frame.payload, &self.limits));
             match read {
                 Ok((head, start)) => {
                     wire.owed += u32::from(envelope.confirm.is_some());

@@ -56,18 +56,16 @@ impl Envelope {
     pub(super) fn read(
         &mut self,
         broker: &Broker<'_>,
-        session: &Session,
         producer: &mut Producer,
         bytes: &[u8],
         limits: &Limits,
     ) -> Result<(Head, usize), Refused> {
         match self.format {
-            0 => self.read_sections(broker, session, producer, &MessageView::parse(bytes, limits)?),
+            0 => self.read_sections(broker, producer, &MessageView::parse(bytes, limits)?),
             _ if producer.producer_state().is_relay => Err(no_destination()),
             format => {
                 // Many clients ignore the format and decode the sections anyway.
-                let durable =
-                    session.check_message(broker, producer, None, || content::opaque_user_id(bytes, limits))?;
+                let durable = broker.check_message(producer, None, || content::opaque_user_id(bytes, limits))?;
                 Ok((content::opaque_head(format, durable, broker.env().broker_ms), 0))
             }
         }
@@ -77,13 +75,12 @@ impl Envelope {
     fn read_sections(
         &mut self,
         broker: &Broker<'_>,
-        session: &Session,
         producer: &mut Producer,
         view: &MessageView<'_>,
     ) -> Result<(Head, usize), Refused> {
         let to = || Ok::<_, Refused>((view.properties().to.ok_or_else(no_destination)?, content::is_for_topic(view)));
         let to = producer.producer_state().is_relay.then(to).transpose()?;
-        let durable = session.check_message(broker, producer, to, || view.properties().user_id)?;
+        let durable = broker.check_message(producer, to, || view.properties().user_id)?;
         let env = broker.env();
         if self.identity.is_none() && env.config.duplicate_ids.max > 0 {
             self.identity = content::duplicate_id(view)?.map(Identity::Id);
@@ -151,7 +148,7 @@ impl Partial {
         let (head, body) = match &mut self.body {
             _ if !frame.last => return Ok(None),
             Body::Memory(bytes) => {
-                let (head, start) = self.envelope.read(broker, session, producer, bytes, limits)?;
+                let (head, start) = self.envelope.read(broker, producer, bytes, limits)?;
                 (head, session::Body::Small(Payload::Shared(Bytes::from(std::mem::take(bytes)).slice(start..))))
             }
             Body::Large { head, scan } => {
@@ -178,9 +175,9 @@ impl Partial {
             let Some(view) = MessageView::parse_prefix(bytes, None, limits)? else { return Ok(()) };
             let mut scan = view.body_scan(limits);
             scan.push(&bytes[view.layout().body_start()..])?;
-            (self.envelope.read_sections(broker, session, producer, &view)?, Some(scan))
+            (self.envelope.read_sections(broker, producer, &view)?, Some(scan))
         } else {
-            (self.envelope.read(broker, session, producer, bytes, limits)?, None)
+            (self.envelope.read(broker, producer, bytes, limits)?, None)
         };
         session.upload(broker, producer, Upload::Append(Bytes::from(std::mem::take(bytes)).slice(start..)))?;
         self.body = Body::Large { head, scan };

@@ -192,14 +192,14 @@ impl Connection {
         let Producers { senders, buffer, backlogged, .. } = &mut self.producers;
         let link = senders.get_mut(&sending.via).and_then(|sender| sender.link.as_mut()).expect("the link is open");
         let mut properties = Vec::new();
-        let message = match self.session.check_message(broker, link, None, || content::user_id(message)) {
+        let message = match broker.check_message(link, None, || content::user_id(message)) {
             // A network connector would retry a refused message forever.
             Err(_) if self.client.is_broker => &content::with_unverified_user_id(message, &mut properties)?,
             result => result.map(|_| message)?,
         };
         if link.producer_state().is_relay {
             let to = Member::only(message.destination).target(broker)?;
-            self.session.check_message(broker, link, Some((&to, Some(false))), || None)?;
+            broker.check_message(link, Some((&to, Some(false))), || None)?;
         }
         let body = store(broker, message, buffer, &mut sending.large)?;
         let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);

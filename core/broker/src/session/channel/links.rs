@@ -19,8 +19,7 @@ pub(crate) struct Producers {
 impl Producers {
     /// Sets the destination of the next message. Returns whether that is persistent if it does not say.
     pub(crate) fn address_next(&mut self, broker: &Broker<'_>, to: &str) -> Result<bool, Error> {
-        broker.address_message(self.relay(), to, false)?;
-        Ok(self.relay().default_durable())
+        broker.check_message(self.relay(), Some((to, Some(false))), || None)
     }
 
     pub(super) fn relay(&mut self) -> &mut Producer {
