@@ -35,7 +35,6 @@ pub(crate) use destinations::Operation;
 pub(crate) use directory::{DirectoryEvent, TemporaryInfo, Watch};
 pub(crate) use forward::OTHER_NODES;
 pub(crate) use implicit_xa::XaMode;
-pub(crate) use large::Chunk;
 pub(crate) use node::{FoundNode, NodeQuery};
 pub(crate) use open::{ConsumerSpec, Destination, LinkSpec, ProducerSpec};
 pub(crate) use options::AddressOptions;
@@ -56,17 +55,17 @@ use crate::mail::{
 };
 use crate::options::NetworkOptions;
 use crate::queues::QueueSet;
-use crate::storage::Due;
+use crate::storage::{Due, Pressure};
 use crate::topology::Topology;
 use crate::transactions::Transactions;
 use access::Grant;
-use client_ids::ClientIds;
 use directory::DirectoryWatch;
 use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
 use packhorse_model::{BrokerId, ClientSession, ConnectionId, QueueId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use temporary::Temporaries;
 
 /// Something that the broker tells a front end.
@@ -109,7 +108,7 @@ pub(crate) struct Links {
     client_sessions: BTreeSet<(ClientSession, ConnectionId)>,
     ordered_sessions: ack_modes::OrderedSessions,
     /// Registry only.
-    client_ids: ClientIds,
+    client_ids: BTreeMap<Arc<str>, client_ids::Rivals>,
     temporaries: Temporaries,
 }
 
@@ -263,14 +262,9 @@ impl<'a> Broker<'a> {
         self.cx.now.mono_ms()
     }
 
-    /// Returns whether the store lags so far that connections with producers must not be read.
-    pub(crate) fn pauses_producers(&self) -> bool {
-        self.cx.storage.pressure().pauses_reading
-    }
-
-    /// Returns whether flushes lag so far that producers would get no credit. No event tells when that ends.
-    pub(crate) fn store_lags(&self) -> bool {
-        self.cx.storage.pressure().withholds_credit
+    /// Returns how far the store lags. No event tells a connection without credit when that ends.
+    pub(crate) fn pressure(&self) -> Pressure {
+        self.cx.storage.pressure()
     }
 
     pub(crate) fn log(&mut self, level: Level, connection: ConnectionId, text: String) {
@@ -304,9 +298,7 @@ impl<'a> Broker<'a> {
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }
-            LinksMail::ClientIds(client_id, mail) => {
-                self.links.client_ids.on_mail(&mut self.cx.outbox, client_id, mail)
-            }
+            LinksMail::ClientIds(client_id, mail) => self.links.on_client_id_mail(&mut self.cx.outbox, client_id, mail),
             LinksMail::ClientId { connection, event } => deliver(self, connection, Event::ClientId(event)),
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),

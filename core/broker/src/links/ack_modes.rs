@@ -13,8 +13,7 @@ use std::collections::BTreeMap;
 const SLOTS: u16 = 4096;
 
 /// The sessions that were recovered, and those that this shard has seen since, by slot.
-#[derive(Debug, Default)]
-pub(super) struct OrderedSessions(BTreeMap<u16, DuplicateId>);
+pub(super) type OrderedSessions = BTreeMap<u16, DuplicateId>;
 
 fn slot(session: DuplicateId) -> u16 {
     u16::from_be_bytes([session.0[0], session.0[1]]) % SLOTS
@@ -23,13 +22,11 @@ fn slot(session: DuplicateId) -> u16 {
 impl Links {
     pub(crate) fn recover_ordered_session(&mut self, meta: &Meta) {
         let session = meta.value.as_deref().and_then(|value| value.try_into().ok()).map(DuplicateId);
-        self.ordered_sessions.0.extend(session.map(|session| (slot(session), session)));
+        self.ordered_sessions.extend(session.map(|session| (slot(session), session)));
     }
-}
 
-impl OrderedSessions {
-    pub(super) fn note(&mut self, cx: &mut Context, session: DuplicateId) {
-        if self.0.insert(slot(session), session) != Some(session) {
+    pub(super) fn note_ordered_session(&mut self, cx: &mut Context, session: DuplicateId) {
+        if self.ordered_sessions.insert(slot(session), session) != Some(session) {
             cx.storage.set_meta(MetaKind::OrderedSession, slot(session).to_be_bytes().into(), Some(session.0.into()));
         }
     }
@@ -37,6 +34,6 @@ impl OrderedSessions {
 
 impl Broker<'_> {
     pub(crate) fn is_ordered_session(&self, session: DuplicateId) -> bool {
-        self.links.ordered_sessions.0.get(&slot(session)) == Some(&session)
+        self.links.ordered_sessions.get(&slot(session)) == Some(&session)
     }
 }

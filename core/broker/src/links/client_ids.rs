@@ -1,6 +1,6 @@
 //! Exclusive client ids. The registry knows the client id of every connection, and decides between rivals.
 
-use super::Broker;
+use super::{Broker, Links};
 use crate::mail::{Body, ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY};
 use crate::outbox::Outbox;
 use packhorse_model::ConnectionId;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// The connections with one client id. An exclusive holder is the only holder.
 #[derive(Debug, Default)]
-struct Rivals {
+pub(super) struct Rivals {
     holders: BTreeMap<ConnectionId, ClientIdClaim>,
     waiting: VecDeque<ClientIdClaim>,
 }
@@ -46,23 +46,16 @@ fn tell(outbox: &mut Outbox, to: &ClientIdClaim, event: ClientIdEvent) {
     outbox.send(to.shard, Body::Links(LinksMail::ClientId { connection: to.connection, event }));
 }
 
-#[derive(Debug, Default)]
-pub(super) struct ClientIds(BTreeMap<Arc<str>, Rivals>);
-
-impl ClientIds {
-    pub(super) fn on_mail(&mut self, outbox: &mut Outbox, client_id: Arc<str>, mail: ClientIdMail) {
-        let rivals = self.0.entry(client_id.clone()).or_default();
+impl Links {
+    pub(super) fn on_client_id_mail(&mut self, outbox: &mut Outbox, client_id: Arc<str>, mail: ClientIdMail) {
+        let rivals = self.client_ids.entry(client_id.clone()).or_default();
         match mail {
             ClientIdMail::Claim(claim) => rivals.add(outbox, claim),
             ClientIdMail::Release(connection) => rivals.remove(outbox, connection),
         }
         if rivals.holders.is_empty() {
-            self.0.remove(&client_id);
+            self.client_ids.remove(&client_id);
         }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
     }
 }
 

@@ -57,10 +57,12 @@ impl Broker<'_> {
                 return Ok(0);
             }
             Operation::NoteOrderedSession(session) => {
-                self.links.ordered_sessions.note(self.cx, session);
+                self.links.note_ordered_session(self.cx, session);
                 return Ok(0);
             }
-            Operation::RemoveKnownSubscription(key) if self.durable_subscription(&key).is_none() => return Ok(0),
+            Operation::RemoveKnownSubscription(key) if self.topology.subscriptions().by_key(&key).is_none() => {
+                return Ok(0);
+            }
             Operation::RemoveSubscription(key) | Operation::RemoveKnownSubscription(key) => {
                 self.cx.outbox.send(REGISTRY, TopicsMail::Remove(Box::new(key), user.clone(), receipt).into())
             }

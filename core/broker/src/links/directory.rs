@@ -22,8 +22,7 @@ pub(crate) struct TemporaryInfo {
 #[derive(Clone, Debug)]
 pub(crate) enum DirectoryEvent {
     QueueCreated(QueueName),
-    TemporaryCreated(TemporaryInfo),
-    TemporaryDeleted(TemporaryInfo),
+    Temporary { about: TemporaryInfo, exists: bool },
 }
 
 /// Which destinations a connection wants to hear of.
@@ -75,7 +74,7 @@ impl Broker<'_> {
         let Watch::Queues { patterns, browses } = what else {
             self.links.directory.watchers.insert((Subject::Temporaries, connection), user.clone());
             let visible = self.links.directory.temporaries.values().filter(|about| self.may_see(user, about));
-            return Ok(visible.cloned().map(DirectoryEvent::TemporaryCreated).collect());
+            return Ok(visible.cloned().map(|about| DirectoryEvent::Temporary { about, exists: true }).collect());
         };
         let right = if browses { Right::Browse } else { Right::Receive };
         patterns.iter().try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
@@ -110,13 +109,14 @@ impl Broker<'_> {
         let creator = self.topology.creator(id).cloned();
         let info = TemporaryInfo { is_topic: id.kind() == QueueKind::Topic, alias, name, creator };
         self.links.directory.temporaries.insert(id, info.clone());
-        Some(DirectoryEvent::TemporaryCreated(info))
+        Some(DirectoryEvent::Temporary { about: info, exists: true })
     }
 
     pub(super) fn on_queue_deleted(&mut self, id: QueueId) -> Option<DirectoryEvent> {
         let info = self.links.directory.temporaries.remove(&id)?;
         // A client that has reconnected may have created it again already.
-        self.topology.temporary(&info.name).is_none().then_some(DirectoryEvent::TemporaryDeleted(info))
+        let exists = self.topology.temporary(&info.name).is_some();
+        (!exists).then_some(DirectoryEvent::Temporary { about: info, exists })
     }
 
     pub(super) fn announce(
@@ -127,9 +127,7 @@ impl Broker<'_> {
         let Some(event) = event else { return };
         let (subject, about) = match &event {
             DirectoryEvent::QueueCreated(_) => (Subject::Queues, None),
-            DirectoryEvent::TemporaryCreated(about) | DirectoryEvent::TemporaryDeleted(about) => {
-                (Subject::Temporaries, Some(about))
-            }
+            DirectoryEvent::Temporary { about, .. } => (Subject::Temporaries, Some(about)),
         };
         let watchers =
             self.links.directory.watchers.range((subject, ConnectionId(0))..=(subject, ConnectionId(u64::MAX)));

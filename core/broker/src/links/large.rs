@@ -10,12 +10,6 @@ use std::ops::Range;
 /// Reads from sockets and reads from files may each use this fraction of `limits.memory_bytes`.
 const MEMORY_DIVISOR: u64 = 4;
 
-/// A part of a large message.
-pub(crate) enum Chunk {
-    InFile(LargeId, Range<u64>),
-    InMemory(Bytes),
-}
-
 /// The large messages that a shard's connections hold in memory.
 #[derive(Debug, Default)]
 pub(super) struct WholeReads {
@@ -66,12 +60,13 @@ impl Broker<'_> {
         self.cx.config.memory_bytes / MEMORY_DIVISOR / u64::from(self.cx.config.shards)
     }
 
-    /// The chunk arrives as `Answer::LargeLoaded` in a later turn, also if it is in memory.
-    pub(crate) fn load_chunk(&mut self, link: LinkRef, chunk: Chunk) {
-        let files = self.cx.storage.large();
-        match chunk {
-            Chunk::InFile(file, Range { start, end }) => _ = files.read(link, file, start, (end - start) as u32),
-            Chunk::InMemory(bytes) => files.defer(link, bytes),
-        }
+    /// Reads a part of a file, which arrives as `Answer::LargeLoaded`.
+    pub(crate) fn load_chunk(&mut self, link: LinkRef, file: LargeId, range: Range<u64>) {
+        self.cx.storage.large().read(link, file, range.start, (range.end - range.start) as u32);
+    }
+
+    /// Sends bytes back as `Answer::LargeLoaded` in a later turn, as if they came from a file.
+    pub(crate) fn defer_chunk(&mut self, link: LinkRef, bytes: Bytes) {
+        self.cx.storage.large().defer(link, bytes);
     }
 }

@@ -29,18 +29,15 @@ impl Broker<'_> {
         match query {
             NodeQuery::Address { address, bare_is_topic } => {
                 let bare_is_topic = bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(address));
-                FoundNode {
-                    bare_is_topic,
-                    is_topic: self.addresses().means_topic(address, bare_is_topic),
-                    ..FoundNode::default()
-                }
+                let is_topic = self.addresses().means_topic(address, bare_is_topic);
+                FoundNode { bare_is_topic, is_topic, ..FoundNode::default() }
             }
             NodeQuery::Temporary { link, is_topic } => {
                 let address = Some(self.name_temporary(link, is_topic).to_string());
                 FoundNode { address, bare_is_topic: is_topic, is_topic, binding: None }
             }
             NodeQuery::Subscription(key) => {
-                let binding = self.durable_subscription(&key);
+                let binding = self.topology.subscriptions().by_key(&key).map(|(_, binding)| binding.clone());
                 let address = binding.as_ref().map(|binding| match binding.topic.as_str() {
                     topic if !topic.contains('/') && self.addresses().means_topic(topic, true) => topic.into(),
                     topic => format!("topic://{topic}"),

@@ -91,14 +91,6 @@ impl Addresses<'_> {
                 .is_ok_and(|whole| self.topology.directory().by_address(&whole).is_some());
         if is_literal { (address, "") } else { (name, options) }
     }
-
-    /// Returns the name that opening the address would use. Invalid options are left for the opening to refuse.
-    pub(super) fn without_options<'a>(&self, address: &'a str) -> &'a str {
-        match self.split_address(address, false) {
-            (_, "") => address,
-            _ => self.split_address(address, true).0,
-        }
-    }
 }
 
 impl Broker<'_> {

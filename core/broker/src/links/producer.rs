@@ -291,11 +291,8 @@ impl Broker<'_> {
                 }
             },
         };
-        self.queues.publish(
-            self.cx,
-            route.queue,
-            Message { head, payload, identity, completion, publisher: from.client, pacing },
-        );
+        let message = Message { head, payload, identity, completion, publisher: from.client, pacing };
+        self.queues.publish(self.cx, route.queue, message);
         result
     }
 

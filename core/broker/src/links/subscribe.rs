@@ -1,9 +1,8 @@
 //! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that subscription's queue.
 
-use super::{Addresses, Broker, ConsumerSpec};
+use super::{Addresses, ConsumerSpec};
 use crate::mail::{Binding, ClientKey, Join, LinkRef, Principal, SubscriptionKey, TopicsMail};
 use packhorse_model::{Address, Pattern, QueueName};
-use std::sync::Arc;
 
 /// The subscription that a consumer of a topic asks for. The default is one of its own, which ends with the link.
 #[derive(Debug, Default)]
@@ -24,33 +23,20 @@ impl ConsumerSpec {
         let mut options = self.options.clone();
         let (topic, selector) = (Pattern::of_topic(topic), options.selector.take());
         let binding = Binding { key: key.clone(), shared, topic, selector, no_local };
-        let (subscription, preceding) = (self.subscription, preceding.clone());
-        TopicsMail::Join(Box::new(Join {
-            from,
-            user: user.clone(),
-            binding,
-            is_lookup,
-            preceding,
-            subscription,
-            options,
-        }))
+        let (user, subscription, preceding) = (user.clone(), self.subscription, preceding.clone());
+        TopicsMail::Join(Box::new(Join { from, user, binding, is_lookup, preceding, subscription, options }))
     }
 }
 
 impl Addresses<'_> {
     /// Returns whether a name without a prefix means a topic when the peer has named no kind: no queue has it.
     pub(crate) fn is_only_topic(&self, name: &str) -> bool {
-        let name = self.without_options(name);
+        // Invalid options are left for the opening to refuse.
+        let name = if self.split_address(name, false).1.is_empty() { name } else { self.split_address(name, true).0 };
         self.topology.directory().topic(name).is_some() && self.topology.directory().by_name(name).is_none()
     }
 
     pub(crate) fn means_topic(&self, address: &str, bare_is_topic: bool) -> bool {
         matches!(self.parse_address(self.split_address(address, bare_is_topic).0, bare_is_topic), Ok(Address::Topic(_)))
-    }
-}
-
-impl Broker<'_> {
-    pub(super) fn durable_subscription(&self, key: &SubscriptionKey) -> Option<Arc<Binding>> {
-        self.topology.subscriptions().by_key(key).map(|(_, binding)| binding.clone())
     }
 }

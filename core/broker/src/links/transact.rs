@@ -1,7 +1,6 @@
 //! Beginning and ending transactions and XA branches on behalf of a connection's control links.
 
 use super::forward::take_fallback;
-use super::txn_access::read_only;
 use super::txn_work::TransactedDelivery;
 use super::{Broker, TxnWork, XaMode};
 use crate::error::{Error, ErrorKind};
@@ -141,7 +140,10 @@ impl TxnWork {
         // Whatever has been revoked, a connection may end its own work.
         let role = broker.cx.access.role(&self.user);
         if ends.is_none() && role == Some(Role::Viewer) {
-            return broker.cx.outbox.answer_txn(TxnAnswer::Denied { to, error: read_only(&self.user) });
+            let (user, role) = (self.user.name(), Role::Viewer);
+            let text = format!("user {user:?} cannot use transactions; the role {role} is read-only");
+            let error = Error::new(ErrorKind::Unauthorized, text);
+            return broker.cx.outbox.answer_txn(TxnAnswer::Denied { to, error });
         }
         let input = match request {
             TxnRequest::Declare { client } => Input::Declare { to, client: self.client_name(&client) },
@@ -160,8 +162,11 @@ impl TxnWork {
                 Input::Xa { to, xid, verb, start: Some(start) }
             }
             TxnRequest::End { xid, verb } | TxnRequest::Decide { xid, verb } => {
-                if let Some((handle, _)) = ends {
-                    self.leave_branch(broker, handle);
+                match ends {
+                    // Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
+                    Some((handle, _)) if self.deactivate(handle) => self.mark_txn(broker, TxnMark::Watched(handle)),
+                    Some((handle, _)) => drop(self.remove(handle)),
+                    None => {}
                 }
                 Input::Xa { to, xid, verb, start: None }
             }
@@ -178,15 +183,6 @@ impl TxnWork {
             return broker.branches().submit_restricted(asker.link.connection, self.user.clone(), input);
         }
         broker.transactions.submit(broker.cx, broker.queues, input);
-    }
-
-    /// Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
-    fn leave_branch(&mut self, broker: &mut Broker<'_>, handle: TxnHandle) {
-        if self.deactivate(handle) {
-            self.mark_txn(broker, TxnMark::Watched(handle))
-        } else {
-            drop(self.remove(handle))
-        }
     }
 
     /// Handles `Event::Transaction`. Complete the deliveries first, then send the response.

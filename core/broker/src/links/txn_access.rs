@@ -3,7 +3,7 @@
 use super::Branches;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer};
-use packhorse_access::{Access, Right, Role, split_client};
+use packhorse_access::{Access, Right, split_client};
 use packhorse_model::{ConnectionId, QueueId, Xid};
 use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 
@@ -89,10 +89,4 @@ impl Branches<'_> {
 
 fn rights_for(part: &Part) -> impl Iterator<Item = Right> {
     [(part.adds > 0).then_some(Right::Send), (part.removes > 0).then_some(Right::Receive)].into_iter().flatten()
-}
-
-#[cold]
-pub(super) fn read_only(user: &Principal) -> Error {
-    let text = format!("user {:?} cannot use transactions; the role {} is read-only", user.name(), Role::Viewer);
-    Error::new(ErrorKind::Unauthorized, text)
 }

@@ -3,7 +3,7 @@
 use crate::content::stream::{CHUNK_BYTES, Converter, Progress, Target};
 use crate::error::Error;
 use crate::io::Level;
-use crate::links::{Broker, Chunk};
+use crate::links::Broker;
 use crate::mail::{Deliver, LinkRef};
 use bytes::Bytes;
 use packhorse_model::{Content, LargeId};
@@ -77,12 +77,11 @@ impl Download {
             return;
         }
         let Range { start, end } = self.next_read();
-        let chunk = match &self.source {
-            Source::Memory(content) => Chunk::InMemory(content.slice(start as usize..end as usize)),
-            _ if start == end => Chunk::InMemory(Bytes::new()),
-            Source::File(file) | Source::Preloading(file, _) => Chunk::InFile(*file, start..end),
-        };
-        broker.load_chunk(self.link, chunk);
+        match &self.source {
+            Source::Memory(content) => broker.defer_chunk(self.link, content.slice(start as usize..end as usize)),
+            _ if start == end => broker.defer_chunk(self.link, Bytes::new()),
+            Source::File(file) | Source::Preloading(file, _) => broker.load_chunk(self.link, *file, start..end),
+        }
     }
 
     /// Handles `Answer::LargeLoaded`.

@@ -51,10 +51,10 @@ impl Reading {
         let is_large = turn.buffered_bytes > LARGE_FROM_BYTES;
         let asks_budget = std::mem::replace(&mut self.uses_budget, is_large) || is_large;
         let lacks_memory = asks_budget && !broker.may_buffer_input(connection, turn.buffered_bytes)
-            || self.is_uncredited && broker.store_lags();
+            || self.is_uncredited && broker.pressure().withholds_credit;
         let by_broker = lacks_memory
             || !self.congested.is_empty()
-            || self.credited_producers > 0 && broker.pauses_producers()
+            || self.credited_producers > 0 && broker.pressure().pauses_reading
             || self.is_uncredited && broker.pauses_connection(connection);
         (by_broker.then_some(Pause::Broker).or(turn.pause), lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS))
     }

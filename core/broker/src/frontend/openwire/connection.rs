@@ -120,8 +120,7 @@ impl Connection {
             Event::ProducerOpened { producer, .. } => self.on_producer_opened(broker, producer),
             Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer.into()),
             Event::Directory(DirectoryEvent::QueueCreated(name)) => self.extend_wildcards(broker, &name),
-            Event::Directory(DirectoryEvent::TemporaryCreated(info)) => self.advise_all(broker, &info, true),
-            Event::Directory(DirectoryEvent::TemporaryDeleted(info)) => self.advise_all(broker, &info, false),
+            Event::Directory(DirectoryEvent::Temporary { about, exists }) => self.advise_all(broker, &about, exists),
             Event::ClientId(_) | Event::Login(_) | Event::AccessChanged | Event::Superseded | Event::Peer(_) => {}
         }
         self.resume(broker, was_stalled);

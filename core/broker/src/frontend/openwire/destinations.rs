@@ -173,7 +173,7 @@ impl Connection {
             if topics.iter().any(|topic| topic.covers(&Member::only(advisory_topic(about_topics)))) {
                 self.temporaries.advised.insert((consumer, about_topics));
                 for event in broker.watch_directory(self.id, &self.session.peer.user, Watch::Temporaries)? {
-                    if let DirectoryEvent::TemporaryCreated(about) = event
+                    if let DirectoryEvent::Temporary { about, .. } = event
                         && about.is_topic == about_topics
                     {
                         advise(broker, &mut self.output, consumer, &about, true);
