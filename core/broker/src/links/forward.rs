@@ -28,7 +28,7 @@ impl TxnWork {
         }
         let forwarded = |owner, text| Forward::Request(ForwardedRequest { to, owner, text });
         Some(Box::new(match request {
-            TxnRequest::Decide { xid, verb } => {
+            TxnRequest::Branch { xid, verb } => {
                 let (verb, _) = VERBS.iter().find(|(_, known)| known == verb)?;
                 let user = self.user.user().map_or("", |name| name);
                 forwarded(TxnOwner::OfBranch(xid.clone()), format!("{verb} {xid} {user}"))

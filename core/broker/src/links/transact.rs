@@ -42,13 +42,8 @@ pub(crate) enum TxnRequest {
         timeout_ms: u64,
         client: Arc<str>,
     },
-    /// Ends, suspends or fails the work in a branch.
-    End {
-        xid: Xid,
-        verb: Verb,
-    },
-    /// Prepares, commits, rolls back or forgets a branch.
-    Decide {
+    /// Ends, suspends or fails the work in a branch, or prepares, commits, rolls back or forgets the branch.
+    Branch {
         xid: Xid,
         verb: Verb,
     },
@@ -64,7 +59,7 @@ impl TxnRequest {
     pub(crate) fn ends(&self, txns: &TxnWork, control: LinkRef) -> Option<(TxnHandle, bool)> {
         match self {
             TxnRequest::Discharge { handle, fail, .. } => Some((*handle, *fail)),
-            TxnRequest::End { xid, verb } => {
+            TxnRequest::Branch { xid, verb: verb @ (Verb::End | Verb::Suspend | Verb::Fail) } => {
                 let handle = txns.begun_by(control.control()).find(|handle| txns.xid(*handle) == Some(xid))?;
                 Some((handle, *verb == Verb::Fail))
             }
@@ -161,7 +156,7 @@ impl TxnWork {
                 let start = Start { timeout_ms, local_work: self.has_local_work(to.control), client };
                 Input::Xa { to, xid, verb, start: Some(start) }
             }
-            TxnRequest::End { xid, verb } | TxnRequest::Decide { xid, verb } => {
+            TxnRequest::Branch { xid, verb } => {
                 match ends {
                     // Another connection, an operator or a timeout may decide the branch, so its deliveries wait for the home.
                     Some((handle, _)) if self.deactivate(handle) => self.mark_txn(broker, TxnMark::Watched(handle)),

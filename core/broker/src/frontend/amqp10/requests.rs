@@ -41,8 +41,8 @@ pub(super) fn decode(
     let xid = |format, global, qualifier| {
         Xid::new(format, global, qualifier).map_err(|error| BadRequest::InvalidXa(error.to_string()))
     };
-    let decide =
-        |verb, format, global, qualifier| xid(format, global, qualifier).map(|xid| TxnRequest::Decide { xid, verb });
+    let branch =
+        |verb, format, global, qualifier| xid(format, global, qualifier).map(|xid| TxnRequest::Branch { xid, verb });
     let bad_flags = |flags: u32| BadRequest::InvalidXa(format!("flags 0x{flags:08x} are not valid for this request"));
     Ok(match request {
         Request::Declare => TxnRequest::Declare { client: session.peer.client_id.clone() },
@@ -91,15 +91,15 @@ pub(super) fn decode(
                 flags::FAIL => Verb::Fail,
                 other => return Err(bad_flags(other)),
             };
-            TxnRequest::End { xid: xid(x.format_id, x.global_id, x.branch_qualifier)?, verb }
+            branch(verb, x.format_id, x.global_id, x.branch_qualifier)?
         }
-        Request::Prepare(x) => decide(Verb::Prepare, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Prepare(x) => branch(Verb::Prepare, x.format_id, x.global_id, x.branch_qualifier)?,
         Request::Commit(x) if x.one_phase => {
-            decide(Verb::CommitOnePhase, x.format_id, x.global_id, x.branch_qualifier)?
+            branch(Verb::CommitOnePhase, x.format_id, x.global_id, x.branch_qualifier)?
         }
-        Request::Commit(x) => decide(Verb::Commit, x.format_id, x.global_id, x.branch_qualifier)?,
-        Request::Rollback(x) => decide(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?,
-        Request::Forget(x) => decide(Verb::Forget, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Commit(x) => branch(Verb::Commit, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Rollback(x) => branch(Verb::Rollback, x.format_id, x.global_id, x.branch_qualifier)?,
+        Request::Forget(x) => branch(Verb::Forget, x.format_id, x.global_id, x.branch_qualifier)?,
     })
 }
 

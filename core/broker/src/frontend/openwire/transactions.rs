@@ -14,6 +14,7 @@ use packhorse_openwire::{
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code, NoWork, Reply};
 use std::collections::BTreeMap;
+use std::fmt::Arguments;
 
 /// The most xids that one response can carry.
 const RECOVER_MAX: u32 = i16::MAX as u32;
@@ -189,35 +190,12 @@ impl Connection {
         Ok(())
     }
 
-    fn on_begun(
-        &mut self,
-        broker: &mut Broker<'_>,
-        name: Name,
-        control: LinkRef,
-        expects: Expects,
-        response: TxnResponse,
-    ) {
-        self.transactions.is_beginning = false;
-        let state = match response {
-            TxnResponse::Begun(_, handle) => State::Active(handle),
-            TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => State::Replayed,
-            failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
-            failure => return self.answer(broker, expects, format_args!("begin"), failure),
-        };
-        self.transactions.open.insert(name, Association { state, control, sessions: 1, has_acks: false });
-        self.replies.reply(broker, &mut self.output, expects, Ok(()));
-    }
-
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
         match self.transactions.open.remove(name).map(|association| association.state) {
             Some(State::Active(handle)) => {
                 let question = Question::Discharge(self.replies.tag());
-                self.ask(
-                    broker,
-                    self.session.peer.origin,
-                    question,
-                    TxnRequest::Discharge { handle, fail, token: None },
-                );
+                let request = TxnRequest::Discharge { handle, fail, token: None };
+                self.ask(broker, self.session.peer.origin, question, request);
                 Ok(())
             }
             _ if fail => Ok(()),
@@ -230,7 +208,7 @@ impl Connection {
 
     fn decide(&mut self, broker: &mut Broker<'_>, xid: Xid, verb: Verb) {
         let question = Question::Decide(xid.clone(), verb, self.replies.take_over());
-        self.ask(broker, self.session.peer.origin, question, TxnRequest::Decide { xid, verb });
+        self.ask(broker, self.session.peer.origin, question, TxnRequest::Branch { xid, verb });
     }
 
     fn end_branch(&mut self, broker: &mut Broker<'_>, xid: Xid) {
@@ -250,7 +228,7 @@ impl Connection {
             None => (self.session.peer.origin, false),
         };
         let question = Question::End { xid: xid.clone(), expects: self.replies.take_over(), has_acks };
-        self.ask(broker, control, question, TxnRequest::End { xid, verb: Verb::End });
+        self.ask(broker, control, question, TxnRequest::Branch { xid, verb: Verb::End });
     }
 
     fn on_ended(
@@ -269,13 +247,7 @@ impl Connection {
     }
 
     /// Sends the response to an XA command. `what` names the command in an error.
-    fn answer(
-        &mut self,
-        broker: &mut Broker<'_>,
-        expects: Expects,
-        what: std::fmt::Arguments<'_>,
-        response: TxnResponse,
-    ) {
+    fn answer(&mut self, broker: &mut Broker<'_>, expects: Expects, what: Arguments<'_>, response: TxnResponse) {
         match response {
             TxnResponse::Xa(Reply::Refused(limit)) => {
                 self.output.xa_error(expects.command(), Code::ResourceError, &format!("{what} failed: {limit}"))
@@ -296,7 +268,17 @@ impl Connection {
             return;
         };
         match (self.transactions.questions.remove(tag as usize), response) {
-            (Question::Begin(name, expects), response) => self.on_begun(broker, name, link, expects, response),
+            (Question::Begin(name, expects), response) => {
+                self.transactions.is_beginning = false;
+                let state = match response {
+                    TxnResponse::Begun(_, handle) => State::Active(handle),
+                    TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => State::Replayed,
+                    failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
+                    failure => return self.answer(broker, expects, format_args!("begin"), failure),
+                };
+                self.transactions.open.insert(name, Association { state, control: link, sessions: 1, has_acks: false });
+                self.replies.reply(broker, &mut self.output, expects, Ok(()));
+            }
             (Question::End { xid, expects, has_acks }, response) => {
                 self.on_ended(broker, &xid, expects, has_acks, response)
             }
