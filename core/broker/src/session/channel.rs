@@ -13,8 +13,7 @@ pub(crate) use receipts::Reply;
 pub(crate) use subscriptions::{AckMode, AckTarget, Encoder, Found, Heading, SubscriberTarget, Terms};
 pub(crate) use unacked::AckId;
 
-use super::{Link, LinkEnd, LinkPart, Message, Output, Part, Pause, Session, Status, Turn, Upload, clip};
-use crate::command::ClientKind;
+use super::{Link, Message, Output, Pause, Session, Status, Turn, Upload, clip};
 use crate::error::{Error, ErrorKind, Throttle};
 use crate::io::Level;
 use crate::links::{
@@ -323,12 +322,6 @@ impl<E: Encoder> Channel<E> {
         self.receipts.request_barrier(broker, self.session.peer.origin, self.command - 1);
     }
 
-    /// Gives up the large message that is being sent, because the socket is gone.
-    pub(crate) fn on_socket_lost(&mut self) {
-        self.subscriptions.abandon_streaming();
-        self.wait.take_if(|wait| *wait == Wait::Streaming);
-    }
-
     /// An error belongs to the running command.
     pub(crate) fn handle_event(&mut self, broker: &mut Broker<'_>, event: Event) -> Result<(), Error> {
         match event {
@@ -357,11 +350,8 @@ impl<E: Encoder> Channel<E> {
                 if !self.subscriptions.is_streaming() {
                     self.wait.take_if(|wait| *wait == Wait::Streaming);
                     if self.output.fill().is_mid_frame && !self.session.peer.is_lost {
-                        self.fail_channel(
-                            broker,
-                            CloseReason::Stolen,
-                            "the large message that was being sent is damaged or gone",
-                        );
+                        let text = "the large message that was being sent is damaged or gone";
+                        self.fail_channel(broker, CloseReason::Stolen, text);
                     }
                 }
             }
@@ -453,7 +443,7 @@ impl<E: Encoder> Channel<E> {
                 self.receipts.cancel(self.command);
             }
             let receipt = of_command.flatten().map(Box::from);
-            self.failure = Some(Box::new(Reply::Error { text: text.into(), receipt }));
+            self.failure = Some(Box::new(Reply { receipt, error: Some(text.into()) }));
         }
         self.cancel_wait(broker);
         self.close_subscribers(broker, reason);
@@ -462,29 +452,5 @@ impl<E: Encoder> Channel<E> {
             assert!(kept.is_none(), "the link layer takes over a lost producer's backlog");
         }
         self.session.log_out(broker);
-    }
-
-    pub(crate) fn count_links(&self) -> usize {
-        self.subscriptions.count() + usize::from(self.producers.relay.is_some())
-    }
-
-    /// Lists the channel or its links for operators. It has no sessions.
-    pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
-        let relay = self.producers.relay.iter().map(|relay| {
-            let link = LinkPart { end: LinkEnd::Producer(relay, 0), session: 0, name: String::new(), credit: 0 };
-            Part { number: relay.producer_state().link.generation, links: 0, link: Some(link) }
-        });
-        match kind {
-            ClientKind::Connection if !self.is_closing => {
-                vec![Part { number: 0, links: self.count_links(), link: None }]
-            }
-            ClientKind::Link => self.subscriptions.parts().chain(relay).collect(),
-            _ => Vec::new(),
-        }
-    }
-
-    pub(crate) fn free_spare(&mut self) {
-        self.output.free_spare();
-        self.subscriptions.free_spare();
     }
 }

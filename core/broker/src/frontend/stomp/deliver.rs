@@ -68,10 +68,10 @@ impl Encoder for ServerEncoder {
     }
 
     fn reply(&self, output: &mut Output, reply: &Reply, is_authenticated: bool) {
-        let out = output.next_frame();
-        match reply {
-            Reply::Receipt(id) => self.frame(out, Command::Receipt).header("receipt-id", id).finish(&[]),
-            Reply::Error { text, receipt } => self.error(out, text, receipt.as_deref(), !is_authenticated),
+        let (out, receipt) = (output.next_frame(), reply.receipt.as_deref());
+        match &reply.error {
+            None => self.frame(out, Command::Receipt).optional("receipt-id", receipt).finish(&[]),
+            Some(text) => self.error(out, text, receipt, !is_authenticated),
         }
     }
 }

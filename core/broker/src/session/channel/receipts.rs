@@ -12,17 +12,15 @@ const MAX_BYTES: usize = 32 << 20;
 /// Estimated memory of a receipt without its id.
 const OVERHEAD_BYTES: usize = 64;
 
-pub(crate) enum Reply {
-    Receipt(Box<str>),
-    Error { text: Box<str>, receipt: Option<Box<str>> },
+/// An error if it has one, and otherwise a receipt.
+pub(crate) struct Reply {
+    pub(crate) receipt: Option<Box<str>>,
+    pub(crate) error: Option<Box<str>>,
 }
 
 impl Reply {
     fn bytes(&self) -> usize {
-        match self {
-            Reply::Receipt(id) => OVERHEAD_BYTES + id.len(),
-            Reply::Error { text, receipt } => OVERHEAD_BYTES + text.len() + receipt.as_deref().map_or(0, str::len),
-        }
+        OVERHEAD_BYTES + self.receipt.as_deref().map_or(0, str::len) + self.error.as_deref().map_or(0, str::len)
     }
 }
 
@@ -46,16 +44,13 @@ impl Receipts {
     pub(super) fn add(&mut self, command: u64, id: &str) {
         self.cancel(command);
         self.bytes += id.len() + OVERHEAD_BYTES;
-        self.waiting.insert(command, Entry { reply: Reply::Receipt(id.into()), unanswered: 0 });
+        self.waiting.insert(command, Entry { reply: Reply { receipt: Some(id.into()), error: None }, unanswered: 0 });
     }
 
     /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes all waiting receipts.
     pub(super) fn fail(&mut self, command: Option<u64>, text: &str) {
-        let receipt = command.and_then(|command| self.cancel(command)).and_then(|reply| match reply {
-            Reply::Receipt(id) => Some(id),
-            Reply::Error { receipt, .. } => receipt,
-        });
-        let reply = Reply::Error { text: text.into(), receipt };
+        let receipt = command.and_then(|command| self.cancel(command)?.receipt);
+        let reply = Reply { receipt, error: Some(text.into()) };
         self.bytes += reply.bytes();
         let must_wait =
             |command: &u64| self.waiting.range(..command).next_back().is_some_and(|(at, _)| *at > self.durable);

@@ -6,7 +6,8 @@
 
 use super::receipts::Reply;
 use super::unacked::{AckId, Sent, Unacked, all_of};
-use super::{Channel, Temporaries};
+use super::{Channel, Temporaries, Wait};
+use crate::command::ClientKind;
 use crate::content::stream::{Outline, Target};
 use crate::links::{Broker, Settlement, Window};
 use crate::mail::{Answer, CloseReason, TxnHandle};
@@ -133,10 +134,6 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub(super) fn count(&self) -> usize {
-        self.subscribers.len()
-    }
-
     pub(super) fn terms(&self, subscriber: u32) -> Option<&Terms> {
         self.subscribers.get(&subscriber).map(|subscriber| &*subscriber.prefetch.terms)
     }
@@ -149,28 +146,47 @@ impl Subscriptions {
         self.is_streaming() && id.number == self.unacked.last_number()
     }
 
-    pub(super) fn abandon_streaming(&mut self) {
-        self.streaming = None;
-    }
-
     pub(super) fn expect(&mut self, terms: Box<Terms>, receipt: u64) {
         self.opening = Some((terms, receipt));
-    }
-
-    pub(super) fn parts(&self) -> impl Iterator<Item = Part<'_>> {
-        self.subscribers.iter().map(|(number, Subscriber { pump, prefetch, .. })| {
-            let (name, credit) = (clip(&prefetch.terms.name).into(), prefetch.window().credit);
-            let link = LinkPart { end: LinkEnd::Consumer(pump), session: 0, name, credit };
-            Part { number: *number, links: 0, link: Some(link) }
-        })
-    }
-
-    pub(super) fn free_spare(&mut self) {
-        self.subscribers.values_mut().for_each(|subscriber| subscriber.pump.consumer.free_spare());
     }
 }
 
 impl<E: Encoder> Channel<E> {
+    pub(crate) fn count_links(&self) -> usize {
+        self.subscriptions.subscribers.len() + usize::from(self.producers.relay.is_some())
+    }
+
+    /// Lists the channel or its links for operators. It has no sessions.
+    pub(crate) fn list_parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+        let relay = self.producers.relay.iter().map(|relay| {
+            let link = LinkPart { end: LinkEnd::Producer(relay, 0), session: 0, name: String::new(), credit: 0 };
+            Part { number: relay.producer_state().link.generation, links: 0, link: Some(link) }
+        });
+        let subscribers = self.subscriptions.subscribers.iter().map(|(number, Subscriber { pump, prefetch, .. })| {
+            let (name, credit) = (clip(&prefetch.terms.name).into(), prefetch.window().credit);
+            let link = LinkPart { end: LinkEnd::Consumer(pump), session: 0, name, credit };
+            Part { number: *number, links: 0, link: Some(link) }
+        });
+        match kind {
+            ClientKind::Connection if !self.is_closing => {
+                vec![Part { number: 0, links: self.count_links(), link: None }]
+            }
+            ClientKind::Link => subscribers.chain(relay).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Gives up the large message that is being sent, because the socket is gone.
+    pub(crate) fn on_socket_lost(&mut self) {
+        self.subscriptions.streaming = None;
+        self.wait.take_if(|wait| *wait == Wait::Streaming);
+    }
+
+    pub(crate) fn free_spare(&mut self) {
+        self.output.free_spare();
+        self.subscriptions.subscribers.values_mut().for_each(|subscriber| subscriber.pump.consumer.free_spare());
+    }
+
     pub(crate) fn find_subscriber(&self, by: SubscriberTarget<'_>) -> Option<u32> {
         let Subscriptions { subscribers, by_name, .. } = &self.subscriptions;
         match by {
@@ -198,10 +214,8 @@ impl<E: Encoder> Channel<E> {
     }
 
     pub(super) fn add_subscriber(&mut self, broker: &mut Broker<'_>, pump: Pump) {
-        let (generation, (terms, receipt)) = (
-            pump.consumer.state().link.generation,
-            self.subscriptions.opening.take().expect("a subscription is opening"),
-        );
+        let generation = pump.consumer.state().link.generation;
+        let (terms, receipt) = self.subscriptions.opening.take().expect("a subscription is opening");
         self.subscriptions.by_name.insert(terms.name.clone(), generation);
         let prefetch = Prefetch { terms, unacked: 0, unacked_bytes: 0 };
         self.subscriptions.subscribers.insert(generation, Subscriber { pump, prefetch, receipt, awaits_turn: false });
