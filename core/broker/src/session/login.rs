@@ -6,7 +6,7 @@ use crate::links::Broker;
 use crate::mail::Principal;
 use packhorse_access::{Access, Attempt, Channel, Proof, Verdict};
 use packhorse_model::ConnectionId;
-use packhorse_sasl::scram::{self, ClientFirst};
+use packhorse_sasl::scram;
 use packhorse_sasl::{Claim, Mechanism};
 use std::sync::Arc;
 
@@ -78,7 +78,13 @@ impl Login {
                 let attempt = access.attempt(&self.channel, &user, Proof::Password(password));
                 return Ok(self.submit_attempt(broker, attempt, None));
             }
-            Claim::Scram(first) => return Ok(self.challenge(broker, first)),
+            Claim::Scram(first) => {
+                let attempt = access.attempt(&self.channel, first.user(), Proof::Checked(false));
+                let nonce = scram::hmac(&self.secret.to_le_bytes(), &broker.env().wall_ms.to_le_bytes());
+                let (server, challenge) = first.challenge(attempt.hash.scram.clone(), &nonce[..18]);
+                self.state = State::AwaitsProof(Box::new((server, attempt)));
+                return Ok(LoginStep::Challenge(challenge));
+            }
             Claim::External { user } => {
                 let identity = self.channel.identity.as_deref().filter(|name| user.is_none_or(|user| user == *name));
                 let principal = identity.and_then(|name| access.principal(name));
@@ -110,14 +116,6 @@ impl Login {
         }
     }
 
-    fn challenge(&mut self, broker: &Broker<'_>, first: ClientFirst) -> LoginStep {
-        let attempt = broker.access().attempt(&self.channel, first.user(), Proof::Checked(false));
-        let nonce = scram::hmac(&self.secret.to_le_bytes(), &broker.env().wall_ms.to_le_bytes());
-        let (server, challenge) = first.challenge(attempt.hash.scram.clone(), &nonce[..18]);
-        self.state = State::AwaitsProof(Box::new((server, attempt)));
-        LoginStep::Challenge(challenge)
-    }
-
     /// Takes the client's response to a challenge.
     pub(super) fn continue_login(&mut self, broker: &mut Broker<'_>, response: &[u8]) -> Result<LoginStep, Error> {
         match std::mem::take(&mut self.state) {
@@ -128,9 +126,7 @@ impl Login {
                 attempt.proof = Proof::Checked(final_data.is_some());
                 Ok(self.submit_attempt(broker, attempt, final_data))
             }
-            State::Idle | State::AwaitsVerdict { .. } | State::Throttled { .. } => {
-                Err(refusal("a response without a challenge"))
-            }
+            _ => Err(refusal("a response without a challenge")),
         }
     }
 
@@ -173,7 +169,7 @@ impl Login {
 }
 
 /// The text is for the log only: it tells unknown users from known ones.
-fn refusal(text: impl Into<String>) -> Error {
+pub(super) fn refusal(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unauthorized, text)
 }
 

@@ -1,8 +1,9 @@
 //! Logins between brokers: a bridge's SASL client, and both sides of the login between cluster nodes.
 
+use super::login::refusal;
 use super::{LoginStep, NodeLogin};
 use crate::command::Stall;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::links::Broker;
 use crate::mail::{DialPlan, Principal};
 use crate::options::{Bridge, BridgeProtocol};
@@ -84,8 +85,7 @@ impl PeerLogin {
 
     /// Takes the introduction of a node that has dialed this one, and returns the challenge.
     pub(super) fn challenge_node(&mut self, broker: &mut Broker<'_>, introduction: &[u8]) -> Result<LoginStep, Error> {
-        let login = NodeLogin::new(broker, false);
-        let mut login = login.ok_or_else(|| Error::new(ErrorKind::Unauthorized, "this broker is in no cluster"))?;
+        let mut login = NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
         // Even an unsuitable node gets the challenge, from which it can tell its operator what is wrong.
         login.meet(introduction);
         Ok(LoginStep::Challenge(self.node.insert(login).introduction()))
@@ -93,8 +93,7 @@ impl PeerLogin {
 
     /// Checks a node's response to the challenge.
     pub(super) fn check_node(&mut self, proof: &[u8]) -> Result<LoginStep, Error> {
-        let refusal = |text: String| Error::new(ErrorKind::Unauthorized, text);
-        let login = self.node.take().ok_or_else(|| refusal("a response without a challenge".into()))?;
+        let login = self.node.take().ok_or_else(|| refusal("a response without a challenge"))?;
         self.member = Some(login.verify(proof).map_err(|why| refusal(why.text))?);
         Ok(LoginStep::Accepted(Principal::System, Some(login.proof().map_err(|why| refusal(why.text))?.into())))
     }
