@@ -202,7 +202,7 @@ impl Connection {
         if let Some(plain) = self.plain() {
             return plain.wake(token);
         }
-        let offered: Vec<_> = rollback.into_iter().chain(termini.capability()).collect();
+        let offered: Vec<_> = rollback.into_iter().chain(termini.capability).collect();
         let offered_capabilities = if offered.is_empty() { Symbols::default() } else { Symbols::from_slice(&offered) };
         let reply = LinkReply { max_message_size, properties, offered_capabilities, ..termini.reply(&self.limits) };
         if self.engine.accept_link(id, &reply).is_err() {

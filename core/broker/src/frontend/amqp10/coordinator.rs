@@ -32,14 +32,7 @@ pub(super) struct Coordinator {
     /// The frames so far of the request in progress.
     partial: Vec<u8>,
     /// Tags and bytes of complete requests. The first may wait for a producer's backlog, and none overtakes it.
-    requests: VecDeque<(u64, Vec<u8>)>,
-}
-
-impl Coordinator {
-    /// Returns how many complete requests have not been passed on.
-    pub(super) fn waiting_requests(&self) -> u32 {
-        self.requests.len() as u32
-    }
+    pub(super) requests: VecDeque<(u64, Vec<u8>)>,
 }
 
 /// What the coordinator links of a connection share.

@@ -263,7 +263,7 @@ impl Connection {
                 self.session.close_link(broker, session::Link::Consumer(outbound.pump), reason);
             }
             Kind::Coordinator(coordinator) => {
-                link.wire.answered(coordinator.waiting_requests());
+                link.wire.answered(coordinator.requests.len() as u32);
                 self.on_txn_event(broker, TxnEvent::ControlClosed(self.links.link_ref(token)));
             }
             Kind::Closed => {}

@@ -8,7 +8,7 @@ use crate::links::Broker;
 use crate::mail::DialPlan;
 use crate::options::BridgeProtocol;
 use crate::session::{DialReply, DialStep, Peer};
-use packhorse_amqp10::codec::{Open, SaslCode};
+use packhorse_amqp10::codec::{Open, SaslCode, Symbols};
 use packhorse_amqp10::engine::{Connection, Event};
 
 pub(super) struct Dialing {
@@ -26,7 +26,8 @@ impl Dialing {
             DialPlan::Bridge(bridge) => bridge.hostname.as_ref().unwrap_or(&bridge.peer.host),
             DialPlan::Node(address, _) => &address.host,
         };
-        let desired_capabilities = tunnel::capability(self.protocol() != BridgeProtocol::Amqp);
+        let wants_lanes = self.protocol() != BridgeProtocol::Amqp;
+        let desired_capabilities = if wants_lanes { Symbols::one(tunnel::CAPABILITY) } else { Symbols::default() };
         Open { container_id, hostname: Some(hostname), desired_capabilities, ..Open::default() }
     }
 }

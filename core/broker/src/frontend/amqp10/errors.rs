@@ -3,15 +3,15 @@
 use crate::error::{Error, ErrorKind};
 use crate::session::clip;
 use packhorse_amqp10::Limits;
-use packhorse_amqp10::codec::{self, DeliveryState, Map, Rejected, ValueWriter};
+use packhorse_amqp10::codec::{self, Map, ValueWriter};
 use packhorse_amqp10::producer::{DEDUP_LOST, DEDUP_UNDECIDED};
-use std::fmt;
 
 /// An error for the peer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{condition}: {description}")]
 pub(super) struct Refused {
     condition: &'static str,
-    description: String,
+    pub(super) description: String,
     /// An encoded map, or nothing.
     info: Box<[u8]>,
 }
@@ -30,23 +30,9 @@ impl Refused {
         Refused { info: info.into(), ..self }
     }
 
-    pub(super) fn description(&self) -> &str {
-        &self.description
-    }
-
     pub(super) fn error(&self) -> codec::Error<'_> {
         let info = Map::from_encoded(&self.info, &Limits::default()).ok();
         codec::Error { condition: self.condition, description: Some(&self.description), info }
-    }
-
-    pub(super) fn rejected(&self) -> DeliveryState<'_> {
-        DeliveryState::Rejected(Rejected { error: Some(self.error()) })
-    }
-}
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.condition, self.description)
     }
 }
 

@@ -8,18 +8,12 @@ use std::sync::Arc;
 const SELECTOR: u64 = 0x0000_468C_0000_0004;
 const NO_LOCAL: u64 = 0x0000_468C_0000_0003;
 
-enum Filter<'a> {
-    Selector(Value<'a>),
-    NoLocal,
-}
-
-fn recognize(filter: Value<'_>) -> Option<Filter<'_>> {
+/// Returns the code and the value of a filter that the broker knows.
+fn recognize(filter: Value<'_>) -> Option<(u64, Value<'_>)> {
     let (descriptor, value) = filter.as_described()?;
     match descriptor {
-        Descriptor::Symbol("apache.org:selector-filter:string") | Descriptor::Code(SELECTOR) => {
-            Some(Filter::Selector(value))
-        }
-        Descriptor::Symbol("apache.org:no-local-filter:list") | Descriptor::Code(NO_LOCAL) => Some(Filter::NoLocal),
+        Descriptor::Symbol("apache.org:selector-filter:string") | Descriptor::Code(SELECTOR) => Some((SELECTOR, value)),
+        Descriptor::Symbol("apache.org:no-local-filter:list") | Descriptor::Code(NO_LOCAL) => Some((NO_LOCAL, value)),
         _ => None,
     }
 }
@@ -35,14 +29,12 @@ impl Filters {
     //= amqp10 3.5.8
     pub(super) fn read(source: &Source<'_>) -> Result<Filters, Refused> {
         let (mut selectors, mut no_local) = (Vec::new(), false);
-        for filter in source.filter.unwrap_or_default().iter().filter_map(|(_, filter)| recognize(filter)) {
-            match filter {
-                Filter::NoLocal => no_local = true,
-                Filter::Selector(value) => match value.as_text().or(value.is_null().then_some("")) {
-                    Some(text) if text.trim().is_empty() => {}
-                    Some(text) => selectors.push(parse(text)?),
-                    None => return Err(Refused::new("amqp:invalid-field", "the selector filter must be a string")),
-                },
+        for (code, value) in source.filter.unwrap_or_default().iter().filter_map(|(_, filter)| recognize(filter)) {
+            match value.as_text().or(value.is_null().then_some("")) {
+                _ if code == NO_LOCAL => no_local = true,
+                Some(text) if text.trim().is_empty() => {}
+                Some(text) => selectors.push(parse(text)?),
+                None => return Err(Refused::new("amqp:invalid-field", "the selector filter must be a string")),
             }
         }
         if selectors.len() > 1 {

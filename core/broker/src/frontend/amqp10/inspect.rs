@@ -81,7 +81,11 @@ impl Connection {
                 "session"
             }
             ClientKind::Link => {
-                self.dismiss_link(broker, number, reason);
+                let has_number = |token: &u64| self.links.link_ref(*token).generation == number;
+                if let Some(token) = self.links.tokens(None).into_iter().find(has_number) {
+                    self.note_link_failure(broker, token, reason);
+                    self.detach(broker, token, CloseReason::Stolen, &Refused::new("amqp:link:detach-forced", reason));
+                }
                 "link"
             }
         };
@@ -102,12 +106,5 @@ impl Connection {
         self.close_links(broker, Some(session), CloseReason::Stolen);
         let _ = self.engine.end(session, Some(&Refused::new("amqp:resource-deleted", reason).error()));
         self.remove_links(broker, session);
-    }
-
-    fn dismiss_link(&mut self, broker: &mut Broker<'_>, number: u32, reason: &str) {
-        let token = self.links.tokens(None).into_iter().find(|token| self.links.link_ref(*token).generation == number);
-        let Some(token) = token else { return };
-        self.note_link_failure(broker, token, reason);
-        self.detach(broker, token, CloseReason::Stolen, &Refused::new("amqp:link:detach-forced", reason));
     }
 }

@@ -107,7 +107,7 @@ impl Connection {
     }
 
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, why: &Refused) {
-        let text = format!("connection from {} closed: {}", self.session.peer.address, why.description());
+        let text = format!("connection from {} closed: {}", self.session.peer.address, why.description);
         broker.log(Level::Warn, self.id, text);
         self.close_with(broker, CloseReason::Stolen, why);
     }

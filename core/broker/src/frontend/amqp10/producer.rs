@@ -211,9 +211,9 @@ impl Connection {
             return self.fail_link(broker, token, why);
         };
         let txn_id = txn.and_then(|handle| Some(txn_id::encode(self.session.txns.txn_state(handle)?.txn, handle)));
-        let state = txn_id.as_ref().map_or(why.rejected(), |txn_id| {
-            let outcome = Some(Outcome::Rejected(Rejected { error: Some(why.error()) }));
-            DeliveryState::Transactional(TransactionalState { txn_id, outcome })
+        let outcome = Outcome::Rejected(Rejected { error: Some(why.error()) });
+        let state = txn_id.as_ref().map_or(outcome.into(), |txn_id| {
+            DeliveryState::Transactional(TransactionalState { txn_id, outcome: Some(outcome) })
         });
         link.settle_incoming(&mut self.engine, tag, &state, 0);
     }

@@ -53,16 +53,6 @@ impl Remote {
         }
     }
 
-    /// Reports the end of the connection, once.
-    fn report_closed(&mut self, broker: &mut Broker<'_>, peer: &Peer) {
-        if !std::mem::replace(&mut self.reported, true)
-            && let Some(why) = self.failure.clone()
-        {
-            let dial = self.dialing.as_ref().map(|dialing| dialing.token);
-            broker.report_peer(session_of(peer), PeerReport::Closed { dial, why: Box::new(why) });
-        }
-    }
-
     /// Returns whether the registry knows the connection. It then closes it at a shutdown, after the lanes.
     pub(super) fn is_registered(&self) -> bool {
         self.tunnel.is_some() || self.plain.is_some()
@@ -148,7 +138,11 @@ impl Connection {
                 Err(why) => self.hang_up(broker, why),
             }
         }
-        self.remote.as_mut()?.report_closed(broker, &self.session.peer);
+        let remote = self.remote.as_mut()?;
+        if !std::mem::replace(&mut remote.reported, true) {
+            let (dial, why) = (remote.dialing.as_ref().map(|dialing| dialing.token), Box::new(remote.failure.clone()?));
+            broker.report_peer(session_of(&self.session.peer), PeerReport::Closed { dial, why });
+        }
         None
     }
 }

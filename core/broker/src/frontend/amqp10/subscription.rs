@@ -16,13 +16,8 @@ pub(super) fn requested(link_name: &str, source: &Source<'_>, container: &str, n
     let durable = source.durable != TerminusDurability::None;
     let name = link_name.split_once('|').filter(|_| shared || global).map_or(link_name, |(name, _)| name);
     let key = || SubscriptionKey { client_id: (!global).then(|| container.into()), name: name.into(), durable };
-    TopicSpec {
-        preceding: Vec::new(),
-        key: (shared || durable).then(key),
-        shared,
-        no_local: no_local.then(|| ClientKey::of(container)),
-        is_lookup: false,
-    }
+    let no_local = no_local.then(|| ClientKey::of(container));
+    TopicSpec { key: (shared || durable).then(key), shared, no_local, ..TopicSpec::default() }
 }
 
 /// Completes the source of a reply with the properties of the subscription.

@@ -94,7 +94,7 @@ pub(super) struct Termini {
     source: Vec<u8>,
     target: Vec<u8>,
     /// A JMS capability that the peer desires for this link.
-    capability: Option<&'static str>,
+    pub(super) capability: Option<&'static str>,
 }
 
 impl Termini {
@@ -152,14 +152,8 @@ impl Termini {
     }
 
     fn offering(attach: &Attach<'_>, capability: &'static str) -> Termini {
-        Termini {
-            capability: attach.desired_capabilities.contains(capability).then_some(capability),
-            ..Termini::default()
-        }
-    }
-
-    pub(super) fn capability(&self) -> Option<&'static str> {
-        self.capability
+        let capability = attach.desired_capabilities.contains(capability).then_some(capability);
+        Termini { capability, ..Termini::default() }
     }
 
     /// The echo is left out if it could make the reply too large for the peer.

@@ -6,7 +6,7 @@ use super::remote::lost;
 use crate::command::Stall;
 use crate::links::Broker;
 use bytes::Bytes;
-use packhorse_amqp10::codec::{Attach, AttachTarget, Role, SenderSettleMode, Source, Symbols, Target};
+use packhorse_amqp10::codec::{Attach, AttachTarget, Role, SenderSettleMode, Source, Target};
 use packhorse_amqp10::engine::{AttachEvent, Connection, Event, LinkId, LinkReply, Misuse, Piece, SendParams};
 use packhorse_lane::wire::Frame;
 use std::collections::VecDeque;
@@ -23,10 +23,6 @@ const OVERHEAD_BYTES: usize = 128;
 const MAX_UNSENT_BYTES_PER_SHARD: usize = 128 << 20;
 const HEARTBEAT_MS: u64 = 2_500;
 const SILENCE_MS: u64 = 10_000;
-
-pub(super) fn capability(present: bool) -> Symbols<'static> {
-    if present { Symbols::one(CAPABILITY) } else { Symbols::default() }
-}
 
 pub(super) fn misused(misuse: Misuse) -> Stall {
     Stall::new("protocol-error", format!("the connection cannot be set up: {misuse}"))
