@@ -200,7 +200,8 @@ impl Connection {
         link.kind = opened;
         let id = link.wire.id;
         if let Some(plain) = self.plain() {
-            return plain.wake(token);
+            plain.wake(token);
+            return;
         }
         let offered: Vec<_> = rollback.into_iter().chain(termini.capability).collect();
         let offered_capabilities = if offered.is_empty() { Symbols::default() } else { Symbols::from_slice(&offered) };

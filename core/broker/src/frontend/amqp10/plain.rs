@@ -10,7 +10,7 @@ use super::consumer::window;
 use super::disposition::outcome_of;
 use super::errors::describe;
 use super::link::{Kind, Link, LinkTable, Wire};
-use super::remote::session_of;
+use super::remote::{Remote, session_of};
 use super::terminus::OUTCOMES;
 use crate::command::{LinkState, Stall, Traffic};
 use crate::error::Error;
@@ -20,7 +20,7 @@ use crate::links::{
 };
 use crate::mail::{CloseReason, LinkRole, PlainStatus, Principal, ProducerSignal, Subscription};
 use crate::options::Bridge;
-use crate::session::{Peer, Session};
+use crate::session::Peer;
 use bridge_link::BridgeLink;
 use packhorse_amqp10::codec::{
     self, Attach, AttachTarget, DeliveryState, Role, SenderSettleMode, Source, Symbols, Target,
@@ -73,7 +73,8 @@ impl Plain {
     }
 
     pub(super) fn set_window(&mut self, key: Key, name: QueueName, window: u32) {
-        self.links.entry(key).or_insert_with(|| BridgeLink::new(name)).window = window;
+        let new = || BridgeLink { name: name.to_string(), ..BridgeLink::default() };
+        self.links.entry(key).or_insert_with(new).window = window;
         self.due.insert((0, key));
     }
 
@@ -82,26 +83,22 @@ impl Plain {
     }
 
     /// Makes a link due at the end of the turn.
-    pub(super) fn wake(&mut self, token: u64) {
-        self.touch(token);
-    }
-
-    fn touch(&mut self, token: u64) -> Option<&mut BridgeLink> {
+    pub(super) fn wake(&mut self, token: u64) -> Option<&mut BridgeLink> {
         let key = *self.by_token.get(&token)?;
         self.due.insert((0, key));
         self.links.get_mut(&key)
     }
 
     pub(super) fn count_received(&mut self, token: u64, count: u64) {
-        if let Some(link) = self.touch(token) {
+        if let Some(link) = self.wake(token) {
             link.traffic.received_total += count;
             link.retry_delay_ms = 0;
         }
     }
 
-    fn address(&self, name: &QueueName) -> String {
+    fn address(&self, name: &str) -> String {
         match self.prefix.as_str() {
-            "/queues/" => format!("/queues/{}", utf8_percent_encode(name.as_str(), NON_ALPHANUMERIC)),
+            "/queues/" => format!("/queues/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)),
             prefix => format!("{prefix}{name}"),
         }
     }
@@ -124,23 +121,9 @@ impl Plain {
         self.sessions.retain(|(shared, _)| *shared != session);
     }
 
-    /// Schedules a new attach for a link that is about to be closed. Returns what to log, if the reason is a new one.
-    fn on_link_failure(&mut self, token: u64, failed: Option<&Link>, why: &str, now_ms: u64) -> Option<String> {
-        let link = self.touch(token)?;
-        (link.token, link.was_refused) = (None, failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)));
-        let is_new = link.back_off(Stall::new("link-refused", format!("the link to the peer failed: {why}")), now_ms);
-        let text = is_new.then(|| format!("the bridge's link for queue \"{}\" failed: {why}", link.name));
-        self.by_token.remove(&token);
-        let session = failed.map(|link| link.wire.session);
-        if let Some((_, count)) = self.sessions.iter_mut().find(|(shared, _)| Some(*shared) == session) {
-            *count = count.saturating_sub(1);
-        }
-        text
-    }
-
     /// Opens a link in the broker, after the peer has accepted it.
     fn open_link(&mut self, broker: &mut Broker<'_>, peer: &Peer, links: &LinkTable, token: u64) -> Result<(), Error> {
-        let (Some((_, role)), Some(link)) = (self.by_token.get(&token).copied(), self.touch(token)) else {
+        let (Some((_, role)), Some(link)) = (self.by_token.get(&token).copied(), self.wake(token)) else {
             return Ok(());
         };
         link.stall = None;
@@ -161,80 +144,6 @@ impl Plain {
             }),
         };
         broker.open_link(links.link_ref(token), &Principal::System, queue, spec)
-    }
-
-    /// Settles a pushed message as the peer has decided.
-    fn on_outcome(
-        &mut self,
-        broker: &mut Broker<'_>,
-        session: &mut Session,
-        engine: &engine::Connection,
-        links: &mut LinkTable,
-        given: &DeliveryOutcome,
-        state: Option<&DeliveryState<'_>>,
-    ) {
-        let (outcome, token, now_ms) = (self.judge(given.state, state), given.link_token, broker.env().mono_ms);
-        let (Some(link), Some((wire, outbound))) = (self.touch(token), links.outbound(token)) else { return };
-        let outcome = link.on_answer(outcome, now_ms);
-        if link.current_window(now_ms) == 0 {
-            outbound.pump.control_consumer(broker, Control::BridgeWindow(0, window(engine, wire.id)));
-        }
-        let settlement = Settlement { delivery: DeliveryId(given.token as usize), outcome, confirm: None, txn: None };
-        outbound.pump.consumer.settle(broker, &mut session.txns, settlement);
-    }
-
-    fn pop_due(&mut self, now_ms: u64) -> Option<Key> {
-        self.due.first().filter(|(at_ms, _)| *at_ms <= now_ms)?;
-        self.due.pop_first().map(|(_, key)| key)
-    }
-
-    /// Returns the token and the current window of a link that is attached. Otherwise attaches it, if it is needed.
-    fn attach_if_needed(
-        &mut self,
-        broker: &Broker<'_>,
-        engine: &mut engine::Connection,
-        links: &mut LinkTable,
-        key: Key,
-    ) -> Option<(u64, u32)> {
-        let (link, now_ms) = (self.links.get(&key)?, broker.env().mono_ms);
-        let (token, window) = (link.token, if self.closing.is_some() { 0 } else { link.current_window(now_ms) });
-        if token.is_none()
-            && window > 0
-            && let Err(misuse) = self.attach(broker, engine, links, key)
-        {
-            let why = Stall::new("link-refused", format!("the link cannot be attached: {misuse}"));
-            self.links.get_mut(&key)?.back_off(why, now_ms);
-        }
-        Some((token?, window))
-    }
-
-    /// Reports a link's state, and schedules its retry or removes it. `flow` is set if the link is open.
-    fn report(
-        &mut self,
-        broker: &mut Broker<'_>,
-        engine: &mut engine::Connection,
-        peer: &Peer,
-        key: Key,
-        flow: Option<(u64, u64)>,
-    ) {
-        let Some(link) = self.links.get_mut(&key) else { return };
-        let state = match (flow, &link.stall) {
-            (Some(_), _) => LinkState::Up,
-            (None, Some(_)) => LinkState::Refused,
-            (None, None) => LinkState::Handshaking,
-        };
-        let (credit, moving) = flow.unwrap_or_default();
-        let traffic = Traffic { moving, ..std::mem::take(&mut link.traffic) };
-        let status = Box::new(PlainStatus { state, stall: link.stall.clone(), credit, traffic });
-        broker.report_peer(session_of(peer), PeerReport::Plain(key.0, key.1, status));
-        if broker.env().mono_ms < link.retry_at_ms {
-            self.due.insert((link.retry_at_ms, key));
-        } else if link.window == 0
-            && link.token.is_none()
-            && let Some(session) = self.links.remove(&key).and_then(|link| link.own_session)
-        {
-            let _ = engine.end(session, None);
-        }
     }
 
     fn attach(
@@ -322,15 +231,7 @@ impl Connection {
                 }
             }
             Event::Disposition { ours: true, session, state, .. } => {
-                self.engine.take_outcomes(&mut self.outcomes);
-                let is_new =
-                    |given: &DeliveryOutcome| !given.repeated && (given.settled || given.state != Decision::Received);
-                for given in self.outcomes.drain(..).filter(is_new) {
-                    if !given.settled {
-                        let _ = self.engine.settle_outgoing(*session, given.delivery_id);
-                    }
-                    plain.on_outcome(broker, &mut self.session, &self.engine, &mut self.links, &given, state.as_ref());
-                }
+                self.settle_pushed(broker, *session, state.as_ref())
             }
             Event::Detached { token, closed, error, answered, .. } => {
                 self.note_link_failure(broker, *token, &reason(error));
@@ -340,7 +241,7 @@ impl Connection {
                 self.note_session_failure(broker, *session, &reason(error));
                 self.on_end(broker, *session, None, *answered);
             }
-            Event::Credit { token, .. } => plain.wake(*token),
+            Event::Credit { token, .. } => _ = plain.wake(*token),
             Event::LinkFailed { token, fault, .. } => self.note_link_failure(broker, *token, &fault.to_string()),
             Event::SessionFailed { session, fault, .. } => {
                 self.note_session_failure(broker, *session, &fault.to_string())
@@ -348,6 +249,29 @@ impl Connection {
             _ => return false,
         }
         !matches!(event, Event::Credit { .. } | Event::LinkFailed { .. } | Event::SessionFailed { .. })
+    }
+
+    /// Settles pushed messages as the peer has decided.
+    fn settle_pushed(&mut self, broker: &mut Broker<'_>, session: SessionId, state: Option<&DeliveryState<'_>>) {
+        let Some(Remote { plain: Some(plain), .. }) = self.remote.as_deref_mut() else { return };
+        self.engine.take_outcomes(&mut self.outcomes);
+        let is_new = |given: &DeliveryOutcome| !given.repeated && (given.settled || given.state != Decision::Received);
+        for given in self.outcomes.drain(..).filter(is_new) {
+            if !given.settled {
+                let _ = self.engine.settle_outgoing(session, given.delivery_id);
+            }
+            let (outcome, token, now_ms) = (plain.judge(given.state, state), given.link_token, broker.env().mono_ms);
+            let (Some(link), Some((wire, outbound))) = (plain.wake(token), self.links.outbound(token)) else {
+                continue;
+            };
+            let outcome = link.on_answer(outcome, now_ms);
+            if link.current_window(now_ms) == 0 {
+                outbound.pump.control_consumer(broker, Control::BridgeWindow(0, window(&self.engine, wire.id)));
+            }
+            let settlement =
+                Settlement { delivery: DeliveryId(given.token as usize), outcome, confirm: None, txn: None };
+            outbound.pump.consumer.settle(broker, &mut self.session.txns, settlement);
+        }
     }
 
     fn note_session_failure(&mut self, broker: &mut Broker<'_>, session: SessionId, why: &str) {
@@ -359,25 +283,29 @@ impl Connection {
 
     /// Schedules a new attach for a bridge's link that is about to be closed.
     pub(super) fn note_link_failure(&mut self, broker: &mut Broker<'_>, token: u64, why: &str) {
-        if let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut())
-            && let Some(text) =
-                plain.on_link_failure(token, self.links.get(token).as_deref(), why, broker.env().mono_ms)
-        {
-            broker.log(Level::Warn, self.id, text);
+        let Some(Remote { plain: Some(plain), .. }) = self.remote.as_deref_mut() else { return };
+        let Some(link) = plain.wake(token) else { return };
+        let (failed, now_ms) = (self.links.get(token).map(|link| &*link), broker.env().mono_ms);
+        (link.token, link.was_refused) = (None, failed.is_some_and(|link| matches!(link.kind, Kind::Attaching)));
+        if link.back_off(Stall::new("link-refused", format!("the link to the peer failed: {why}")), now_ms) {
+            broker.log(Level::Warn, self.id, format!("the bridge's link for queue \"{}\" failed: {why}", link.name));
+        }
+        plain.by_token.remove(&token);
+        let session = failed.map(|link| link.wire.session);
+        if let Some((_, count)) = plain.sessions.iter_mut().find(|(shared, _)| Some(*shared) == session) {
+            *count = count.saturating_sub(1);
         }
     }
 
     /// Returns when it needs another turn, or the reason to close the connection now.
     pub(super) fn end_plain_turn(&mut self, broker: &mut Broker<'_>) -> Result<Option<u64>, Stall> {
         let now_ms = broker.env().mono_ms;
-        while let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut())
-            && let Some(key) = plain.pop_due(now_ms)
+        while let Some(plain) = self.plain()
+            && let Some(&(at_ms, key)) = plain.due.first()
+            && at_ms <= now_ms
         {
-            let attached = plain.attach_if_needed(broker, &mut self.engine, &mut self.links, key);
-            let flow = attached.and_then(|(token, window)| self.apply_window(broker, token, window));
-            if let Some(plain) = self.remote.as_mut().and_then(|remote| remote.plain.as_mut()) {
-                plain.report(broker, &mut self.engine, &self.session.peer, key, flow);
-            }
+            plain.due.pop_first();
+            self.visit_bridge_link(broker, key);
         }
         let Some(plain) = self.plain() else { return Ok(None) };
         let Some((why, until_ms)) = plain.closing.clone() else {
@@ -392,6 +320,41 @@ impl Connection {
         }
         self.close_links(broker, None, CloseReason::Clean);
         Err(why)
+    }
+
+    /// Attaches a link if it is needed, applies its window and reports its state. Then schedules its retry or removes it.
+    fn visit_bridge_link(&mut self, broker: &mut Broker<'_>, key: Key) -> Option<()> {
+        let plain = self.remote.as_mut()?.plain.as_mut()?;
+        let (link, now_ms) = (plain.links.get(&key)?, broker.env().mono_ms);
+        let (token, window) = (link.token, if plain.closing.is_some() { 0 } else { link.current_window(now_ms) });
+        if token.is_none()
+            && window > 0
+            && let Err(misuse) = plain.attach(broker, &mut self.engine, &mut self.links, key)
+        {
+            let why = Stall::new("link-refused", format!("the link cannot be attached: {misuse}"));
+            plain.links.get_mut(&key)?.back_off(why, now_ms);
+        }
+        let flow = token.and_then(|token| self.apply_window(broker, token, window));
+        let plain = self.remote.as_mut()?.plain.as_mut()?;
+        let link = plain.links.get_mut(&key)?;
+        let state = match (flow, &link.stall) {
+            (Some(_), _) => LinkState::Up,
+            (None, Some(_)) => LinkState::Refused,
+            (None, None) => LinkState::Handshaking,
+        };
+        let (credit, moving) = flow.unwrap_or_default();
+        let traffic = Traffic { moving, ..std::mem::take(&mut link.traffic) };
+        let status = Box::new(PlainStatus { state, stall: link.stall.clone(), credit, traffic });
+        broker.report_peer(session_of(&self.session.peer), PeerReport::Plain(key.0, key.1, status));
+        if now_ms < link.retry_at_ms {
+            plain.due.insert((link.retry_at_ms, key));
+        } else if link.window == 0
+            && link.token.is_none()
+            && let Some(session) = plain.links.remove(&key).and_then(|link| link.own_session)
+        {
+            let _ = self.engine.end(session, None);
+        }
+        Some(())
     }
 
     /// Returns the credit and the unsettled messages of a link that is open.

@@ -2,15 +2,17 @@
 
 use crate::command::{Stall, Traffic};
 use packhorse_amqp10::engine::SessionId;
-use packhorse_model::{Outcome, QueueName};
+use packhorse_model::Outcome;
 
 /// Range of the back-off.
 const RETRY_MS: (u64, u64) = (100, 5_000);
 /// After so many rejections in a row the fault is probably the peer's, and dead-lettering slows to one per back-off.
 const MAX_REJECTIONS: u32 = 10;
 
-pub(super) struct BridgeLink {
-    pub(super) name: QueueName,
+#[derive(Default)]
+pub(crate) struct BridgeLink {
+    /// The name of its queue.
+    pub(super) name: String,
     pub(super) window: u32,
     pub(super) token: Option<u64>,
     /// Some brokers refuse a link by ending its session, so a link that was refused retries on one of its own.
@@ -20,27 +22,12 @@ pub(super) struct BridgeLink {
     pub(super) retry_delay_ms: u64,
     pub(super) stall: Option<Stall>,
     /// Rejections since the peer last accepted a message.
-    rejections: u32,
+    pub(super) rejections: u32,
     /// Totals that have not been reported yet.
     pub(super) traffic: Traffic,
 }
 
 impl BridgeLink {
-    pub(super) fn new(name: QueueName) -> BridgeLink {
-        BridgeLink {
-            name,
-            window: 0,
-            token: None,
-            was_refused: false,
-            own_session: None,
-            retry_at_ms: 0,
-            retry_delay_ms: 0,
-            stall: None,
-            rejections: 0,
-            traffic: Traffic::default(),
-        }
-    }
-
     /// Records the peer's answer to a pushed message. Returns its outcome, or `None` if it is to be sent again.
     pub(super) fn on_answer(&mut self, answer: Result<Outcome, Stall>, now_ms: u64) -> Option<Outcome> {
         let is_accepted = matches!(answer, Ok(Outcome::Acknowledge));
@@ -83,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_rejects_everything_does_not_empty_the_queue() {
-        let mut link = BridgeLink { window: 1000, ..BridgeLink::new(QueueName::new("q").unwrap()) };
+        let mut link = BridgeLink { window: 1000, ..BridgeLink::default() };
         let rejected = || Ok(outcome_of(&DeliveryState::Rejected(Rejected { error: None })).unwrap());
         assert_eq!((0..1000).filter_map(|_| link.on_answer(rejected(), 0)).count(), 10);
         assert_eq!([0, 100].map(|now_ms| link.current_window(now_ms)), [0, 1]);
