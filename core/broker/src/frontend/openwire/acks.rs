@@ -4,7 +4,6 @@ use super::deferred;
 use super::deliveries::{self, Deliveries, State};
 use super::output::Output;
 use super::redelivery::{Duplicate, RENUMBER};
-use super::replies::Replies;
 use super::subscriber::Subscriber;
 use super::{Connection, Key};
 use crate::error::{Error, ErrorKind};
@@ -79,56 +78,6 @@ impl Subscriber {
             None
         });
     }
-
-    /// With `trusts_report`, a duplicate that the client reports after a restart is known to be acknowledged.
-    fn apply_ack(
-        &mut self,
-        broker: &mut Broker<'_>,
-        txns: &mut TxnWork,
-        replies: &mut Replies,
-        range: RangeInclusive<i64>,
-        ack: &MessageAck<'_>,
-        trusts_report: bool,
-    ) {
-        let Subscriber { deliveries, sources, browses, has_suppressed, .. } = self;
-        deliveries.update(range, |delivery| {
-            let pump = &mut sources.get_mut(&delivery.link)?.pump;
-            let outcome = match (ack.kind, delivery.state) {
-                (_, State::Enlisted(_)) => return Some(delivery.state),
-                (AckKind::Delivered | AckKind::Redelivered | AckKind::Poison, State::Suppressed) => {
-                    return Some(State::Suppressed);
-                }
-                (AckKind::Delivered, _) => return Some(State::Seen),
-                (AckKind::Poison, _) if suppresses_duplicate(ack) => match delivery.duplicate {
-                    Duplicate::OfOtherEntry => RENUMBER,
-                    Duplicate::AfterRestart if trusts_report => Outcome::Acknowledge,
-                    Duplicate::AfterRestart | Duplicate::AfterLoss => {
-                        *has_suppressed = true;
-                        return Some(State::Suppressed);
-                    }
-                    Duplicate::Unexplained => Outcome::Reject { detail: poison_cause(ack) },
-                },
-                (AckKind::Redelivered, state) => {
-                    if state != State::RolledBack {
-                        pump.control_consumer(broker, Control::Redelivered(delivery.id));
-                    }
-                    return Some(State::Redelivered);
-                }
-                (AckKind::Expired, _) => {
-                    pump.control_consumer(broker, Control::Expired(delivery.id));
-                    return None;
-                }
-                (AckKind::Poison, state) => {
-                    Outcome::Fail { detail: poison_cause(ack), is_charged: state == State::RolledBack }
-                }
-                (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => Outcome::Acknowledge,
-            };
-            let confirm = if *browses { None } else { replies.confirm() };
-            let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm, txn: None };
-            pump.consumer.settle(broker, txns, settlement);
-            None
-        });
-    }
 }
 
 impl Connection {
@@ -162,11 +111,8 @@ impl Connection {
         }
         self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
         if is_first_standard && self.client.resends && txn.is_none() && !browses {
-            self.replies.operate(
-                broker,
-                &self.session.peer,
-                Operation::NoteOrderedSession(self.output.session_digest(key)),
-            )?;
+            let note = Operation::NoteOrderedSession(self.output.session_digest(key));
+            self.replies.operate(broker, &self.session.peer, note)?;
         }
         match (txn.map(|id| self.transactions.work_in(&id, true)), range) {
             (None, Some(range)) if browses => self.apply_ack(broker, key, range, &MessageAck::default()),
@@ -194,12 +140,49 @@ impl Connection {
     }
 
     fn apply_ack(&mut self, broker: &mut Broker<'_>, key: Key, range: RangeInclusive<i64>, ack: &MessageAck<'_>) {
+        // A duplicate that an ordered session reports after a restart is known to be acknowledged.
         let trusts_report = ack.kind == AckKind::Poison
             && !self.consumers.acks_individually
             && broker.is_ordered_session(self.output.session_digest(key));
-        if let Some(subscriber) = self.consumers.touch(key) {
-            subscriber.apply_ack(broker, &mut self.session.txns, &mut self.replies, range, ack, trusts_report);
-        }
+        let Some(subscriber) = self.consumers.touch(key) else { return };
+        let Subscriber { deliveries, sources, browses, has_suppressed, .. } = subscriber;
+        deliveries.update(range, |delivery| {
+            let pump = &mut sources.get_mut(&delivery.link)?.pump;
+            let outcome = match (ack.kind, delivery.state) {
+                (_, State::Enlisted(_)) => return Some(delivery.state),
+                (AckKind::Delivered | AckKind::Redelivered | AckKind::Poison, State::Suppressed) => {
+                    return Some(State::Suppressed);
+                }
+                (AckKind::Delivered, _) => return Some(State::Seen),
+                (AckKind::Poison, _) if suppresses_duplicate(ack) => match delivery.duplicate {
+                    Duplicate::OfOtherEntry => RENUMBER,
+                    Duplicate::AfterRestart if trusts_report => Outcome::Acknowledge,
+                    Duplicate::AfterRestart | Duplicate::AfterLoss => {
+                        *has_suppressed = true;
+                        return Some(State::Suppressed);
+                    }
+                    Duplicate::Unexplained => Outcome::Reject { detail: poison_cause(ack) },
+                },
+                (AckKind::Redelivered, state) => {
+                    if state != State::RolledBack {
+                        pump.control_consumer(broker, Control::Redelivered(delivery.id));
+                    }
+                    return Some(State::Redelivered);
+                }
+                (AckKind::Expired, _) => {
+                    pump.control_consumer(broker, Control::Expired(delivery.id));
+                    return None;
+                }
+                (AckKind::Poison, state) => {
+                    Outcome::Fail { detail: poison_cause(ack), is_charged: state == State::RolledBack }
+                }
+                (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => Outcome::Acknowledge,
+            };
+            let confirm = if *browses { None } else { self.replies.confirm() };
+            let settlement = Settlement { delivery: delivery.id, outcome: Some(outcome), confirm, txn: None };
+            pump.consumer.settle(broker, &mut self.session.txns, settlement);
+            None
+        });
     }
 
     /// Deliveries that are enlisted already stay as they are: the client names them again until they have an outcome.
@@ -220,13 +203,9 @@ impl Connection {
             Some(State::Enlisted(handle))
         });
         for run in accepted.chunk_by(|a, b| a.0 == b.0) {
+            let ids = run.iter().map(|(_, id)| *id);
             match sources.get_mut(&run[0].0) {
-                Some(source) => source.pump.consumer.accept_retained(
-                    broker,
-                    &mut self.session.txns,
-                    handle,
-                    run.iter().map(|(_, id)| *id),
-                ),
+                Some(source) => source.pump.consumer.accept_retained(broker, &mut self.session.txns, handle, ids),
                 None => self.session.txns.mark_txn(broker, TxnMark::Failed(handle, Cause::QueueGone)),
             }
         }

@@ -66,11 +66,12 @@ impl Connection {
     pub(crate) fn new(session: Session, buffer: session::Output, endpoint: &Endpoint, encrypted: bool) -> Connection {
         let (origin, mut output) = (session.peer.origin, Output::new(buffer));
         output.send(negotiation::offer());
+        let broker_url = format!("{}://{}", if encrypted { "ssl" } else { "tcp" }, endpoint.local);
         Connection {
             id: origin.connection,
             phase: Phase::Negotiating,
             phase_deadline_ms: None,
-            client: Client::new(format!("{}://{}", if encrypted { "ssl" } else { "tcp" }, endpoint.local)),
+            client: Client { broker_url, ..Client::default() },
             input: Input::default(),
             output,
             replies: Replies::new(&session.peer),

@@ -17,7 +17,7 @@ use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, Message
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::{RangeBounds, RangeInclusive};
+use std::ops::RangeInclusive;
 
 /// How a consumer ends.
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +82,7 @@ impl Consumers {
         Some(&mut slot.subscriber)
     }
 
-    pub(super) fn keys(&self, range: impl RangeBounds<Key>) -> impl Iterator<Item = Key> {
+    pub(super) fn keys(&self, range: RangeInclusive<Key>) -> impl Iterator<Item = Key> {
         self.slots.range(range).map(|(key, _)| *key)
     }
 
@@ -167,17 +167,14 @@ impl Connection {
         check_count(self.consumers.slots.len(), broker.env().config.max_links, "consumers (limits.max_links)")?;
         let mut options = ConsumerOptions::default();
         (options.priority, options.exclusive) = (info.priority.into(), info.exclusive);
-        match info.selector.map(Text::to_str).filter(|text| !text.trim().is_empty()).map(|text| Selector::parse(&text))
-        {
-            Some(Err(error)) => {
-                self.output.jms_error(
-                    self.replies.take_over().command(),
-                    "InvalidSelectorException",
-                    &error.to_string(),
-                );
+        let selector = info.selector.map(Text::to_str).filter(|text| !text.trim().is_empty());
+        match selector.map(|text| Selector::parse(&text)).transpose() {
+            Ok(selector) => options.selector = selector.map(Into::into),
+            Err(error) => {
+                let command = self.replies.take_over().command();
+                self.output.jms_error(command, "InvalidSelectorException", &error.to_string());
                 return Ok(());
             }
-            selector => options.selector = selector.and_then(Result::ok).map(Into::into),
         }
         let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
         self.consumers.slots.insert(key, Slot { subscriber, is_due: false, is_blocked: false, timer_ms: None });
@@ -260,13 +257,10 @@ impl Connection {
 
     pub(super) fn on_consumer_answer(&mut self, broker: &mut Broker<'_>, link: u32, answer: Answer) {
         let was_mid_frame = self.output.mid_frame().is_some();
+        let outlet = &mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns };
         if let Some(&Owner::Consumer(key)) = self.links.open.get(&link)
             && let Some(Slot { subscriber, .. }) = self.consumers.slots.get_mut(&key)
-            && subscriber.on_answer(
-                &mut Outlet { broker, output: &mut self.output, txns: &mut self.session.txns },
-                link,
-                answer,
-            )
+            && subscriber.on_answer(outlet, link, answer)
         {
             if was_mid_frame && !self.output.is_full() {
                 self.consumers.unblock();

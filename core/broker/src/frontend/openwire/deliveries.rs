@@ -35,7 +35,8 @@ pub(super) struct Delivery {
     pub(super) id: DeliveryId,
     pub(super) state: State,
     pub(super) duplicate: Duplicate,
-    message: DuplicateId,
+    /// The digest of its message id.
+    pub(super) message: DuplicateId,
 }
 
 #[derive(Debug, Default)]
@@ -50,23 +51,9 @@ impl Deliveries {
         self.prefetched
     }
 
-    pub(super) fn push(
-        &mut self,
-        sequence: i64,
-        link: u32,
-        id: DeliveryId,
-        message: &MessageId<'_>,
-        duplicate: Duplicate,
-    ) {
-        self.list.push_back(Delivery {
-            sequence,
-            link,
-            id,
-            state: State::Prefetched,
-            duplicate,
-            message: digest(message),
-        });
-        self.prefetched += 1;
+    pub(super) fn push(&mut self, delivery: Delivery) {
+        self.prefetched += u32::from(delivery.state == State::Prefetched);
+        self.list.push_back(delivery);
     }
 
     /// Returns the sequence number of a message's delivery.

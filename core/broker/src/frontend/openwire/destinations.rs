@@ -141,13 +141,10 @@ impl Connection {
         }
         match info.operation {
             DestinationOperation::Add if self.temporaries.owned.contains_key(&*member.name) => {}
-            DestinationOperation::Add => self.open_link(
-                broker,
-                Owner::Temporary(Arc::from(&*member.name)),
-                Some(member),
-                LinkSpec::PRODUCER,
-                true,
-            )?,
+            DestinationOperation::Add => {
+                let owner = Owner::Temporary(Arc::from(&*member.name));
+                self.open_link(broker, owner, Some(member), LinkSpec::PRODUCER, true)?;
+            }
             DestinationOperation::Remove => {
                 self.delete_temporary(broker, &member.name);
                 self.replies.respond_when_durable(broker, &self.session.peer)?;

@@ -9,6 +9,7 @@ use crate::links::{Broker, Control, Destination, LinkSpec, Operation, Producer};
 use crate::mail::{CloseReason, LinkRef, Receipt};
 use crate::session::{Link, Pump};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// What a link belongs to.
@@ -188,12 +189,7 @@ impl Connection {
         self.close_range(broker, Key::all_in(session), departure);
     }
 
-    fn close_range(
-        &mut self,
-        broker: &mut Broker<'_>,
-        keys: impl std::ops::RangeBounds<Key> + Clone,
-        departure: Departure,
-    ) {
+    fn close_range(&mut self, broker: &mut Broker<'_>, keys: RangeInclusive<Key>, departure: Departure) {
         let consumers = self.consumers.keys(keys.clone()).map(Owner::Consumer);
         for owner in consumers.chain(self.producers.keys(keys).map(Owner::Producer)).collect::<Vec<_>>() {
             self.close_owner(broker, owner, departure);
@@ -206,7 +202,7 @@ impl Connection {
             self.cancel_opening(broker, generation);
         }
         self.links.sessions.clear();
-        self.close_range(broker, .., departure);
+        self.close_range(broker, Key::MIN..=Key::MAX, departure);
         while let Some((_, temporary)) = self.links.open.pop_first() {
             self.close_owner(broker, temporary, departure);
         }

@@ -28,13 +28,7 @@ pub(super) struct Client {
     /// The peer resends unconfirmed messages after a failure.
     pub(super) resends: bool,
     pub(super) has_reconnected: bool,
-    expects: Expects,
-}
-
-impl Client {
-    pub(super) fn new(broker_url: String) -> Client {
-        Client { broker_url, ..Client::default() }
-    }
+    pub(super) expects: Expects,
 }
 
 fn read_id(what: &str, id: Text<'_>) -> Result<Arc<str>, Error> {

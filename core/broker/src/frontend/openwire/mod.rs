@@ -36,6 +36,9 @@ struct Key {
 }
 
 impl Key {
+    const MIN: Key = Key { session: i64::MIN, value: i64::MIN };
+    const MAX: Key = Key { session: i64::MAX, value: i64::MAX };
+
     fn all_in(session: i64) -> std::ops::RangeInclusive<Key> {
         Key { session, value: i64::MIN }..=Key { session, value: i64::MAX }
     }

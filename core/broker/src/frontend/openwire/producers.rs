@@ -14,10 +14,10 @@ use packhorse_model::{DuplicateId, Identity};
 use packhorse_openwire::{Message, MessageId, MessageStart, ProducerInfo};
 use packhorse_txn::Cause;
 use std::collections::BTreeMap;
-use std::ops::RangeBounds;
+use std::ops::RangeInclusive;
 
 /// The link for messages whose producer has none: its queue was deleted, or it closed before a failover.
-const FALLBACK: Key = Key { session: i64::MIN, value: i64::MIN };
+const FALLBACK: Key = Key::MIN;
 
 #[derive(Debug, Default)]
 struct Sender {
@@ -43,11 +43,7 @@ impl Producers {
         self.senders.get(&key)?.link.as_deref()
     }
 
-    fn link_mut(&mut self, key: Key) -> Option<&mut Producer> {
-        self.senders.get_mut(&key)?.link.as_deref_mut()
-    }
-
-    pub(super) fn keys(&self, range: impl RangeBounds<Key>) -> impl Iterator<Item = Key> {
+    pub(super) fn keys(&self, range: RangeInclusive<Key>) -> impl Iterator<Item = Key> {
         self.senders.range(range).map(|(key, _)| *key)
     }
 
@@ -153,22 +149,11 @@ impl Connection {
             _ => Pacing::Refusable,
         };
         let mut sending = Sending { via, txn, pacing, large: None };
-        if is_composite {
-            self.publish_composite(broker, message, sending)
-        } else {
-            self.publish(broker, message, &mut sending)
+        if !is_composite {
+            return self.publish(broker, message, &mut sending);
         }
-    }
-
-    /// Outside a transaction, one of its own makes the send atomic.
-    fn publish_composite(
-        &mut self,
-        broker: &mut Broker<'_>,
-        message: &Message<'_>,
-        mut sending: Sending,
-    ) -> Result<(), Error> {
-        let needs_txn = sending.txn.is_none();
-        if needs_txn {
+        // Outside a transaction, one of its own makes the send atomic.
+        if txn.is_none() {
             let Some(handle) = self.begin_atomic_send(broker)? else { return Ok(()) };
             sending.txn = Some(handle);
         }
@@ -180,7 +165,7 @@ impl Connection {
                 self.publish(broker, &copy, &mut sending)
             })
         });
-        if let Some(handle) = sending.txn.filter(|_| needs_txn) {
+        if let Some(handle) = sending.txn.filter(|_| txn.is_none()) {
             self.end_atomic_send(broker, handle, result.is_err());
         }
         result
@@ -201,20 +186,24 @@ impl Connection {
             let to = Member::only(message.destination).target(broker)?;
             broker.check_message(link, Some((&to, Some(false))), || None)?;
         }
-        let body = store(broker, message, buffer, &mut sending.large)?;
+        let rest = message.content.unwrap_or_default();
+        buffer.clear();
+        buffer.shrink_to(KEPT_BYTES);
+        content::store_fields(message, broker.env().id, buffer)?;
+        let body = if buffer.len() + rest.len() <= LARGE_FROM_BYTES {
+            buffer.extend_from_slice(rest);
+            Body::Small(Payload::Slice(buffer))
+        } else {
+            Body::Large(buffer, sending.large.get_or_insert_with(|| Bytes::copy_from_slice(rest)).clone())
+        };
         let (confirm, txn, pacing) = (self.replies.confirm(), sending.txn, sending.pacing);
         let result =
             self.session.publish(broker, link, session::Message { head, body, confirm, identity, txn, pacing });
         *backlogged = link.producer_state().has_backlog.then_some(sending.via);
-        match (result, confirm) {
-            (Ok(result), _) => self.after_publish(broker, confirm, result),
-            (Err(error), None) => return Err(error),
-            (Err(error), Some(tag)) => {
-                self.replies.complete(broker, &mut self.output, tag, Ok(()));
-                return Err(error);
-            }
+        if let (Err(_), Some(tag)) = (&result, confirm) {
+            self.replies.complete(broker, &mut self.output, tag, Ok(()));
         }
-        Ok(())
+        result.map(|result| self.after_publish(broker, confirm, result))
     }
 
     fn identify(&self, broker: &Broker<'_>, message: &Message<'_>) -> Result<Option<Identity>, Error> {
@@ -258,7 +247,7 @@ impl Connection {
 
     pub(super) fn on_producer_signal(&mut self, broker: &mut Broker<'_>, link: u32, signal: ProducerSignal) {
         let Some(&Owner::Producer(key)) = self.links.open.get(&link) else { return };
-        let Some(link) = self.producers.link_mut(key) else { return };
+        let Some(Sender { link: Some(link), .. }) = self.producers.senders.get_mut(&key) else { return };
         for Resumed { confirm, result, .. } in self.session.on_signal(broker, link, signal, 0).0 {
             self.after_publish(broker, confirm, result);
         }
@@ -272,22 +261,4 @@ impl Connection {
             self.continue_atomic_send(broker);
         }
     }
-}
-
-/// Encodes the stored form of a message into `buffer`, without its content if that is large.
-fn store<'b>(
-    broker: &Broker<'_>,
-    message: &Message<'_>,
-    buffer: &'b mut Vec<u8>,
-    large: &mut Option<Bytes>,
-) -> Result<Body<'b>, Error> {
-    let content = message.content.unwrap_or_default();
-    buffer.clear();
-    buffer.shrink_to(KEPT_BYTES);
-    content::store_fields(message, broker.env().id, buffer)?;
-    if buffer.len() + content.len() <= LARGE_FROM_BYTES {
-        buffer.extend_from_slice(content);
-        return Ok(Body::Small(Payload::Slice(buffer)));
-    }
-    Ok(Body::Large(buffer, large.get_or_insert_with(|| Bytes::copy_from_slice(content)).clone()))
 }

@@ -4,11 +4,12 @@
 //! prefetch. What the consumer does not take soon goes back to its queue.
 
 use super::Key;
-use super::deliveries::Deliveries;
+use super::deliveries::{self, Deliveries, State};
 use super::destinations;
 use super::groups::Groups;
 use super::members::Member;
 use super::output::Output;
+use super::producers::digest;
 use super::redelivery::{self, Duplicate};
 use crate::content;
 use crate::content::stream::{Outline, Target};
@@ -406,7 +407,8 @@ impl Dispatcher<'_> {
         } else {
             output.dispatch(self.key, Some(message));
         }
-        self.deliveries.push(output.sequence, link, id, &message.message_id, Duplicate::of(deliver));
+        let (sequence, duplicate, message) = (output.sequence, Duplicate::of(deliver), digest(&message.message_id));
+        self.deliveries.push(deliveries::Delivery { sequence, link, id, state: State::Prefetched, duplicate, message });
         output.scratch = scratch;
         if self.demand.pull.is_some() {
             self.demand.answered_pull = self.demand.pull.take();
