@@ -168,9 +168,7 @@ impl Frontend {
         match self {
             Frontend::Amqp10(connection) => connection.tick(broker),
             Frontend::OpenWire(connection) => connection.tick(broker),
-            Frontend::Stomp(_) => {}
-            #[cfg(test)]
-            Frontend::Test(_) => {}
+            _ => {}
         }
     }
 
@@ -181,18 +179,14 @@ impl Frontend {
 
     pub(crate) fn output(&self) -> impl Iterator<Item = &[u8]> {
         // The protocols have different iterator types, so each gets its own link of the chain.
-        let (chunks, text) = match self {
-            Frontend::Amqp10(connection) => (Some(connection.output()), None),
-            Frontend::OpenWire(connection) => {
-                (None, Some(connection.output.buffer.unwritten()).filter(|bytes| !bytes.is_empty()))
-            }
-            Frontend::Stomp(connection) => {
-                (None, Some(connection.channel.output.unwritten()).filter(|bytes| !bytes.is_empty()))
-            }
+        let (chunks, bytes) = match self {
+            Frontend::Amqp10(connection) => (Some(connection.output()), &[][..]),
+            Frontend::OpenWire(connection) => (None, connection.output.buffer.unwritten()),
+            Frontend::Stomp(connection) => (None, connection.channel.output.unwritten()),
             #[cfg(test)]
-            Frontend::Test(connection) => (None, Some(connection.output())),
+            Frontend::Test(connection) => (None, connection.output()),
         };
-        chunks.into_iter().flatten().chain(text)
+        chunks.into_iter().flatten().chain(Some(bytes).filter(|bytes| !bytes.is_empty()))
     }
 
     /// Drops the first `count` bytes of output. Returns whether the connection needs another turn.
