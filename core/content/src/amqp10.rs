@@ -8,9 +8,7 @@ mod stamp;
 mod times;
 
 pub use fields::FIELDS_BYTES;
-pub(crate) use fields::{
-    MessageFields, added_annotation, fields_length, jms_correlation_id, jms_message_id, typed_id, uuid,
-};
+pub(crate) use fields::{added_annotation, field, jms_correlation_id, jms_message_id, typed_id, uuid};
 pub use stamp::Stamp;
 pub use times::read_times;
 pub(crate) use times::{DELIVERY_TIME, expire_at, has_stale_expiry};
@@ -97,20 +95,6 @@ pub fn opaque_head(message_format: u32, persistent: bool, arrived_ms: u64) -> He
 pub fn opaque_user_id<'m>(bytes: &'m [u8], limits: &Limits) -> Option<&'m [u8]> {
     let prefix = || MessageView::parse_prefix(bytes, None, limits).ok()?;
     MessageView::parse(bytes, limits).ok().or_else(prefix)?.properties().user_id
-}
-
-/// See [`super::stored_user_id`].
-pub(crate) fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
-    if head.message_format != 0 || whole == 0 {
-        return Some(opaque_user_id(start, &Limits::default()).unwrap_or_default());
-    }
-    Some(
-        MessageView::parse_prefix(start, Some(whole), &Limits::default())
-            .ok()??
-            .properties()
-            .user_id
-            .unwrap_or_default(),
-    )
 }
 
 /// Returns the message's duplicate id. Fails if that has the wrong type or is too long.

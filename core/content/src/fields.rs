@@ -3,6 +3,8 @@
 use super::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use super::stomp::Target;
 use super::{amqp10, openwire};
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::message::MessageView;
 use packhorse_model::{BrokerId, ContentFormat, EntryKey, Head, HeadFlags, Overlay, QueueKind, QueueName};
 use packhorse_openwire::Message;
 use packhorse_selector::{Field, Fields, Value};
@@ -30,7 +32,7 @@ pub struct MessageFields<'a> {
 }
 
 enum Stored<'a> {
-    Amqp10(amqp10::MessageFields<'a>),
+    Amqp10(MessageView<'a>),
     OpenWire(openwire::MessageFields<'a>),
 }
 
@@ -39,7 +41,9 @@ impl<'a> MessageFields<'a> {
     #[inline]
     pub fn new(head: &Head, start: &'a [u8], whole: u64) -> Self {
         let stored = match head.format {
-            ContentFormat::Amqp10 => Stored::Amqp10(amqp10::MessageFields::new(head, start, whole)),
+            ContentFormat::Amqp10 => {
+                Stored::Amqp10(MessageView::stored(if head.message_format == 0 && whole > 0 { start } else { &[] }))
+            }
             ContentFormat::OpenWire => Stored::OpenWire(openwire::MessageFields::new(start)),
         };
         MessageFields { stored, head: *head, deliveries: 0, overlay: None, location: None }
@@ -60,7 +64,7 @@ impl<'a> MessageFields<'a> {
     #[inline]
     fn stored(&self, field: Field<'_>) -> Value<'_> {
         match &self.stored {
-            Stored::Amqp10(fields) => fields.get(field),
+            Stored::Amqp10(view) => amqp10::field(view, field),
             Stored::OpenWire(fields) => fields.get(field),
         }
     }
@@ -83,7 +87,7 @@ impl<'a> MessageFields<'a> {
     /// As in ActiveMQ Classic, this is where the message was first sent, also for a dead letter.
     fn destination(&self) -> Value<'_> {
         let stated = match &self.stored {
-            Stored::Amqp10(fields) => derived::annotated_topic(self.overlay).or(fields.destination()),
+            Stored::Amqp10(view) => derived::annotated_topic(self.overlay).or(amqp10::destination(view)),
             Stored::OpenWire(fields) => match fields.destination() {
                 None => return self.stored(Field::Destination),
                 stated => stated,
@@ -135,15 +139,21 @@ impl Fields for MessageFields<'_> {
 pub fn fields_length(start: &[u8]) -> Option<usize> {
     match Message::from_stored(start) {
         Ok(message) => Some(start.len() - message.content.unwrap_or_default().len()),
-        Err(_) => amqp10::fields_length(start),
+        Err(_) => {
+            let layout = *MessageView::stored(start).layout();
+            layout.body_kind().map(|_| layout.body_start())
+        }
     }
 }
 
 /// Returns the user id in stored content, which is empty if there is none. `start` is the first part of `whole` bytes,
 /// and `None` means that it does not tell.
 pub fn stored_user_id<'m>(head: &Head, start: &'m [u8], whole: u64) -> Option<&'m [u8]> {
-    match head.format {
-        ContentFormat::Amqp10 => amqp10::stored_user_id(head, start, whole),
-        ContentFormat::OpenWire => Some(openwire::user_id(&Message::from_stored(start).ok()?).unwrap_or_default()),
-    }
+    let limits = &Limits::default();
+    let user_id = match head.format {
+        ContentFormat::Amqp10 if head.message_format != 0 || whole == 0 => amqp10::opaque_user_id(start, limits),
+        ContentFormat::Amqp10 => MessageView::parse_prefix(start, Some(whole), limits).ok()??.properties().user_id,
+        ContentFormat::OpenWire => openwire::user_id(&Message::from_stored(start).ok()?),
+    };
+    Some(user_id.unwrap_or_default())
 }

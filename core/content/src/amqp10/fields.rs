@@ -1,12 +1,11 @@
 //! The fields of a stored message under their JMS names, with the values that a Qpid JMS consumer would see.
 
-use super::{CONTENT_TYPE, destination, reply_to, shown_content_type, times};
+use super::{CONTENT_TYPE, reply_to, shown_content_type, times};
 use crate::openwire::property_text;
-use crate::stomp::Target;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, Data, Map, MessageId};
 use packhorse_amqp10::message::MessageView;
-use packhorse_model::{Head, Overlay};
+use packhorse_model::Overlay;
 use packhorse_selector::{Field, Value};
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -17,60 +16,36 @@ pub const FIELDS_BYTES: u32 = 1 << 20;
 /// What follows `ID:` when an id is not a plain string.
 const ID_TYPES: [&str; 5] = ["AMQP_UUID:", "AMQP_ULONG:", "AMQP_BINARY:", "AMQP_STRING:", "AMQP_NO_PREFIX:"];
 
-/// Returns the length of the sections before the body, if `start` reaches that.
-pub(crate) fn fields_length(start: &[u8]) -> Option<usize> {
-    let layout = *MessageView::stored(start).layout();
-    layout.body_kind().map(|_| layout.body_start())
+/// Returns an application property, or else an annotation if the name has their prefix.
+fn property<'a>(view: &MessageView<'a>, name: &str) -> Value<'a> {
+    match view.application_property(name) {
+        Some(value) => convert(value),
+        None if name.starts_with("x-") => view.message_annotation(name).map_or(Value::Null, convert),
+        None => text(if name == CONTENT_TYPE { shown_content_type(view) } else { None }),
+    }
 }
 
-pub(crate) struct MessageFields<'a> {
-    view: MessageView<'a>,
-}
-
-impl<'a> MessageFields<'a> {
-    /// `start` is the first part of `whole` bytes of stored content. The fields of a section that it lacks are null.
-    #[inline]
-    pub(crate) fn new(head: &Head, start: &'a [u8], whole: u64) -> MessageFields<'a> {
-        MessageFields { view: MessageView::stored(if head.message_format == 0 && whole > 0 { start } else { &[] }) }
-    }
-
-    pub(crate) fn destination(&self) -> Option<Target<'a>> {
-        destination(&self.view)
-    }
-
-    /// Returns an application property, or else an annotation if the name has their prefix.
-    fn property(&self, name: &str) -> Value<'a> {
-        match self.view.application_property(name) {
-            Some(value) => convert(value),
-            None if name.starts_with("x-") => self.view.message_annotation(name).map_or(Value::Null, convert),
-            None => text(if name == CONTENT_TYPE { shown_content_type(&self.view) } else { None }),
+/// Returns what the content says. It is null for the fields that come from elsewhere.
+pub(crate) fn field<'a>(view: &MessageView<'a>, field: Field<'_>) -> Value<'a> {
+    let properties = || view.properties();
+    let timestamp = || properties().creation_time.unwrap_or(0);
+    match field {
+        Field::Property(name) => property(view, name),
+        Field::MessageId => properties().message_id.map(jms_message_id).map_or(Value::Null, Value::Text),
+        Field::CorrelationId => properties().correlation_id.map(jms_correlation_id).map_or(Value::Null, Value::Text),
+        Field::Timestamp => Value::Integer(timestamp()),
+        Field::Type => text(properties().subject),
+        Field::Expiration => Value::Integer(properties().absolute_expiry_time.unwrap_or(0)),
+        Field::DeliveryTime => Value::Integer(times::delivery_time(view, timestamp())),
+        Field::ReplyTo => reply_to(view).map_or(Value::Null, |target| Value::Text(target.jms_name().into())),
+        Field::GroupId => text(properties().group_id),
+        Field::GroupSequence => Value::Integer(properties().group_sequence.unwrap_or(0).cast_signed().into()),
+        Field::UserId => {
+            let id = properties().user_id.filter(|id| !id.is_empty());
+            id.map_or(Value::Null, |id| Value::Text(String::from_utf8_lossy(id)))
         }
-    }
-
-    /// Returns what the content says. It is null for the fields that come from elsewhere.
-    pub(crate) fn get(&self, field: Field<'_>) -> Value<'a> {
-        let properties = || self.view.properties();
-        let timestamp = || properties().creation_time.unwrap_or(0);
-        match field {
-            Field::Property(name) => self.property(name),
-            Field::MessageId => properties().message_id.map(jms_message_id).map_or(Value::Null, Value::Text),
-            Field::CorrelationId => {
-                properties().correlation_id.map(jms_correlation_id).map_or(Value::Null, Value::Text)
-            }
-            Field::Timestamp => Value::Integer(timestamp()),
-            Field::Type => text(properties().subject),
-            Field::Expiration => Value::Integer(properties().absolute_expiry_time.unwrap_or(0)),
-            Field::DeliveryTime => Value::Integer(times::delivery_time(&self.view, timestamp())),
-            Field::ReplyTo => reply_to(&self.view).map_or(Value::Null, |target| Value::Text(target.jms_name().into())),
-            Field::GroupId => text(properties().group_id),
-            Field::GroupSequence => Value::Integer(properties().group_sequence.unwrap_or(0).cast_signed().into()),
-            Field::UserId => {
-                let id = properties().user_id.filter(|id| !id.is_empty());
-                id.map_or(Value::Null, |id| Value::Text(String::from_utf8_lossy(id)))
-            }
-            Field::DeliveryMode | Field::Priority | Field::Redelivered | Field::DeliveryCount | Field::Destination => {
-                Value::Null
-            }
+        Field::DeliveryMode | Field::Priority | Field::Redelivered | Field::DeliveryCount | Field::Destination => {
+            Value::Null
         }
     }
 }
