@@ -21,8 +21,7 @@ pub use derived::{generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
 pub use fields::{Location, MessageFields, fields_length, stored_user_id};
 pub use operator::{NewMessage, Original, StoredMessage, lenient_limits, parse_stored};
-pub use trace::TraceParent;
-pub use trace::trace_parent;
+pub use trace::{TraceParent, trace_parent};
 
 /// The largest message that is held in memory while it arrives, as an OpenWire frame or a STOMP text is.
 pub const MAX_WHOLE_BYTES: u64 = 256 << 20;

@@ -207,10 +207,7 @@ pub(crate) fn map_key(key: codec::Value<'_>) -> Option<Text<'_>> {
 fn map_value<'a>(data: Data<'a>, nested: &'a mut Vec<u8>) -> Option<Scalar<'a>> {
     match data {
         Data::Map(map) => {
-            let mut writer = MapWriter::new(nested);
-            for (key, value) in map.iter() {
-                writer.put(map_key(key)?, map_value(value.data(), &mut Vec::new())?.as_primitive());
-            }
+            put_map(nested, map, Strings::Modified)?;
             Some(Scalar::Typed(Primitive::Map(Map::decode(nested).ok()?)))
         }
         Data::List(list) => {

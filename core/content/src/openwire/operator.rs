@@ -77,14 +77,8 @@ impl NewMessage {
             read(&message, 0, 0)
         });
         let Head { format, message_format, .. } = checked.map_err(|error| error.text)?;
-        Ok(NewMessage {
-            encoded: stored.into(),
-            format,
-            message_format,
-            deliveries: 0,
-            delay_ms: None,
-            dead_letter: None,
-        })
+        let encoded = stored.into();
+        Ok(NewMessage { encoded, format, message_format, deliveries: 0, delay_ms: None, dead_letter: None })
     }
 
     /// Returns the message as an AMQP 1.0 producer would send it, if it can be converted.

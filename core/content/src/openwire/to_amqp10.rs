@@ -10,7 +10,7 @@ use crate::schedule;
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
-use packhorse_amqp10::message::{MessageView, Section, write_data, write_sequence, write_value};
+use packhorse_amqp10::message::{MessageView, Section, write_annotations, write_data, write_sequence, write_value};
 use packhorse_model::QueueName;
 use packhorse_openwire::{Body, Map, Message, MessageKind, Primitive, Text};
 
@@ -89,8 +89,7 @@ fn put_annotations(out: &mut Vec<u8>, message: &Message<'_>, delivery_time: Opti
         (DESTINATION_TYPE, destination_code(message.destination.kind)),
         (REPLY_TO_TYPE, message.reply_to.and_then(|reply_to| destination_code(reply_to.kind))),
     ];
-    codec::put_descriptor(out, Section::MessageAnnotations.code().into());
-    ValueWriter::map(out, |map| {
+    write_annotations(out, |map| {
         for (key, code) in codes.into_iter().filter_map(|(key, code)| Some((key, code?))) {
             codec::put_symbol(map.next(), key);
             codec::put_byte(map.next(), code as i8);
