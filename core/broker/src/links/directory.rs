@@ -34,28 +34,22 @@ pub(crate) enum Watch<'a> {
     Temporaries,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
-    Queues,
-    Temporaries,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct DirectoryWatch {
-    watchers: BTreeMap<(Subject, ConnectionId), Principal>,
+    of_queues: BTreeMap<ConnectionId, Principal>,
+    of_temporaries: BTreeMap<ConnectionId, Principal>,
     /// The temporary destinations of all shards.
     temporaries: BTreeMap<QueueId, TemporaryInfo>,
 }
 
 impl DirectoryWatch {
     pub(super) fn len(&self) -> usize {
-        self.watchers.len() + self.temporaries.len()
+        self.of_queues.len() + self.of_temporaries.len() + self.temporaries.len()
     }
 
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        for subject in [Subject::Queues, Subject::Temporaries] {
-            self.watchers.remove(&(subject, connection));
-        }
+        self.of_queues.remove(&connection);
+        self.of_temporaries.remove(&connection);
     }
 }
 
@@ -72,14 +66,14 @@ impl Broker<'_> {
         what: Watch<'_>,
     ) -> Result<Vec<DirectoryEvent>, Error> {
         let Watch::Queues { patterns, browses } = what else {
-            self.links.directory.watchers.insert((Subject::Temporaries, connection), user.clone());
+            self.links.directory.of_temporaries.insert(connection, user.clone());
             let visible = self.links.directory.temporaries.values().filter(|about| self.may_see(user, about));
             return Ok(visible.cloned().map(|about| DirectoryEvent::Temporary { about, exists: true }).collect());
         };
         let right = if browses { Right::Browse } else { Right::Receive };
         patterns.iter().try_for_each(|pattern| self.addresses().authorize(user, right, pattern.as_name()))?;
         if !browses {
-            self.links.directory.watchers.insert((Subject::Queues, connection), user.clone());
+            self.links.directory.of_queues.insert(connection, user.clone());
         }
         let names = self.topology.directory().queues().filter(is_ordinary).map(|queue| &queue.name);
         let matching = names.filter(|name| patterns.iter().any(|pattern| pattern.matches(name.as_str())));
@@ -125,14 +119,12 @@ impl Broker<'_> {
         mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
     ) {
         let Some(event) = event else { return };
-        let (subject, about) = match &event {
-            DirectoryEvent::QueueCreated(_) => (Subject::Queues, None),
-            DirectoryEvent::Temporary { about, .. } => (Subject::Temporaries, Some(about)),
+        let (watchers, about) = match &event {
+            DirectoryEvent::QueueCreated(_) => (&self.links.directory.of_queues, None),
+            DirectoryEvent::Temporary { about, .. } => (&self.links.directory.of_temporaries, Some(about)),
         };
-        let watchers =
-            self.links.directory.watchers.range((subject, ConnectionId(0))..=(subject, ConnectionId(u64::MAX)));
-        let told = watchers.filter(|(_, user)| about.is_none_or(|about| self.may_see(user, about)));
-        for connection in told.map(|((_, connection), _)| *connection).collect::<Vec<_>>() {
+        let told = watchers.iter().filter(|(_, user)| about.is_none_or(|about| self.may_see(user, about)));
+        for connection in told.map(|(connection, _)| *connection).collect::<Vec<_>>() {
             deliver(self, connection, Event::Directory(event.clone()));
         }
     }
