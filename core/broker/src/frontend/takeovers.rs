@@ -5,7 +5,6 @@ use crate::command::Alarm;
 use crate::io::Level;
 use crate::mail::LinkName;
 use crate::outbox::Outbox;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Takeovers of one name that raise the alarm. A single one is a normal reconnect.
@@ -26,19 +25,23 @@ struct Contest {
 
 #[derive(Debug, Default)]
 pub(super) struct Takeovers {
-    contests: BTreeMap<Arc<LinkName>, Contest>,
+    /// Sorted by name.
+    contests: Vec<(Arc<LinkName>, Contest)>,
 }
 
 impl Takeovers {
     pub(super) fn record(&mut self, outbox: &mut Outbox, now_ms: u64, name: Arc<LinkName>, peers: [Arc<str>; 2]) {
-        self.contests.retain(|_, contest| now_ms < contest.last_ms + QUIET_MS);
-        let count = self.contests.remove(&name).map_or(1, |contest| contest.count + 1);
+        self.contests.retain(|(_, contest)| now_ms < contest.last_ms + QUIET_MS);
+        let (index, count) = match self.contests.binary_search_by(|(other, _)| other.cmp(&name)) {
+            Ok(index) => (index, self.contests.remove(index).1.count + 1),
+            Err(index) => (index, 1),
+        };
         let contest = Contest { count, last_ms: now_ms, peers };
         if count == ALARM_COUNT {
             outbox.log(Level::Warn, None, describe(&name, &contest));
         }
         if self.contests.len() < MAX_NAMES {
-            self.contests.insert(name, contest);
+            self.contests.insert(index, (name, contest));
         }
     }
 

@@ -14,7 +14,7 @@ const MEMORY_DIVISOR: u64 = 4;
 #[derive(Debug, Default)]
 pub(super) struct WholeReads {
     /// The bytes that each connection has received of its incomplete messages.
-    from_sockets: BTreeMap<ConnectionId, u64>,
+    from_sockets: Vec<(ConnectionId, u64)>,
     /// The length of each browser's message.
     from_files: BTreeMap<LinkRef, u64>,
 }
@@ -31,15 +31,15 @@ impl Broker<'_> {
     /// The two largest frames always continue, so that some frame completes even if one peer has stalled.
     pub(crate) fn may_buffer_input(&mut self, connection: ConnectionId, bytes: usize) -> bool {
         let (limit, buffered) = (self.whole_read_limit(), &mut self.links.whole_reads.from_sockets);
+        buffered.retain(|(id, _)| *id != connection);
         if bytes <= LARGE_FROM_BYTES {
-            buffered.remove(&connection);
             return true;
         }
-        buffered.insert(connection, bytes as u64);
+        buffered.push((connection, bytes as u64));
         // Sizes are rounded, or frames that grow in step would each seem the largest right after their read.
         let rank = |bytes: u64, id: ConnectionId| (bytes / LARGE_FROM_BYTES as u64, id);
-        buffered.values().sum::<u64>() <= limit
-            || buffered.iter().filter(|(id, other)| rank(**other, **id) > rank(bytes as u64, connection)).count() < 2
+        buffered.iter().map(|(_, bytes)| bytes).sum::<u64>() <= limit
+            || buffered.iter().filter(|(id, other)| rank(*other, *id) > rank(bytes as u64, connection)).count() < 2
     }
 
     /// Reserves memory for all of a file, and returns whether there was enough.

@@ -34,8 +34,8 @@ pub(super) struct Receipts {
     waiting: BTreeMap<u64, Entry>,
     due: VecDeque<Reply>,
     bytes: usize,
-    /// The answers that each barrier still needs, by the last command before it.
-    barriers: BTreeMap<u64, u32>,
+    /// The last command before each barrier, in ascending order, and the answers that the barrier still needs.
+    barriers: VecDeque<(u64, u32)>,
     /// The last command before a completed barrier.
     durable: u64,
 }
@@ -76,7 +76,7 @@ impl Receipts {
 
     /// Puts a barrier behind the commands up to `last`, if one of them has a receipt that needs it.
     pub(super) fn request_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
-        let covered = self.barriers.last_key_value().map_or(self.durable, |(command, _)| *command);
+        let covered = self.barriers.back().map_or(self.durable, |(command, _)| *command);
         if self.waiting.range(..=last).next_back().is_some_and(|(command, _)| *command > covered) {
             self.force_barrier(broker, link, last);
         }
@@ -84,13 +84,15 @@ impl Receipts {
 
     /// Puts a barrier behind the commands up to `last`, whether or not they have receipts.
     pub(super) fn force_barrier(&mut self, broker: &mut Broker<'_>, link: LinkRef, last: u64) {
-        self.barriers.insert(last, broker.barrier(Receipt { link, tag: last }));
+        self.barriers.push_back((last, broker.barrier(Receipt { link, tag: last })));
     }
 
     pub(super) fn on_barrier(&mut self, last: u64) {
-        self.barriers.entry(last).and_modify(|unanswered| *unanswered -= 1);
-        while let Some(barrier) = self.barriers.first_entry().filter(|barrier| *barrier.get() == 0) {
-            let first = std::mem::replace(&mut self.durable, barrier.remove_entry().0) + 1;
+        if let Ok(index) = self.barriers.binary_search_by_key(&last, |(command, _)| *command) {
+            self.barriers[index].1 -= 1;
+        }
+        while let Some((command, _)) = self.barriers.pop_front_if(|(_, unanswered)| *unanswered == 0) {
+            let first = std::mem::replace(&mut self.durable, command) + 1;
             let answered = self.waiting.extract_if(first..=self.durable, |_, entry| entry.unanswered == 0);
             self.due.extend(answered.map(|(_, entry)| entry.reply));
         }
