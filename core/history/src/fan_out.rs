@@ -2,7 +2,7 @@
 //!
 //! Messages are numbered in the order of sending, and sent in *groups*: a transaction, or a single message.
 
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{SortedMap, SortedSet};
 use std::ops::Range;
 
 #[derive(Debug)]
@@ -17,17 +17,17 @@ struct Group {
 #[derive(Debug, Default)]
 struct Subscription {
     is_selective: bool,
-    received: BTreeSet<u64>,
-    latest: BTreeMap<(u32, u8), u64>,
+    received: SortedSet<u64>,
+    latest: SortedMap<(u32, u8), u64>,
 }
 
 /// What was published to a topic, and what each of its subscriptions has received.
 #[derive(Debug, Default)]
 pub struct FanOut {
-    groups: BTreeMap<u64, Group>,
+    groups: SortedMap<u64, Group>,
     subscriptions: Vec<Subscription>,
     is_unordered: bool,
-    damaged: BTreeSet<u64>,
+    damaged: SortedSet<u64>,
     violations: Vec<String>,
 }
 

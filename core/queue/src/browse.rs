@@ -16,8 +16,7 @@ use crate::planted;
 use crate::relocate::Relocations;
 use crate::slot::Slot;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedMap, SortedSet};
 
 /// Most entries that one browser passes in one dispatch.
 const STEPS: u32 = 64;
@@ -42,13 +41,13 @@ impl Browser {
 
 #[derive(Debug, Default)]
 pub(crate) struct Browsers {
-    all: BTreeMap<ConsumerId, Browser>,
+    all: SortedMap<ConsumerId, Browser>,
     /// The browsers that a dispatch visits.
-    with_credit: BTreeSet<ConsumerId>,
+    with_credit: SortedSet<ConsumerId>,
 }
 
 impl Empty for Browsers {
-    const EMPTY: &'static Browsers = &Browsers { all: BTreeMap::new(), with_credit: BTreeSet::new() };
+    const EMPTY: &'static Browsers = &Browsers { all: SortedMap::new(), with_credit: SortedSet::new() };
 }
 
 impl Browsers {

@@ -8,9 +8,9 @@ use crate::footprint::{Empty, Lazy};
 use crate::history::{Chain, Histories, History, NOBODY, NONE};
 use crate::list::{List, Place};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use packhorse_model::{Planted, Sequence, planted};
+use packhorse_model::{Planted, Sequence, SortedMap, planted};
 use slab::Slab;
 
 /// A consumer's id, given by the shard; never used twice for one queue.
@@ -53,7 +53,7 @@ impl Consumer {
 #[derive(Debug, Default)]
 pub(crate) struct Consumers {
     all: Slab<Consumer>,
-    by_id: BTreeMap<ConsumerId, u32>,
+    by_id: SortedMap<ConsumerId, u32>,
     /// Those with credit, in order of their turns. Some may have lost it again.
     ring: VecDeque<u32>,
     /// Those that left and still hold entries.
@@ -70,7 +70,7 @@ pub(crate) struct Consumers {
 impl Empty for Consumers {
     const EMPTY: &'static Consumers = &Consumers {
         all: Slab::new(),
-        by_id: BTreeMap::new(),
+        by_id: SortedMap::new(),
         ring: VecDeque::new(),
         leaving: VecDeque::new(),
         departed: Vec::new(),

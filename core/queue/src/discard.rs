@@ -2,7 +2,7 @@
 //!
 //! The counts see every such removal. One that bypasses [`crate::IndexedEntries::discard`] has no reason, and fails an assertion.
 
-use alloc::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// Why a message was discarded (`docs/guarantees.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,10 +86,10 @@ impl DiscardReason {
 
 /// Numbers of discarded messages by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Discards(BTreeMap<DiscardReason, u64>);
+pub struct Discards(SortedMap<DiscardReason, u64>);
 
 impl Discards {
-    pub(crate) const NONE: Discards = Discards(BTreeMap::new());
+    pub(crate) const NONE: Discards = Discards(SortedMap::new());
 
     /// Returns the count of one reason.
     pub fn get(&self, reason: DiscardReason) -> u64 {

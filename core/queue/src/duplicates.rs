@@ -10,9 +10,8 @@ pub use producers::Known;
 
 use crate::footprint::Empty;
 use crate::input::Turn;
-use alloc::collections::BTreeMap;
 use ids::Ids;
-use packhorse_model::{Identity, IdentityKey, Numbered, ProducerId, QueueId, TxnId};
+use packhorse_model::{Identity, IdentityKey, Numbered, ProducerId, QueueId, SortedMap, TxnId};
 use packhorse_store::{Op, RecoveredProducer, Ticket};
 use producers::Producers;
 
@@ -23,12 +22,12 @@ pub(crate) struct Duplicates {
     /// The ticket of the batch that stores the latest duplicate id.
     ids_stored_by: Ticket,
     /// The undecided transaction that holds each duplicate id or producer number.
-    claims: BTreeMap<IdentityKey, TxnId>,
+    claims: SortedMap<IdentityKey, TxnId>,
 }
 
 impl Empty for Duplicates {
     const EMPTY: &'static Duplicates =
-        &Duplicates { producers: Producers::NONE, ids: Ids::NONE, ids_stored_by: Ticket(0), claims: BTreeMap::new() };
+        &Duplicates { producers: Producers::NONE, ids: Ids::NONE, ids_stored_by: Ticket(0), claims: SortedMap::new() };
 }
 
 impl Duplicates {
@@ -131,7 +130,7 @@ impl Duplicates {
 
     /// Returns whether these are exactly the claims.
     pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
-        let mut claims = BTreeMap::new();
+        let mut claims = SortedMap::new();
         claims.extend(all.map(|(identity, txn)| (identity.key(), txn)));
         claims == self.claims
     }

@@ -13,14 +13,14 @@ use crate::settle::Past;
 use crate::slot::{Flag, Packed, Slot};
 use crate::timers::Timers;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use bytes::Bytes;
 use core::num::NonZeroU64;
 use core::ops::{Deref, DerefMut};
 use packhorse_model::{
     Content, EntryKey, Head, HeadFlags, Origin, Overlay, Planted, Policy, QueueId, QueueKind, QueueName, QueueSettings,
-    Sequence, planted,
+    Sequence, SortedSet, planted,
 };
 use packhorse_store::{Batch, Load, Loaded, Op, OriginRun, RESERVE, RecoveredEntry, Runs, Stored, Summary, Ticket};
 
@@ -50,7 +50,7 @@ impl Empty for Levels {
 struct Rare {
     /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
     held: VecDeque<(Ticket, u8, Sequence)>,
-    damaged: BTreeSet<(u8, Sequence)>,
+    damaged: SortedSet<(u8, Sequence)>,
     /// Discards that the queue's owner has not taken yet.
     discards: Discards,
     /// Origins of the live entries that arrived over a lane.
@@ -59,7 +59,7 @@ struct Rare {
 
 impl Empty for Rare {
     const EMPTY: &'static Rare =
-        &Rare { held: VecDeque::new(), damaged: BTreeSet::new(), discards: Discards::NONE, origins: Runs::new() };
+        &Rare { held: VecDeque::new(), damaged: SortedSet::new(), discards: Discards::NONE, origins: Runs::new() };
 }
 
 /// A transition that has happened, with what the indexes need to follow it.

@@ -4,19 +4,18 @@
 
 use crate::ConsumerId;
 use crate::footprint::Empty;
-use alloc::collections::BTreeSet;
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedSet};
 
 type Entry = (u8, Sequence);
 
 #[derive(Debug, Default)]
 pub(crate) struct Exclusions {
-    by_entry: BTreeSet<(Entry, ConsumerId)>,
-    by_consumer: BTreeSet<(ConsumerId, Entry)>,
+    by_entry: SortedSet<(Entry, ConsumerId)>,
+    by_consumer: SortedSet<(ConsumerId, Entry)>,
 }
 
 impl Empty for Exclusions {
-    const EMPTY: &'static Exclusions = &Exclusions { by_entry: BTreeSet::new(), by_consumer: BTreeSet::new() };
+    const EMPTY: &'static Exclusions = &Exclusions { by_entry: SortedSet::new(), by_consumer: SortedSet::new() };
 }
 
 impl Exclusions {

@@ -1,8 +1,9 @@
 //! The memory of a queue. Most queues are empty and use few features, so their parts are allocated on first use.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use core::ops::{Deref, DerefMut};
+use packhorse_model::{SortedMap, SortedSet};
 
 /// A type whose default value is a constant.
 pub trait Empty: Default + 'static {
@@ -14,12 +15,12 @@ impl<T: 'static> Empty for VecDeque<T> {
     const EMPTY: &'static Self = &VecDeque::new();
 }
 
-impl<T: 'static> Empty for BTreeSet<T> {
-    const EMPTY: &'static Self = &BTreeSet::new();
+impl<T: 'static> Empty for SortedSet<T> {
+    const EMPTY: &'static Self = &SortedSet::new();
 }
 
-impl<K: 'static, V: 'static> Empty for BTreeMap<K, V> {
-    const EMPTY: &'static Self = &BTreeMap::new();
+impl<K: 'static, V: 'static> Empty for SortedMap<K, V> {
+    const EMPTY: &'static Self = &SortedMap::new();
 }
 
 /// A value that takes one word until it is first borrowed mutably.

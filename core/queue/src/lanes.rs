@@ -19,18 +19,17 @@ use crate::entry::{Event, State};
 use crate::footprint::Empty;
 use crate::indexed::IndexedEntries;
 use crate::input::Turn;
-use alloc::collections::BTreeMap;
-use packhorse_model::{LaneId, Sequence};
+use packhorse_model::{LaneId, Sequence, SortedMap};
 use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     /// Unanswered handovers by lane and epoch. No value is empty.
-    handovers: BTreeMap<(LaneId, u64), Runs<Handover>>,
+    handovers: SortedMap<(LaneId, u64), Runs<Handover>>,
 }
 
 impl Empty for Lanes {
-    const EMPTY: &'static Lanes = &Lanes { handovers: BTreeMap::new() };
+    const EMPTY: &'static Lanes = &Lanes { handovers: SortedMap::new() };
 }
 
 impl Lanes {

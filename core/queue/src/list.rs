@@ -11,9 +11,9 @@ use crate::entry::State;
 use crate::lanes::Returns;
 use crate::paging::Pages;
 use crate::slot::Slot;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use packhorse_model::{Planted, Sequence, planted};
+use packhorse_model::{Planted, Sequence, SortedSet, planted};
 
 /// Entries in a full chunk.
 const CHUNK: usize = 128;
@@ -75,9 +75,9 @@ pub(crate) struct List {
     /// Where `fresh` probably is.
     hint: Place,
     /// Ready entries below `fresh` that anyone may get.
-    returned: BTreeSet<Sequence>,
+    returned: SortedSet<Sequence>,
     /// Ready entries below `fresh` that some consumer must not get.
-    restricted: BTreeSet<Sequence>,
+    restricted: SortedSet<Sequence>,
     last: Option<Sequence>,
     pub(crate) returns: Returns,
     pub(crate) pages: Pages,

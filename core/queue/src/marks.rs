@@ -16,8 +16,8 @@ use crate::list::List;
 use crate::relocate::Relocations;
 use crate::slot::Slot;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
-use packhorse_model::{Planted, QueueId, Sequence, planted};
+use alloc::collections::VecDeque;
+use packhorse_model::{Planted, QueueId, Sequence, SortedMap, planted};
 use packhorse_store::{Op, Ticket};
 use single::SingleMarks;
 
@@ -54,7 +54,7 @@ impl Pace {
 struct Ranges {
     /// Durably marked ranges, by number / 256, as runs from a first range to an exclusive end. Runs keep the table
     /// small while one old entry stays in a busy queue.
-    durable: BTreeMap<u64, u64>,
+    durable: SortedMap<u64, u64>,
     /// Written and not yet durable: ticket, first range, ranges.
     pending: VecDeque<(Ticket, u64, u64)>,
     /// A durable range, to answer most questions without a search.
@@ -66,7 +66,7 @@ struct Ranges {
 
 impl Empty for Ranges {
     const EMPTY: &'static Ranges = &Ranges {
-        durable: BTreeMap::new(),
+        durable: SortedMap::new(),
         pending: VecDeque::new(),
         current: None,
         ahead_of: None,

@@ -28,12 +28,11 @@ use crate::indexed::IndexedEntries;
 use crate::options::ConsumerOptions;
 use crate::paging::Window;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use cursor::{Position, ReadyLog};
 use groups::{Groups, Owner};
 use last_value::LastValues;
 use members::Members;
-use packhorse_model::{BrokerId, HeadFlags, Seed, Sequence};
+use packhorse_model::{BrokerId, HeadFlags, Seed, Sequence, SortedMap};
 use packhorse_store::Load;
 use peers::Peer;
 use searches::Searches;
@@ -47,7 +46,7 @@ pub(crate) struct Matcher {
     searches: Searches,
     members: Members,
     groups: Groups,
-    peers: BTreeMap<BrokerId, Peer>,
+    peers: SortedMap<BrokerId, Peer>,
     last_values: Option<LastValues>,
     /// Resident, ready entries that belong to a group.
     grouped: u64,

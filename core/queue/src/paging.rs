@@ -18,8 +18,8 @@ use crate::footprint::{Empty, Lazy};
 use crate::input::Turn;
 use crate::matching::Matching;
 use crate::timers::Timers;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use packhorse_model::Sequence;
+use alloc::collections::VecDeque;
+use packhorse_model::{Sequence, SortedMap, SortedSet};
 use packhorse_store::{LoadEntries, RecoveredPage, Ticket};
 use page_out::Sweep;
 use pages::Page;
@@ -61,12 +61,12 @@ pub(crate) struct Pager {
     /// The levels and positions at which readers wait, oldest first.
     wanted: VecDeque<(u8, Sequence)>,
     /// Paged entries that must be loaded although no reader waits.
-    needed: BTreeSet<Sequence>,
+    needed: SortedSet<Sequence>,
     /// Pages whose timer has run out: whether that is only for expiry, their last sequence number and their level.
-    overdue: BTreeSet<(bool, Sequence, u8)>,
+    overdue: SortedSet<(bool, Sequence, u8)>,
     loading: Option<LoadEntries>,
     /// Entries that stay in memory, by the token of the operation that uses them.
-    pins: BTreeMap<u64, SequenceSet>,
+    pins: SortedMap<u64, SequenceSet>,
     sweep: Option<Sweep>,
     /// The resident entries that the last sweep had to leave, and the window that it used.
     left: u64,
@@ -82,10 +82,10 @@ impl Empty for Pager {
         count: 0,
         bytes: 0,
         wanted: VecDeque::new(),
-        needed: BTreeSet::new(),
-        overdue: BTreeSet::new(),
+        needed: SortedSet::new(),
+        overdue: SortedSet::new(),
         loading: None,
-        pins: BTreeMap::new(),
+        pins: SortedMap::new(),
         sweep: None,
         left: 0,
         swept_for: 0,

@@ -24,9 +24,8 @@ use crate::marks::Marks;
 use crate::operator::MoveKind;
 use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
-use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, planted};
+use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, SortedMap, planted};
 use packhorse_store::Op;
 
 /// How long an entry that the dead-letter queue could not take waits before it is offered again, µs.
@@ -54,7 +53,7 @@ struct PendingRelocation {
 /// The entries that are on their way to other queues.
 #[derive(Debug, Default)]
 pub(crate) struct Relocations {
-    pending: BTreeMap<(u8, Sequence), PendingRelocation>,
+    pending: SortedMap<(u8, Sequence), PendingRelocation>,
     /// The length of their contents.
     bytes: u64,
     /// The two targets are apart, so that neither blocks the other.
@@ -64,7 +63,7 @@ pub(crate) struct Relocations {
 
 impl Empty for Relocations {
     const EMPTY: &'static Relocations =
-        &Relocations { pending: BTreeMap::new(), bytes: 0, dead_letters: Target::EMPTY, expired: Target::EMPTY };
+        &Relocations { pending: SortedMap::new(), bytes: 0, dead_letters: Target::EMPTY, expired: Target::EMPTY };
 }
 
 impl Relocations {

@@ -16,8 +16,7 @@ use crate::input::Turn;
 use crate::list::Place;
 use crate::paging::Pager;
 use crate::slot::Slot;
-use alloc::collections::{BTreeMap, BTreeSet};
-use packhorse_model::{QueueId, Sequence};
+use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 
 /// A load includes the bodies of scheduled entries that are due within this time.
 const LOAD_AHEAD_MS: u64 = 1_000;
@@ -36,13 +35,13 @@ pub(crate) enum TimerKind {
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     /// Scheduled entries, by the end of their delay or back-off.
-    delayed: BTreeSet<Timer>,
+    delayed: SortedSet<Timer>,
     /// The due times of the entries in back-off. Other times follow from an entry's head.
-    backoffs: BTreeMap<Sequence, u64>,
+    backoffs: SortedMap<Sequence, u64>,
     /// Ready entries, by expiry time.
-    expiring: BTreeSet<Timer>,
+    expiring: SortedSet<Timer>,
     /// Pages by the first timer of their entries, with their last sequence number.
-    pages: BTreeSet<Timer>,
+    pages: SortedSet<Timer>,
     /// Monotonic time minus broker time.
     offset_ms: i64,
     /// Broker time when a timer was last started or run.
@@ -51,10 +50,10 @@ pub(crate) struct Timers {
 
 impl Empty for Timers {
     const EMPTY: &'static Timers = &Timers {
-        delayed: BTreeSet::new(),
-        backoffs: BTreeMap::new(),
-        expiring: BTreeSet::new(),
-        pages: BTreeSet::new(),
+        delayed: SortedSet::new(),
+        backoffs: SortedMap::new(),
+        expiring: SortedSet::new(),
+        pages: SortedSet::new(),
 
         offset_ms: 0,
         now_ms: 0,
@@ -145,7 +144,7 @@ impl Timers {
     /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay until the caller
     /// has handled them.
     pub(crate) fn take_due(&mut self, turn: &Turn<'_>) -> Option<(TimerKind, Timer)> {
-        let due = |timers: &BTreeSet<Timer>| timers.first().copied().filter(|timer| timer.0 <= turn.broker_ms);
+        let due = |timers: &SortedSet<Timer>| timers.first().copied().filter(|timer| timer.0 <= turn.broker_ms);
         match (due(&self.delayed), due(&self.pages)) {
             (Some(timer), _) => Some((TimerKind::Delay, timer)),
             (None, Some(timer)) => Some((TimerKind::Page, timer)),

@@ -19,12 +19,13 @@ use crate::relocate::Relocations;
 use crate::settle::Settlement;
 use crate::suspects::Suspects;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ending::Ending;
 use packhorse_model::{
-    Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence, TxnId, planted,
+    Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence, SortedMap, SortedSet,
+    TxnId, planted,
 };
 use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Ticket, TxnOp};
 use part::{Part, Question, Remove};
@@ -61,11 +62,11 @@ pub(crate) struct Transactions {
     ending: VecDeque<Ending>,
     /// Operations that rollbacks and refusals named, less those of them that came. So many are to be dropped when they come; below zero,
     /// they came before they were named. A transaction that is here has no part, or a closed one: nothing else comes of it.
-    to_drop: BTreeMap<TxnId, i64>,
+    to_drop: SortedMap<TxnId, i64>,
     /// What parts wait for.
-    waits: BTreeSet<(Ticket, TxnId)>,
+    waits: SortedSet<(Ticket, TxnId)>,
     /// First numbers drawn for parts that have not been carried out.
-    drawn: BTreeSet<Sequence>,
+    drawn: SortedSet<Sequence>,
     /// How many the last part that was decided added and removed: the next one gets room for as many.
     usual: (usize, usize),
     /// The broker is stopping, so a rollback is no message's fault.
@@ -76,9 +77,9 @@ impl Empty for Transactions {
     const EMPTY: &'static Transactions = &Transactions {
         parts: Recent::new(),
         ending: VecDeque::new(),
-        to_drop: BTreeMap::new(),
-        waits: BTreeSet::new(),
-        drawn: BTreeSet::new(),
+        to_drop: SortedMap::new(),
+        waits: SortedSet::new(),
+        drawn: SortedSet::new(),
         usual: (0, 0),
         is_stopping: false,
     };
@@ -219,7 +220,7 @@ impl Transactions {
         let (mut staged, mut removing) = (0, 0);
         let undecided = self.parts.values().map(|part| (part, (part.adds.len(), part.removes.len())));
         let ending = self.ending.iter().map(|ending| (&ending.part, ending.left()));
-        let mut firsts = BTreeSet::new();
+        let mut firsts = SortedSet::new();
         for (part, (adds, removes)) in undecided.chain(ending) {
             firsts.extend(part.numbers.map(|numbers| numbers.first));
             staged += adds as u64;

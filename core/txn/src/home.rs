@@ -16,14 +16,14 @@ use crate::{
     Refusal, Reply, ReplyTo, Resolution, Start, Turn, Work,
 };
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, ConnectionId, QueueId, Recent, ShardId, Token, TxnId, Xid};
+use packhorse_model::{BrokerId, ConnectionId, QueueId, Recent, ShardId, SortedMap, SortedSet, Token, TxnId, Xid};
 use packhorse_store::Ticket;
 
 /// A transaction's parts, sorted by queue id.
-type Parts = BTreeMap<QueueId, Part>;
+type Parts = SortedMap<QueueId, Part>;
 
 /// Holds the transactions whose home is this shard. `P` is one queue's part of a record: its operations with their
 /// bodies.
@@ -33,19 +33,19 @@ pub struct Home<P> {
     /// The number of the most recently created transaction.
     last: u64,
     txns: Recent<TxnId, Txn<P>>,
-    names: BTreeMap<Xid, TxnId>,
+    names: SortedMap<Xid, TxnId>,
     /// The unprepared transactions that each connection takes or took part in.
-    owners: BTreeSet<(ConnectionId, TxnId)>,
+    owners: SortedSet<(ConnectionId, TxnId)>,
     /// Connections with a start, join or resume that waits for a branch in a transitional state.
-    waiting_joins: BTreeSet<(ConnectionId, TxnId)>,
+    waiting_joins: SortedSet<(ConnectionId, TxnId)>,
     /// The branch that each control is actively associated with.
-    active: BTreeMap<Control, TxnId>,
-    deadlines: BTreeSet<(u64, TxnId)>,
+    active: SortedMap<Control, TxnId>,
+    deadlines: SortedSet<(u64, TxnId)>,
     /// Transactions whose record is written but not yet durable, in ticket order.
     flushing: VecDeque<(Ticket, TxnId)>,
     memory: Memory,
     /// The cursor of each control's open `recover` scan: the last xid returned.
-    scans: BTreeMap<Control, Option<Xid>>,
+    scans: SortedMap<Control, Option<Xid>>,
     full: bool,
     failed: bool,
     /// Number of heuristic decisions by operators since startup.
@@ -101,7 +101,7 @@ struct Completion<P> {
     /// The audit entry, if an operator made the decision.
     by: Option<Box<Audit>>,
     /// Queues that have not yet returned their parts.
-    pending: BTreeSet<QueueId>,
+    pending: SortedSet<QueueId>,
     /// Whether the reply from the client session table is outstanding.
     admission: bool,
     token: Option<Token>,
@@ -151,14 +151,14 @@ impl<P> Home<P> {
             config,
             last: 0,
             txns: Recent::new(),
-            names: BTreeMap::new(),
-            owners: BTreeSet::new(),
-            waiting_joins: BTreeSet::new(),
-            active: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
+            names: SortedMap::new(),
+            owners: SortedSet::new(),
+            waiting_joins: SortedSet::new(),
+            active: SortedMap::new(),
+            deadlines: SortedSet::new(),
             flushing: VecDeque::new(),
             memory: Memory::new(config.memory_ms, config.memory_max),
-            scans: BTreeMap::new(),
+            scans: SortedMap::new(),
             full: false,
             failed: false,
             heuristics: 0,
@@ -461,7 +461,7 @@ fn check_limit(limit: Limit, max: u32, count: usize, txn: Option<TxnId>) -> Resu
 
 /// Returns the transactions that `pairs` lists for `connection`.
 fn of_connection(
-    pairs: &BTreeSet<(ConnectionId, TxnId)>,
+    pairs: &SortedSet<(ConnectionId, TxnId)>,
     connection: ConnectionId,
 ) -> impl Iterator<Item = TxnId> + '_ {
     let first = TxnId { run: 0, number: 0, home: ShardId(0) };

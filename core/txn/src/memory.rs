@@ -9,8 +9,8 @@
 //! the store's time back, so a durable outcome is kept twice as long as it is reported.
 
 use crate::{Cause, Decision};
-use alloc::collections::{BTreeMap, VecDeque};
-use packhorse_model::Xid;
+use alloc::collections::VecDeque;
+use packhorse_model::{SortedMap, Xid};
 
 /// How a branch ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ struct AgeQueue {
 
 #[derive(Debug)]
 pub(crate) struct Memory {
-    entries: BTreeMap<Xid, Entry>,
+    entries: SortedMap<Xid, Entry>,
     durable: AgeQueue,
     volatile: AgeQueue,
     stamp: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(crate) fn new(keep_ms: u64, count_max: u32) -> Memory {
-        let (entries, durable, volatile) = (BTreeMap::new(), AgeQueue::default(), AgeQueue::default());
+        let (entries, durable, volatile) = (SortedMap::new(), AgeQueue::default(), AgeQueue::default());
         Memory { entries, durable, volatile, stamp: 0, keep_ms, count_max: count_max as usize }
     }
 

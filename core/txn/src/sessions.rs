@@ -9,9 +9,8 @@
 //! This module must not know about connections or the contents of transactions.
 
 use crate::ReplyTo;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, ClientSession, Token, TxnId};
+use packhorse_model::{BrokerId, ClientSession, SortedMap, SortedSet, Token, TxnId};
 
 /// Settings of the client session table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,9 +127,9 @@ struct Session {
     /// Commit numbers below this are forgotten.
     floor: u64,
     /// Inclusive ranges of committed numbers, as a map from first to last.
-    runs: BTreeMap<u64, u64>,
+    runs: SortedMap<u64, u64>,
     /// Commits that were admitted and have not ended.
-    in_flight: BTreeSet<u64>,
+    in_flight: SortedSet<u64>,
     /// Commits with a lower number are refused.
     fence: u64,
     /// Pending status queries, each with the commit number that it asks about.
@@ -142,16 +141,16 @@ struct Session {
 #[derive(Debug)]
 pub struct Sessions {
     config: SessionsConfig,
-    sessions: BTreeMap<ClientSession, Session>,
+    sessions: SortedMap<ClientSession, Session>,
     /// Sessions ordered by the time of their last use.
-    idle: BTreeSet<(u64, ClientSession)>,
+    idle: SortedSet<(u64, ClientSession)>,
 }
 
 impl Sessions {
     /// Creates an empty table.
     #[must_use]
     pub fn new(config: SessionsConfig) -> Sessions {
-        Sessions { config, sessions: BTreeMap::new(), idle: BTreeSet::new() }
+        Sessions { config, sessions: SortedMap::new(), idle: SortedSet::new() }
     }
 
     /// Handles one input at time `broker_ms` and appends the resulting effects to `out`.

@@ -17,7 +17,7 @@ use super::record::Record;
 use super::transactions::{Moment, Outcome, Transaction};
 use crate::event::MessageId;
 use crate::report::{Invariant, Report};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// The evidence that one message gives about a transaction's outcome.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ struct Work {
 /// Accumulates the evidence for every transaction while the messages are checked one by one.
 #[derive(Debug, Default)]
 pub(super) struct Atomic {
-    works: BTreeMap<u32, Work>,
+    works: SortedMap<u32, Work>,
 }
 
 impl Proof {

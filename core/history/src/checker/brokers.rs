@@ -3,7 +3,7 @@
 //! Index 0 stands for all brokers, and is used when a run has only one. Its events affect every queue, and a queue
 //! without a known broker is affected by the events of every broker.
 
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 #[derive(Clone, Debug)]
 struct Broker {
@@ -17,14 +17,14 @@ struct Broker {
 #[derive(Debug)]
 pub(crate) struct Brokers {
     all: Vec<Broker>,
-    by_name: BTreeMap<String, u32>,
+    by_name: SortedMap<String, u32>,
     /// The active faults by kind and target, each with the broker that it affects.
-    faults: BTreeMap<(String, String), u32>,
+    faults: SortedMap<(String, String), u32>,
 }
 
 impl Default for Brokers {
     fn default() -> Brokers {
-        let (by_name, faults) = (BTreeMap::new(), BTreeMap::new());
+        let (by_name, faults) = (SortedMap::new(), SortedMap::new());
         Brokers { all: vec![Broker { up: true, ends: Vec::new(), faults: 0 }], by_name, faults }
     }
 }

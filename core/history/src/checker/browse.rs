@@ -10,7 +10,7 @@ use super::order::maybe_late;
 use super::record::Record;
 use crate::event::MessageId;
 use crate::report::{Invariant, Report};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// A browsing link.
 #[derive(Clone, Copy, Debug)]
@@ -34,9 +34,9 @@ pub(crate) struct Browsed {
 /// Checks every message that was shown to a browser.
 pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
     report.count_checked(Invariant::Phantom, record.browsed.len() as u64);
-    let mut highest: BTreeMap<(u32, u32, u32, u8), Browsed> = BTreeMap::new();
+    let mut highest: SortedMap<(u32, u32, u32, u8), Browsed> = SortedMap::new();
     let (mut receipts, mut reach) = (Vec::new(), Vec::new());
-    let mut by_message: BTreeMap<(u32, MessageId), Browsed> = BTreeMap::new();
+    let mut by_message: SortedMap<(u32, MessageId), Browsed> = SortedMap::new();
     for browsed in &record.browsed {
         let browser = &record.browsers[&browsed.consumer];
         let mut add = |before: &[(&'static str, Place)], invariant, sentence| {

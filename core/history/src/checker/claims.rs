@@ -9,7 +9,7 @@ use super::operators::OperationKind;
 use super::record::Record;
 use crate::event::MessageId;
 use crate::report::{Invariant, Report};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 #[derive(Debug)]
 struct Claim {
@@ -26,12 +26,12 @@ pub(super) struct Claims {
     missing: Vec<Claim>,
     moved: Vec<Claim>,
     /// Sightings of each message by browsers: the queue, time and event.
-    shown: BTreeMap<MessageId, Vec<(u32, u64, Place)>>,
+    shown: SortedMap<MessageId, Vec<(u32, u64, Place)>>,
 }
 
 impl Claims {
     pub(super) fn new(record: &Record) -> Claims {
-        let mut shown: BTreeMap<MessageId, Vec<(u32, u64, Place)>> = BTreeMap::new();
+        let mut shown: SortedMap<MessageId, Vec<(u32, u64, Place)>> = SortedMap::new();
         if record.operations.all.iter().any(|one| matches!(one.what, OperationKind::Move(_))) {
             for browsed in &record.browsed {
                 let queue = record.browsers[&browsed.consumer].queue;

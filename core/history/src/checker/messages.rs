@@ -4,8 +4,7 @@
 //! result does not depend on the order in which files are read.
 
 use crate::event::MessageId;
-use packhorse_model::Map;
-use std::collections::BTreeMap;
+use packhorse_model::{Map, SortedMap};
 
 /// Marks an absent index.
 pub(crate) const NONE: u32 = u32::MAX;
@@ -206,7 +205,7 @@ pub(crate) struct Messages {
     pub(crate) receipts: Vec<Receipt>,
     fates: Vec<Fate>,
     /// The index of each reason that a dead letter has given.
-    pub(crate) reasons: BTreeMap<String, u32>,
+    pub(crate) reasons: SortedMap<String, u32>,
     /// The time to live and the delay in milliseconds, of the messages that have either.
     pub(crate) times: Map<MessageId, (u64, u64)>,
     /// Messages that were observed without a recorded send. The send may still follow, if its timestamp is slightly

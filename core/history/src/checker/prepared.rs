@@ -10,7 +10,7 @@ use super::operators::OperationKind;
 use super::record::Record;
 use super::transactions::{List, Request, RequestKind, Transaction, code};
 use crate::report::{Invariant, Report};
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{SortedMap, SortedSet};
 
 /// Checks every `recover` list and every reply to an XA verb.
 pub(super) fn judge(record: &Record, report: &mut Report) {
@@ -18,7 +18,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     report.count_checked(Invariant::Prepared, branches().filter(|branch| branch.prepared.is_some()).count() as u64);
     for list in &record.transactions.lists {
         report.count_checked(Invariant::Prepared, 1);
-        let mut listed: BTreeSet<&str> = BTreeSet::new();
+        let mut listed: SortedSet<&str> = SortedSet::new();
         for xid in &list.xids {
             let branch = record.transactions.find(xid);
             let what = if !listed.insert(xid) {
@@ -53,12 +53,12 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
 }
 
 /// The time of a branch's first work in each queue.
-type Parts = BTreeMap<u32, u64>;
+type Parts = SortedMap<u32, u64>;
 
 /// Returns the parts of each branch, by branch index. The result is empty if no queue was purged or deleted, because it
 /// is not needed then.
-fn parts(record: &Record) -> BTreeMap<u32, Parts> {
-    let mut all: BTreeMap<u32, Parts> = BTreeMap::new();
+fn parts(record: &Record) -> SortedMap<u32, Parts> {
+    let mut all: SortedMap<u32, Parts> = SortedMap::new();
     if record.operations.all.iter().all(|operation| matches!(operation.what, OperationKind::Move(_))) {
         return all;
     }

@@ -16,8 +16,7 @@ use super::subscriptions::Subscriptions;
 use super::transactions::{RequestKind, Transactions};
 use crate::event::{BrokerChange, Event, Header, MessageId};
 use crate::report::Totals;
-use packhorse_model::Map;
-use std::collections::BTreeMap;
+use packhorse_model::{Map, SortedMap};
 
 /// What is known of one file.
 #[derive(Debug, Default)]
@@ -83,7 +82,7 @@ pub(crate) struct Record {
     pub(crate) policy: Option<Policy>,
     pub(crate) clock_faults: ClockFaults,
     pub(crate) subscriptions: Subscriptions,
-    pub(crate) browsers: BTreeMap<u32, Browser>,
+    pub(crate) browsers: SortedMap<u32, Browser>,
     /// The messages shown to browsers, in arrival order for each link.
     pub(crate) browsed: Vec<Browsed>,
     pub(crate) surveys: Vec<Survey>,
@@ -102,7 +101,7 @@ pub(crate) struct Record {
     highest: Map<(u32, u32, u32, u8), (u64, u32)>,
     alive: Vec<u64>,
     /// The latest incarnation of each process.
-    newest: BTreeMap<String, u32>,
+    newest: SortedMap<String, u32>,
 }
 
 impl Record {

@@ -4,7 +4,7 @@ use super::record::Record;
 use super::transactions::Moment;
 use crate::event::MessageId;
 use crate::report::{Invariant, Report};
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{SortedMap, SortedSet};
 
 #[derive(Debug)]
 struct Subscription {
@@ -23,11 +23,11 @@ struct Publication {
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    topic_indexes: BTreeMap<String, usize>,
+    topic_indexes: SortedMap<String, usize>,
     /// For each topic, its subscriptions by the index of their queue.
-    topics: Vec<BTreeMap<u32, Subscription>>,
-    publications: BTreeMap<MessageId, Publication>,
-    copies: BTreeSet<(MessageId, u32)>,
+    topics: Vec<SortedMap<u32, Subscription>>,
+    publications: SortedMap<MessageId, Publication>,
+    copies: SortedSet<(MessageId, u32)>,
 }
 
 impl Subscriptions {
@@ -36,7 +36,7 @@ impl Subscriptions {
             return *index;
         }
         self.topic_indexes.insert(name.to_owned(), self.topics.len());
-        self.topics.push(BTreeMap::new());
+        self.topics.push(SortedMap::new());
         self.topics.len() - 1
     }
 

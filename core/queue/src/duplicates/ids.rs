@@ -3,8 +3,7 @@
 //!
 //! Must not know: messages, where ids come from. What is not known any more is taken for new.
 
-use alloc::collections::BTreeMap;
-use packhorse_model::DuplicateId;
+use packhorse_model::{DuplicateId, SortedMap};
 
 /// How many are known, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,15 +31,15 @@ type Age = (u64, u64);
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     bounds: IdBounds,
-    known: BTreeMap<DuplicateId, Age>,
-    by_age: BTreeMap<Age, DuplicateId>,
+    known: SortedMap<DuplicateId, Age>,
+    by_age: SortedMap<Age, DuplicateId>,
     /// Ids that were taken so far.
     count: u64,
 }
 
 impl Ids {
     pub(super) const NONE: Ids =
-        Ids { bounds: DEFAULT_BOUNDS, known: BTreeMap::new(), by_age: BTreeMap::new(), count: 0 };
+        Ids { bounds: DEFAULT_BOUNDS, known: SortedMap::new(), by_age: SortedMap::new(), count: 0 };
 
     pub(crate) fn bounds(&self) -> IdBounds {
         self.bounds
@@ -90,10 +89,9 @@ impl Ids {
     }
 
     fn expire(&mut self, now_ms: u64) {
-        while let Some(oldest) = self.by_age.first_entry()
-            && oldest.key().0.saturating_add(self.bounds.keep_ms) <= now_ms
+        while let Some((_, id)) = self.by_age.pop_first_if(|age, _| age.0.saturating_add(self.bounds.keep_ms) <= now_ms)
         {
-            self.known.remove(&oldest.remove());
+            self.known.remove(&id);
         }
     }
 }

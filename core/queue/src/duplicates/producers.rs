@@ -3,9 +3,8 @@
 //!
 //! Must not know: links, bodies. What is not known any more is never taken for new: its producer is told that it is lost.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use packhorse_model::{Numbered, ProducerId, TxnId};
+use packhorse_model::{Numbered, ProducerId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{RecoveredProducer, Ticket};
 
 /// A producer that was not used for so long is forgotten, ms.
@@ -42,12 +41,12 @@ struct Producer {
 /// The numbered producers that a queue remembers.
 #[derive(Debug, Default)]
 pub(super) struct Producers {
-    known: BTreeMap<ProducerId, Producer>,
-    by_use: BTreeSet<(u64, ProducerId)>,
+    known: SortedMap<ProducerId, Producer>,
+    by_use: SortedSet<(u64, ProducerId)>,
 }
 
 impl Producers {
-    pub(super) const NONE: Producers = Producers { known: BTreeMap::new(), by_use: BTreeSet::new() };
+    pub(super) const NONE: Producers = Producers { known: SortedMap::new(), by_use: SortedSet::new() };
 
     pub(super) fn knows(&self, producer: ProducerId) -> bool {
         self.known.contains_key(&producer)
@@ -209,7 +208,7 @@ mod tests {
             let mut producers = Producers::default();
             let mut floor = below(10);
             assert_eq!(producers.open(id(1), floor.min(below(10)), floor, 0), (floor, true));
-            let mut taken = BTreeSet::new();
+            let mut taken = SortedSet::new();
             for _ in 0..100 {
                 let (number, lowest) = (below(60), below(30));
                 let message = numbered(number, lowest.min(number), below(2) == 0);

@@ -3,9 +3,9 @@
 use crate::indexed::IndexedEntries;
 use crate::list::{List, Place, Seen};
 use crate::slot::Slot;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use packhorse_model::{Origin, Sequence};
+use packhorse_model::{Origin, Sequence, SortedSet};
 
 /// Maximum entries that one call skips, which bounds a turn.
 pub(super) const SKIP_BUDGET: u32 = 4096;
@@ -59,7 +59,7 @@ struct LevelCursor {
     level: u8,
     /// Ready entries below this one are ineligible or in `revisit`.
     from: Sequence,
-    revisit: BTreeSet<Sequence>,
+    revisit: SortedSet<Sequence>,
     returns_seen: u64,
 }
 
@@ -135,9 +135,10 @@ impl LevelCursor {
         let Returns { latest, total, .. } = &list.returns;
         let missed = (total - core::mem::replace(&mut self.returns_seen, *total)) as usize;
         if missed > latest.len() || self.revisit.len() > tracking_limit(list.ready()) {
-            (self.from, self.revisit) = (0, BTreeSet::new());
+            (self.from, self.revisit) = (0, SortedSet::new());
         } else if missed > 0 {
-            self.revisit.extend(latest.range(latest.len() - missed..).filter(|sequence| **sequence < self.from));
+            self.revisit
+                .extend(latest.range(latest.len() - missed..).filter(|sequence| **sequence < self.from).copied());
         }
     }
 

@@ -5,8 +5,8 @@ use super::scan::{Pause, Scan};
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::list::Place;
-use alloc::collections::{BTreeSet, VecDeque};
-use packhorse_model::Sequence;
+use alloc::collections::VecDeque;
+use packhorse_model::{Sequence, SortedSet};
 
 const SEQUENCE_BITS: u32 = 60;
 /// Maximum returns that are tracked at any depth.
@@ -74,7 +74,7 @@ impl ReadyLog {
 pub(super) struct Cursor {
     /// Per level, the ready entries below this one were passed or are in `revisit`.
     from: [Sequence; 10],
-    revisit: BTreeSet<Position>,
+    revisit: SortedSet<Position>,
     returns_seen: u64,
 }
 

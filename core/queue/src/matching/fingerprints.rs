@@ -5,8 +5,8 @@
 use super::Digest;
 use super::cursor::Position;
 use crate::paging::{Bitmap, SPAN};
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use packhorse_model::SortedMap;
 
 /// The entries of one level in [`SPAN`] sequence numbers.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl Probe {
 
 #[derive(Debug, Default)]
 pub(super) struct Fingerprints {
-    blocks: BTreeMap<Position, Block>,
+    blocks: SortedMap<Position, Block>,
     keys: u64,
 }
 

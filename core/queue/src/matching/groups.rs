@@ -8,9 +8,8 @@
 use super::Digest;
 use super::cursor::Position;
 use crate::consumers::ConsumerId;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, Seed};
+use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
 use packhorse_selector::{Field, Fields, Value};
 
 /// Beyond this number, a queue forgets the longest unused groups that have no message in progress.
@@ -66,15 +65,15 @@ struct Group {
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    all: BTreeMap<Digest, Group>,
-    by_owner: BTreeSet<(Owner, Digest)>,
-    by_use: BTreeMap<u64, Digest>,
-    parked: BTreeMap<Position, (Digest, Owner)>,
-    parked_by_group: BTreeSet<(Digest, Position)>,
+    all: SortedMap<Digest, Group>,
+    by_owner: SortedSet<(Owner, Digest)>,
+    by_use: SortedMap<u64, Digest>,
+    parked: SortedMap<Position, (Digest, Owner)>,
+    parked_by_group: SortedSet<(Digest, Position)>,
     /// Parked entries that their consumer has yet to examine.
-    pending: BTreeSet<(ConsumerId, Position)>,
+    pending: SortedSet<(ConsumerId, Position)>,
     /// When entries arrived from other brokers.
-    arrivals: BTreeMap<Position, u64>,
+    arrivals: SortedMap<Position, u64>,
     /// Owners and groups that are being released, in slices. Nothing is dispatched meanwhile, which keeps the order.
     leaving: Vec<Owner>,
     closing: Vec<Digest>,

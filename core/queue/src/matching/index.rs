@@ -8,8 +8,8 @@ use super::sets::SetsByDigest;
 use crate::indexed::{LOAD_BYTES, LOAD_COUNT};
 use crate::input::Effect;
 use crate::paging::Window;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use packhorse_model::SortedMap;
 use packhorse_selector::Fields;
 use packhorse_store::Load;
 
@@ -19,7 +19,7 @@ const FINGERPRINTS_PER_ENTRY: u64 = 32;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     by_value: SetsByDigest<Position>,
-    by_entry: BTreeMap<Position, Digest>,
+    by_entry: SortedMap<Position, Digest>,
     paged: Fingerprints,
     cursor: Cursor,
     /// Ready entries from here on may be missing. `None` if the index is complete.

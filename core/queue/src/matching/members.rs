@@ -7,9 +7,9 @@ use super::searches::SearchId;
 use super::sets::SmallSet;
 use crate::consumers::ConsumerId;
 use crate::options::ConsumerOptions;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use packhorse_model::{SortedMap, SortedSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -40,16 +40,16 @@ impl Member {
 pub(super) struct Members {
     /// By their index among the queue's consumers, which the methods of a turn take.
     all: Vec<Option<Member>>,
-    indexes: BTreeMap<ConsumerId, u32>,
+    indexes: SortedMap<ConsumerId, u32>,
     /// The order in which they become the exclusive consumer.
-    by_seniority: BTreeSet<(Reverse<bool>, Reverse<i32>, ConsumerId)>,
+    by_seniority: SortedSet<(Reverse<bool>, Reverse<i32>, ConsumerId)>,
     /// Those that may have credit.
     by_search: Vec<SmallSet<Rank>>,
-    awake: BTreeSet<Rank>,
+    awake: SortedSet<Rank>,
     /// Those that wait for a load or for expected credit. Lower priorities wait with them.
-    stalled: BTreeSet<Rank>,
+    stalled: SortedSet<Rank>,
     /// Those that wait for an index, and try again in each dispatch.
-    deferred: BTreeSet<Rank>,
+    deferred: SortedSet<Rank>,
     exclusive: Option<ConsumerId>,
     with_selector: u64,
     with_priority: u64,

@@ -13,11 +13,11 @@ use crate::input::{Effect, Turn};
 use crate::lanes::{Backlog, LaneCursor};
 use crate::list::Place;
 use crate::slot::Slot;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, HeadFlags, Origin, Sequence};
+use packhorse_model::{BrokerId, HeadFlags, Origin, Sequence, SortedMap, SortedSet};
 use packhorse_selector::Selector;
 
 /// A lane is served once per turn, whereas consumers are served in many rounds.
@@ -26,14 +26,14 @@ const LANE_STEPS: u32 = 32 * SCAN_STEPS;
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     demand: Vec<(String, u64)>,
-    searches: BTreeMap<String, SearchId>,
-    credit: BTreeMap<SearchId, u64>,
+    searches: SortedMap<String, SearchId>,
+    credit: SortedMap<SearchId, u64>,
     /// Messages that have left against that credit and are not yet confirmed.
-    sent: BTreeMap<SearchId, u64>,
+    sent: SortedMap<SearchId, u64>,
     /// Searches that are not exhausted.
-    awake: BTreeSet<SearchId>,
+    awake: SortedSet<SearchId>,
     /// The selectors for which groups have moved to it.
-    claims: BTreeSet<String>,
+    claims: SortedSet<String>,
     /// Since when one of those has had no consumer, in monotonic milliseconds.
     orphaned_ms: Option<u64>,
 }
@@ -57,7 +57,7 @@ impl Peer {
 pub(crate) struct Merge<'a, F> {
     peer: BrokerId,
     /// Each search with credit, under a position that its next match is not before.
-    heads: BTreeSet<(Position, SearchId)>,
+    heads: SortedSet<(Position, SearchId)>,
     found: Option<(Found, SearchId)>,
     eligible: F,
     contents: &'a mut dyn Contents,
@@ -82,7 +82,7 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         }
         let peer = matcher.peers.get_mut(&id)?;
         if !core::mem::replace(&mut cursor.has_matched, true) {
-            peer.awake.extend(peer.credit.keys());
+            peer.awake.extend(peer.credit.keys().copied());
             peer.awake.iter().for_each(|search| matcher.searches.get_mut(*search).cursor = Cursor::default());
         }
         let heads = peer.awake.iter().filter(|s| peer.has_credit(**s)).map(|s| (Position::FIRST, *s)).collect();

@@ -11,10 +11,10 @@ use super::scan::{Pause, SCAN_STEPS, Scan};
 use super::sets::SetsByDigest;
 use crate::input::Effect;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, Seed};
+use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
 use packhorse_selector::{Field, Fields, Selector};
 use slab::Slab;
 
@@ -61,11 +61,11 @@ pub(super) fn text(selector: Option<&Arc<Selector>>) -> &str {
 #[derive(Debug, Default)]
 pub(super) struct Searches {
     all: Slab<Search>,
-    shared: BTreeMap<Box<str>, SearchId>,
+    shared: SortedMap<Box<str>, SearchId>,
     unused: VecDeque<SearchId>,
     indexes: Vec<FieldIndex>,
     /// Exhausted searches without an index, which every new entry wakes.
-    sleeping: BTreeSet<SearchId>,
+    sleeping: SortedSet<SearchId>,
     /// Searches whose users are to try again.
     woken: Vec<SearchId>,
 }

@@ -2,10 +2,10 @@
 
 use super::Digest;
 use crate::footprint::Lazy;
-use alloc::collections::BTreeSet;
 use core::hash::{BuildHasherDefault, Hasher};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
+use packhorse_model::SortedSet;
 
 /// A table of this capacity is kept when it is empty, so that a steady flow does not allocate.
 const KEPT_CAPACITY: usize = 1 << 12;
@@ -14,7 +14,7 @@ const KEPT_CAPACITY: usize = 1 << 12;
 #[derive(Debug)]
 pub(super) struct SmallSet<T> {
     first: Option<T>,
-    rest: Lazy<BTreeSet<T>>,
+    rest: Lazy<SortedSet<T>>,
 }
 
 impl<T> Default for SmallSet<T> {
@@ -42,7 +42,7 @@ impl<T: Copy + Ord + 'static> SmallSet<T> {
 
     pub(super) fn remove(&mut self, value: T) {
         if self.first == Some(value) {
-            self.first = self.rest.allocated().and_then(BTreeSet::pop_first);
+            self.first = self.rest.allocated().and_then(SortedSet::pop_first);
         } else if let Some(rest) = self.rest.allocated() {
             rest.remove(&value);
         }
@@ -107,7 +107,7 @@ mod tests {
     proptest! {
         #[test]
         fn sets_agree_with_one_ordered_set(steps in prop::collection::vec((any::<bool>(), 0..3u64, 0..6u8), 0..200)) {
-            let (mut sets, mut model) = (SetsByDigest::default(), BTreeSet::new());
+            let (mut sets, mut model) = (SetsByDigest::default(), SortedSet::new());
             for (adds, key, value) in steps {
                 // All digests have the same hash.
                 let digest = (key, key);

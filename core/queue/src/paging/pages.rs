@@ -1,9 +1,9 @@
 //! The pages of one priority level. Their ranges are disjoint, but may include resident entries.
 
 use crate::timers::Timer;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use core::ops::RangeInclusive;
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedMap, SortedSet};
 use packhorse_store::{Summary, Ticket};
 
 /// Bounds of the number of recently read ranges that stay in memory.
@@ -29,9 +29,9 @@ impl Page {
 
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
-    by_last: BTreeMap<Sequence, Page>,
+    by_last: SortedMap<Sequence, Page>,
     /// The keys of the *open* pages, which may have a ready entry.
-    open: BTreeSet<Sequence>,
+    open: SortedSet<Sequence>,
     /// Where the first of them begins.
     barrier: Option<Sequence>,
     /// Ranges that were read, the latest first.

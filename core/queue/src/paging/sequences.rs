@@ -1,8 +1,7 @@
 //! Sets of sequence numbers at one bit each.
 
-use alloc::collections::BTreeMap;
 use core::ops::Range;
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedMap};
 
 /// The numbers that one [`Bitmap`] covers.
 pub(crate) const SPAN: u64 = 1024;
@@ -42,10 +41,10 @@ impl Bitmap {
 
 /// Non-empty bitmaps by sequence number divided by [`SPAN`].
 #[derive(Debug, Default)]
-pub(super) struct SequenceSet(BTreeMap<u64, Bitmap>);
+pub(super) struct SequenceSet(SortedMap<u64, Bitmap>);
 
 impl SequenceSet {
-    pub(super) const EMPTY: SequenceSet = SequenceSet(BTreeMap::new());
+    pub(super) const EMPTY: SequenceSet = SequenceSet(SortedMap::new());
 
     pub(super) fn insert(&mut self, Range { mut start, end }: Range<Sequence>) {
         while start < end {

@@ -3,8 +3,7 @@
 //! At most [`ACTIVE_MAX`] entries are retried on a timer. The rest wait in a backlog, oldest first, and become
 //! active as others leave. A full dead-letter queue therefore costs the same however many entries wait for it.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedMap, SortedSet};
 
 /// Maximum entries that are offered again in one retry interval while the dead-letter queue stays full.
 const ACTIVE_MAX: usize = 256;
@@ -16,16 +15,16 @@ type Entry = (Sequence, u8);
 #[derive(Debug, Default)]
 pub(crate) struct Target {
     /// Time of each active entry's next offer, in microseconds; `None` while an offer awaits its answer.
-    active: BTreeMap<Entry, Option<u64>>,
-    timers: BTreeSet<(u64, Entry)>,
-    backlog: BTreeSet<Entry>,
+    active: SortedMap<Entry, Option<u64>>,
+    timers: SortedSet<(u64, Entry)>,
+    backlog: SortedSet<Entry>,
     /// It refused the last entry that it was offered.
     pub(super) is_full: bool,
 }
 
 impl Target {
     pub(super) const EMPTY: Target =
-        Target { active: BTreeMap::new(), timers: BTreeSet::new(), backlog: BTreeSet::new(), is_full: false };
+        Target { active: SortedMap::new(), timers: SortedSet::new(), backlog: SortedSet::new(), is_full: false };
 
     pub(crate) fn is_full(&self) -> bool {
         self.is_full

@@ -7,10 +7,10 @@ use crate::{
     ReplyTo, Resolution, Turn,
 };
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
-use packhorse_model::{QueueId, Token, TxnId, Xid};
+use packhorse_model::{QueueId, SortedSet, Token, TxnId, Xid};
 
 impl<P> Completion<P> {
     pub(super) fn new(goal: Goal, to: Option<ReplyTo>) -> Completion<P> {
@@ -18,7 +18,7 @@ impl<P> Completion<P> {
             goal,
             to,
             by: None,
-            pending: BTreeSet::new(),
+            pending: SortedSet::new(),
             admission: false,
             token: None,
             parts: Vec::new(),

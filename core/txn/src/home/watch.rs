@@ -3,13 +3,12 @@
 use super::Home;
 use crate::Cause;
 use crate::state::State;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use packhorse_model::TxnId;
+use packhorse_model::{SortedSet, TxnId};
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    undecided: BTreeSet<TxnId>,
+    undecided: SortedSet<TxnId>,
     outcomes: Vec<(TxnId, bool)>,
 }
 
