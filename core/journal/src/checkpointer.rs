@@ -6,11 +6,10 @@
 use crate::block::UNIT;
 use crate::bytes_io::Draw;
 use crate::checkpoint::{Header, Held, Moment, SECTION_HEADER, Walk, finish_section, put_segments};
-use crate::collect::collect_tree;
 use crate::index::Index;
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult, Slot};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use packhorse_model::{SortedMap, SortedSet};
 
 /// After a checkpoint has found the disk full, the next one waits this long.
 const RETRY_US: u64 = 10_000_000;
@@ -65,11 +64,11 @@ pub(crate) struct Summary {
     /// The last block that the checkpoint covers.
     pub(crate) block: u64,
     /// The segments that hold live data.
-    pub(crate) held: BTreeSet<u32>,
+    pub(crate) held: SortedSet<u32>,
 }
 
 impl Summary {
-    pub(crate) fn new(&Header { number, moment, .. }: &Header, slot: Slot, held: BTreeSet<u32>) -> Summary {
+    pub(crate) fn new(&Header { number, moment, .. }: &Header, slot: Slot, held: SortedSet<u32>) -> Summary {
         Summary { number, slot, segment: moment.place.segment, block: moment.block, held }
     }
 
@@ -97,7 +96,7 @@ struct Job {
     walk: Walk,
     /// Covers the sections written so far. `seen` and `next_queue` are set when the walk is complete.
     header: Header,
-    held: BTreeSet<u32>,
+    held: SortedSet<u32>,
 }
 
 /// The schedule of checkpoints, and the one that is being written.
@@ -206,7 +205,7 @@ impl Checkpointer {
     /// Returns whether a checkpoint should begin because flushes wait for space. It can free segments in two ways: it
     /// records changes, or it makes the newest checkpoint the older one, which needs fewer `segments` than its
     /// predecessor.
-    pub(crate) fn is_due_for_space(&self, now_us: u64, segments: &BTreeMap<u32, SegmentInfo>) -> bool {
+    pub(crate) fn is_due_for_space(&self, now_us: u64, segments: &SortedMap<u32, SegmentInfo>) -> bool {
         let waiting = || self.newest.as_ref().is_some_and(|newest| segments.keys().any(|id| !newest.needs(*id)));
         self.job.is_none()
             && now_us >= self.begun_us.saturating_add(FULL_DISK_INTERVAL_US)
@@ -255,7 +254,7 @@ impl Checkpointer {
             running: false,
             walk: Walk::new(index, moment.place),
             header: Header { moment, number, salt, seen: moment.block, next_queue: 0, length: 0, sum: salt },
-            held: BTreeSet::new(),
+            held: SortedSet::new(),
         });
     }
 
@@ -264,7 +263,7 @@ impl Checkpointer {
     pub(crate) fn next_io(
         &mut self,
         index: &mut Index,
-        segments: &BTreeMap<u32, SegmentInfo>,
+        segments: &SortedMap<u32, SegmentInfo>,
         next_block: u64,
         durable: u64,
     ) -> Option<DiskOp> {
@@ -293,7 +292,7 @@ impl Checkpointer {
                         Some(Held { id, salt: kept.salt, end, listed: 0, whole: job.walk.held(id) })
                     });
                     let held: Vec<Held> = held.collect();
-                    job.held = collect_tree(held.iter().map(|held| held.id));
+                    job.held = held.iter().map(|held| held.id).collect();
                     put_segments(&mut section, held.into_iter());
                 }
                 job.header.sum = finish_section(&mut section, job.header.sum);

@@ -12,7 +12,8 @@ mod victims;
 
 use crate::index::{Cursor, Index, Pinned};
 use crate::io::{DiskOp, IoDone, IoResult};
-use std::collections::{BTreeSet, VecDeque};
+use packhorse_model::SortedSet;
+use std::collections::VecDeque;
 use step::{Admission, Copies, Step};
 
 pub(crate) use cold::{COLD_END, COLD_RUN, ColdSegment};
@@ -52,11 +53,11 @@ pub(crate) enum Next {
 /// One search through the index for everything that lies in the victims.
 #[derive(Debug, Default)]
 pub(crate) struct Pass {
-    pub(crate) victims: BTreeSet<u32>,
+    pub(crate) victims: SortedSet<u32>,
     /// Victims with something that cannot be copied.
-    pub(crate) stuck: BTreeSet<u32>,
+    pub(crate) stuck: SortedSet<u32>,
     /// Cold segments that hold copies of this pass. They must stay, because the index may yet come to refer to them.
-    pub(crate) targets: BTreeSet<u32>,
+    pub(crate) targets: SortedSet<u32>,
     /// Bytes for blocks in a new cold segment.
     segment_capacity: u64,
     slice_entries: usize,
@@ -68,7 +69,7 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    pub(crate) fn new(victims: BTreeSet<u32>, segment_capacity: u64, slice_entries: usize) -> Pass {
+    pub(crate) fn new(victims: SortedSet<u32>, segment_capacity: u64, slice_entries: usize) -> Pass {
         Pass { victims, segment_capacity, slice_entries, ..Pass::default() }
     }
 

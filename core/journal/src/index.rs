@@ -30,12 +30,12 @@ use crate::values::Values;
 use bytes::Bytes;
 use packhorse_model::{
     Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings, Resident, Seed,
-    Sequence, planted,
+    Sequence, SortedMap, SortedSet, planted,
 };
 use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs};
 use pages::Pager;
 pub(crate) use queue::{Contents, QueueIndex};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::iter::once;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -260,10 +260,10 @@ pub(crate) struct Index {
     /// The settings of the newest queue. Most queues share them.
     recent_settings: Arc<QueueSettings>,
     /// The ids of all queues, for iteration in order.
-    ids: BTreeSet<QueueId>,
+    ids: SortedSet<QueueId>,
     next_queue: u64,
     /// Reference counts of the files of large messages.
-    references: BTreeMap<LargeId, u32>,
+    references: SortedMap<LargeId, u32>,
     /// For each segment, the bodies in it that entries (including volatile ones) and transactions refer to.
     live: Tally,
     pub(crate) transactions: Transactions,
@@ -278,7 +278,7 @@ pub(crate) struct Index {
     moved: Option<Vec<(EntryKey, Stored)>>,
     /// Replay only: the content of entries that later records relocate. It takes precedence over the queue, where the
     /// checkpoint may lack the entry or hold a later one that was reinserted under the same key.
-    recorded_sources: BTreeMap<EntryKey, Stored>,
+    recorded_sources: SortedMap<EntryKey, Stored>,
     /// See [`Index::for_replay`].
     is_replay: bool,
     recent_marks: RecentMarks,
@@ -394,8 +394,8 @@ impl Index {
             Record::ExactMark { queue, first, last, at_ms } => {
                 self.recent_marks.add(at_ms & !PASSED);
                 let contents = self.queues.get_mut(&queue).and_then(|queue| queue.contents());
-                let notes = contents.filter(|_| first <= last).map(|contents| contents.notes.range_mut(first..=last));
-                for suspect in notes.into_iter().flatten().filter_map(|(_, note)| note.suspect.as_mut()) {
+                let notes = contents.into_iter().flat_map(|contents| contents.notes.iter_mut_from(first));
+                for suspect in notes.take_while(|(at, _)| **at <= last).filter_map(|(_, note)| note.suspect.as_mut()) {
                     suspect.marked_ms = Some(at_ms);
                 }
             }
@@ -631,11 +631,11 @@ impl Index {
     }
 }
 
-fn refer(references: &mut BTreeMap<LargeId, u32>, id: LargeId) {
+fn refer(references: &mut SortedMap<LargeId, u32>, id: LargeId) {
     *references.entry(id).or_default() += 1;
 }
 
-fn release(references: &mut BTreeMap<LargeId, u32>, id: LargeId, unlinks: &mut Vec<LargeId>) {
+fn release(references: &mut SortedMap<LargeId, u32>, id: LargeId, unlinks: &mut Vec<LargeId>) {
     if let Some(count) = references.get_mut(&id) {
         *count -= 1;
         if *count == 0 {

@@ -3,16 +3,14 @@
 //! Every operation sets or clears state regardless of what was there, or raises a floor. Replaying the log over a
 //! checkpoint that already contains some of it therefore gives the same result.
 
-use crate::collect::collect_tree;
 use bytes::Bytes;
-use packhorse_model::{LaneId, QueueId, Sequence};
+use packhorse_model::{LaneId, QueueId, Sequence, SortedMap, SortedSet};
 use packhorse_store::{Handover, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane, Runs};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Lanes {
-    lanes: BTreeMap<LaneId, Lane>,
+    lanes: SortedMap<LaneId, Lane>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -74,16 +72,16 @@ impl Lanes {
 
     /// Ends the handovers of a deleted queue. Its lanes keep their epochs and floors.
     pub(crate) fn on_queue_deleted(&mut self, queue: QueueId) {
-        let lanes = self.lanes.range_mut(LaneId::first_of(queue)..).take_while(|(id, _)| id.queue == queue);
+        let lanes = self.lanes.iter_mut_from(LaneId::first_of(queue)).take_while(|(id, _)| id.queue == queue);
         lanes.flat_map(|(_, lane)| &mut lane.open).for_each(|open| open.handovers = Runs::default());
     }
 
     /// The moving entries of a queue.
-    pub(crate) fn moving(&self, queue: QueueId) -> BTreeSet<Sequence> {
+    pub(crate) fn moving(&self, queue: QueueId) -> SortedSet<Sequence> {
         let lanes = self.lanes.range(LaneId::first_of(queue)..).take_while(|(id, _)| id.queue == queue);
         let runs = lanes.flat_map(|(_, lane)| &lane.open).flat_map(|open| open.handovers.iter_from(0));
         let moving = runs.filter(|run| run.tag == Handover::Moving);
-        collect_tree(moving.flat_map(|run| run.keys().map(|number| run.value_of(number))))
+        moving.flat_map(|run| run.keys().map(|number| run.value_of(number))).collect()
     }
 
     /// Copies of the lanes that follow `after`, or of all lanes.

@@ -9,9 +9,9 @@ use crate::bytes_io::{crc, put_u32, put_u64};
 use crate::io::{Dir, DiskOp, FileName, IoError, IoErrorKind, IoResult};
 use crate::segment::VERSION;
 use bytes::{Buf, Bytes};
-use packhorse_model::LargeId;
+use packhorse_model::{LargeId, SortedMap};
 use packhorse_store::{Event, LargeOp};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// Bytes of a file's header.
 pub(crate) const HEADER: u64 = 64;
@@ -62,7 +62,7 @@ struct File {
 /// All files that are being written.
 #[derive(Debug, Default)]
 pub(crate) struct LargeFiles {
-    files: BTreeMap<LargeId, File>,
+    files: SortedMap<LargeId, File>,
     /// Files that have work, in the order in which they got it.
     ready: VecDeque<LargeId>,
     /// The number of files that wait for space.

@@ -13,7 +13,6 @@ mod block;
 mod bytes_io;
 mod checkpoint;
 mod checkpointer;
-mod collect;
 mod compaction;
 mod error;
 mod fold;

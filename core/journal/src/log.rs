@@ -32,7 +32,7 @@ use blocks::Writer;
 use bytes::Bytes;
 use compaction::{CompactionContext, Compactor, Progress};
 use loads::{LoadContext, Loads};
-use packhorse_model::{BrokerClock, LargeId, Now, Planted, QueueId, ShardId, TxnId, planted};
+use packhorse_model::{BrokerClock, LargeId, Now, Planted, QueueId, ShardId, SortedMap, TxnId, planted};
 use packhorse_store::{
     Capacity, Event, Failure, LargeOp, Load, LoadEntries, LoadLarge, Recovered, StoreStatus, Ticket,
 };
@@ -43,7 +43,6 @@ use segments::Segments;
 use shards::Shards;
 use snapshot::Retention;
 use space::{Allocation, DiskSpace};
-use std::collections::BTreeMap;
 
 /// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
@@ -85,7 +84,7 @@ pub(crate) struct Beginning {
     pub(crate) next_block: u64,
     pub(crate) chain: u32,
     pub(crate) active: Segment,
-    pub(crate) segments: BTreeMap<u32, SegmentInfo>,
+    pub(crate) segments: SortedMap<u32, SegmentInfo>,
     pub(crate) supply: Supply,
     pub(crate) monitor: Option<SpaceMonitor>,
     pub(crate) attic: Vec<FileName>,

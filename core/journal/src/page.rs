@@ -15,9 +15,8 @@ pub(crate) mod tests;
 
 use crate::bytes_io::{Malformed, crc};
 use crate::index::{Entry, Note, Place};
-use packhorse_model::{QueueId, QueueName, Sequence};
+use packhorse_model::{QueueId, QueueName, Sequence, SortedMap};
 use packhorse_store::{RecoveredPage, Redelivery, Summary};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) use codec::{Encoder, decode};
@@ -98,7 +97,7 @@ struct Changes {
     /// Inclusive ranges that recovery found marked as dispatched, each with the number of startups that found it.
     marks: Vec<(Sequence, Sequence, u32)>,
     /// Returns since the last start. They override the marks.
-    returns: BTreeMap<Sequence, Redelivery>,
+    returns: SortedMap<Sequence, Redelivery>,
 }
 
 /// A page's directory entry: the part of it that is kept in memory and in checkpoints.

@@ -20,7 +20,6 @@ use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::Draw;
 use crate::checkpoint::{self, Header, Held, Moment};
 use crate::checkpointer::{Checkpointer, SegmentInfo, Summary};
-use crate::collect::collect_tree;
 use crate::compaction::COLD_END;
 use crate::error::JournalError;
 use crate::fold::Fold;
@@ -36,10 +35,9 @@ use crate::space::{SpaceMonitor, check_segment_bytes, fit_to_volume};
 use crate::supply::Supply;
 use bytes::Bytes;
 use files::Files;
-use packhorse_model::{LargeId, Now};
+use packhorse_model::{LargeId, Now, SortedMap};
 use packhorse_store::{Predecessor, RESERVE, Remember, UncleanExit};
 use scan::{LogEnd, Scan, Window, apply_error, content_at, unknown_record};
-use std::collections::BTreeMap;
 
 pub(crate) use bit_flip::{POLYNOMIAL, flipped_bit};
 pub(crate) use space::TRIM_MARGIN;
@@ -144,7 +142,7 @@ pub fn recover_after(
     if let Err(rule) = check_segment_bytes(options.segment_bytes) {
         panic!("the segment size {rule}, got {}", options.segment_bytes);
     }
-    let mut disk = Disk { inner: disk, misnamed: BTreeMap::new() };
+    let mut disk = Disk { inner: disk, misnamed: SortedMap::new() };
     let mut draw = Draw::new(options.seed);
     let store = find_store(&mut disk, &mut draw, predecessor)?;
     // An earlier process may have died between creating a file and syncing its name. Recovery relies only on durable
@@ -237,7 +235,7 @@ pub fn recover_after(
     active.offset += header.padded();
     space::write_head(&mut disk, LogHead { store, block: number, segment: active.id })?;
 
-    let mut segments = BTreeMap::new();
+    let mut segments = SortedMap::new();
     segments.insert(active.id, SegmentInfo { size: active.size, salt: active.salt, end: u64::MAX });
     for (at, segment) in found.segments.iter().enumerate() {
         let SegmentHeader { id, salt, .. } = segment.header;
@@ -363,7 +361,7 @@ fn replay(
 struct Disk<'a> {
     inner: &'a mut dyn BlockingDisk,
     /// Segments found under another name, by their proper name. They are renamed only once the start is certain.
-    misnamed: BTreeMap<FileName, FileName>,
+    misnamed: SortedMap<FileName, FileName>,
 }
 
 impl Disk<'_> {
@@ -495,7 +493,7 @@ impl Checkpoint {
             let Some(sections) = checkpoint::sections(&header, &bytes) else { continue };
             let mut fold = Fold::new(remember);
             if let Ok(held) = fold.load(header.next_queue, &sections) {
-                let summary = Summary::new(&header, slot, collect_tree(held.iter().map(|held| held.id)));
+                let summary = Summary::new(&header, slot, held.iter().map(|held| held.id).collect());
                 found.newest = Some(Newest { header, summary, held, fold });
                 break;
             }

@@ -10,8 +10,7 @@ use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoErrorKin
 use crate::recover::TRIM_MARGIN;
 use crate::segment::encode_store;
 use bytes::Bytes;
-use packhorse_model::Map;
-use std::collections::BTreeSet;
+use packhorse_model::{Map, SortedSet};
 
 /// The state of a running log at one instant. See [`crate::Log::begin_snapshot`].
 #[derive(Debug)]
@@ -21,7 +20,7 @@ pub struct Snapshot {
     pub(crate) end: u64,
     /// The file and number of the newest checkpoint.
     pub(crate) checkpoint: Option<(Slot, u64)>,
-    pub(crate) segments: BTreeSet<u32>,
+    pub(crate) segments: SortedSet<u32>,
 }
 
 /// A file of a backup.

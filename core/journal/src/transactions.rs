@@ -14,9 +14,8 @@ use crate::record::Where;
 use crate::record::transactions::{Commit, Part as Recorded, Prepare, Work};
 use crate::watched::Watched;
 use aged::Aged;
-use packhorse_model::{DuplicateId, QueueId, QueueName, Sequence, TxnId, Xid};
+use packhorse_model::{DuplicateId, QueueId, QueueName, Sequence, SortedMap, TxnId, Xid};
 use packhorse_store::{Decide, Heuristic, HeuristicOutcome, LostPart, Numbers, Remember};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) use completed::{Completed, Outcome};
@@ -146,7 +145,7 @@ pub(crate) struct Facts {
 #[derive(Clone, Debug)]
 pub(crate) struct Branch {
     pub(crate) facts: Arc<Facts>,
-    pub(crate) parts: BTreeMap<QueueId, Part>,
+    pub(crate) parts: SortedMap<QueueId, Part>,
     pub(crate) lost: Vec<LostPart>,
     /// The number of its operations on non-persistent messages.
     pub(crate) volatile: u64,
@@ -193,7 +192,7 @@ pub(crate) struct Transactions {
     remember: Remember,
     pub(crate) open: Watched<(TxnId, QueueId), Open>,
     pub(crate) branches: Watched<TxnId, Branch>,
-    names: BTreeMap<Xid, TxnId>,
+    names: SortedMap<Xid, TxnId>,
     pub(crate) completed: Completed,
     pub(crate) sessions: Sessions,
     pub(crate) producers: Producers,
@@ -266,7 +265,7 @@ impl Transactions {
         if let Some(before) = self.names.get(&xid) {
             return Err(Refused::Missing(format!("branch {xid} is already prepared as transaction {before}")));
         }
-        let (mut volatile, mut kept) = (0, BTreeMap::new());
+        let (mut volatile, mut kept) = (0, SortedMap::new());
         for mut recorded in parts {
             let queue_exists = exists(recorded.queue);
             let mut part = self.close(txn, &recorded, "prepare", queue_exists)?;
@@ -465,7 +464,7 @@ impl Transactions {
 }
 
 fn ended_parts(
-    parts: BTreeMap<QueueId, Part>,
+    parts: SortedMap<QueueId, Part>,
     commit: bool,
     numbers: &[(QueueId, Numbers)],
     at_ms: u64,

@@ -1,15 +1,15 @@
 //! The broker's keyed values, for the live index and for recovery.
 
 use bytes::Bytes;
+use packhorse_model::SortedMap;
 use packhorse_store::Meta;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// The kind and key of a value.
 pub(crate) type ValueKey = (u8, Bytes);
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Values(BTreeMap<ValueKey, Meta>);
+pub(crate) struct Values(SortedMap<ValueKey, Meta>);
 
 impl Values {
     pub(crate) fn apply(&mut self, meta: Meta) {

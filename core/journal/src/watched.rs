@@ -3,14 +3,14 @@
 //!
 //! Must not know: what the map holds, who reads the snapshot.
 
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 use std::ops::Bound;
 
 /// An ordered map with at most one snapshot. Values must be cheap to clone.
 #[derive(Debug)]
 pub(crate) struct Watched<K, V> {
     /// Each value with the generation in which it last changed.
-    entries: BTreeMap<K, (u64, V)>,
+    entries: SortedMap<K, (u64, V)>,
     /// The number of snapshots begun so far.
     generation: u64,
     watch: Option<Watch<K, V>>,
@@ -27,7 +27,7 @@ struct Watch<K, V> {
 
 impl<K, V> Default for Watched<K, V> {
     fn default() -> Watched<K, V> {
-        Watched { entries: BTreeMap::new(), generation: 0, watch: None }
+        Watched { entries: SortedMap::new(), generation: 0, watch: None }
     }
 }
 
@@ -135,8 +135,8 @@ mod tests {
             for ended in [draw.next().is_multiple_of(4), false] {
                 (0..draw.next() % 30).for_each(|_| change(&mut map, &mut draw));
                 map.watch(true);
-                let expected: BTreeMap<u64, u64> = map.iter().map(|(k, v)| (*k, *v)).collect();
-                let mut returned = BTreeMap::new();
+                let expected: SortedMap<u64, u64> = map.iter().map(|(k, v)| (*k, *v)).collect();
+                let mut returned = SortedMap::new();
                 loop {
                     let mut budget = (draw.next() % 5) as usize;
                     let mut all = false;

@@ -4,7 +4,6 @@
 use super::item::{Item, put_stored, stored};
 use super::walk::SLICE_BYTES;
 use crate::bytes_io::{Malformed, Reader, put_bytes, put_u32, put_u64, put_u64s};
-use crate::collect::collect_tree;
 use crate::index::Stored;
 use crate::record::transactions::{
     self, Work, put_add, put_heuristic, put_id, put_number, put_remove, put_txn, put_xid,
@@ -12,9 +11,9 @@ use crate::record::transactions::{
 use crate::record::{Ranges, close, open, put_ranges};
 use crate::tally::Tally;
 use crate::transactions::{Branch, Facts, Outcome, Session, StoredWork, Transactions};
-use packhorse_model::{ClientSession, DuplicateId, Overlay, ProducerId, QueueId, TxnId};
+use packhorse_model::{ClientSession, DuplicateId, Overlay, ProducerId, QueueId, SortedMap, TxnId};
 use packhorse_store::LostPart;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The kinds of items.
@@ -50,7 +49,7 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
                 Some(Box::new(transactions::heuristic(r, flags & COMMITTED != 0)?))
             };
             let facts = Arc::new(Facts { xid, client, wall_ms, at_ms });
-            Item::Branch { txn, branch: Branch { facts, parts: BTreeMap::new(), lost: lost?, volatile, decided } }
+            Item::Branch { txn, branch: Branch { facts, parts: SortedMap::new(), lost: lost?, volatile, decided } }
         }
         code::AHEAD => Item::Ahead { txn: transactions::txn(r)?, queue: QueueId(r.u64()?), records: r.u32()? },
         code::OPERATIONS => {
@@ -78,7 +77,7 @@ pub(super) fn decode<'a>(code: u8, flags: u8, mut r: Reader<'a>) -> Result<Item<
 
 /// Reads the numbers of a session or a producer, which end its item.
 fn session(r: &mut Reader<'_>) -> Result<Session, Malformed> {
-    Ok(Session { floor: r.u64()?, used_ms: r.u64()?, runs: collect_tree(Ranges::new(r.clone())?) })
+    Ok(Session { floor: r.u64()?, used_ms: r.u64()?, runs: Ranges::new(r.clone())?.collect() })
 }
 
 fn lost(r: &mut Reader<'_>) -> Result<LostPart, Malformed> {

@@ -7,8 +7,8 @@ use crate::index::{Entry, Index, Place, Reference};
 use crate::io::DiskOp;
 use crate::page::{Encoder, Extent, Page, PageKey, Paged};
 use crate::record::{BATCH_BYTES, ENQUEUE_BYTES, PAGE_BYTES, copies_meta};
-use packhorse_model::{QueueId, Sequence};
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{QueueId, Sequence, SortedMap};
+use std::collections::VecDeque;
 
 /// Limits of a step, which bound its memory and its work under the log's lock. Its first body or page may exceed them.
 const MAX_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ const MAX_ENTRY_GROWTH: usize = 10;
 type BodyId = (Place, u32);
 
 /// Where bodies were copied to.
-pub(super) type Copies = BTreeMap<BodyId, Place>;
+pub(super) type Copies = SortedMap<BodyId, Place>;
 
 fn body_id(entry: &Entry) -> BodyId {
     (entry.place, entry.without_flags().length)
@@ -61,7 +61,7 @@ pub(super) struct Step {
     pages: Vec<PageCopy>,
     page_read: Option<Extent>,
     /// Bodies to read, each with the first entry that refers to it.
-    unread: BTreeMap<BodyId, (QueueId, Entry)>,
+    unread: SortedMap<BodyId, (QueueId, Entry)>,
     reading: VecDeque<(QueueId, Entry)>,
     /// Verified bodies, in the order of `content`.
     verified: Vec<(QueueId, Entry)>,
@@ -176,14 +176,13 @@ impl Step {
         let ((start, length), first) = self.unread.pop_first()?;
         let mut end = start.offset + length;
         self.reading.push_back(first);
-        while let Some(next) = self.unread.first_entry() {
-            let (place, length) = *next.key();
+        while let Some(&(place, length)) = self.unread.keys().next() {
             let is_near = place.segment == start.segment && place.offset <= end.saturating_add(GAP_BYTES);
             if !is_near || place.offset + length - start.offset > READ_BYTES {
                 break;
             }
             end = end.max(place.offset + length);
-            self.reading.push_back(next.remove());
+            self.reading.extend(self.unread.remove(&(place, length)));
         }
         Some(DiskOp::read_at(start, end - start.offset))
     }

@@ -2,8 +2,7 @@
 
 use crate::block::UNIT;
 use crate::record::ENQUEUE_BYTES;
-use packhorse_model::Map;
-use std::collections::BTreeSet;
+use packhorse_model::{Map, SortedSet};
 
 /// A pass takes further victims only up to this many bodies.
 const PASS_BODIES: u64 = 1 << 17;
@@ -46,17 +45,17 @@ impl Selector {
 
     /// Returns the victims of the next pass, the emptiest first, if the segments that consumers have left alone since the last
     /// call exceed twice their live bytes by more than the allowance. `segments` are in order of id.
-    pub(crate) fn select(&mut self, segments: impl Iterator<Item = Occupancy>, segment_bytes: u64) -> BTreeSet<u32> {
+    pub(crate) fn select(&mut self, segments: impl Iterator<Item = Occupancy>, segment_bytes: u64) -> SortedSet<u32> {
         let mut sparse: Vec<Occupancy> = segments.filter(Occupancy::is_sparse).collect();
         let previous = std::mem::replace(&mut self.previous, sparse.iter().map(|s| (s.id, s.weight())).collect());
         sparse.retain(|s| previous.get(&s.id).is_some_and(|before| s.weight() >= before - before / 8));
         self.is_unsettled = sparse.len() < self.previous.len();
         if sparse.iter().map(|s| s.size.saturating_sub(2 * s.weight())).sum::<u64>() <= self.allowance {
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         // Equally sparse segments keep their order, which is by id.
         sparse.sort_by_cached_key(|s| s.weight() * 1024 / s.size);
-        let (mut victims, mut weight, mut bodies) = (BTreeSet::new(), 0, 0);
+        let (mut victims, mut weight, mut bodies) = (SortedSet::new(), 0, 0);
         for segment in sparse {
             (weight, bodies) = (weight + segment.weight(), bodies + segment.bodies);
             if !victims.is_empty() && (weight > segment_bytes || bodies > PASS_BODIES) {

@@ -8,15 +8,14 @@ use crate::page::Paged;
 use crate::record::transactions::{Transactional, Work};
 use crate::record::{Record, Records, Where};
 use crate::transactions::Open;
-use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence};
+use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence, SortedMap};
 use packhorse_store::Runs;
-use std::collections::BTreeMap;
 
 /// Entries that a checkpoint of format 6 or older lists by sequence only. [`Fold::fill`] finds them in the log.
 #[derive(Default)]
 pub(super) struct Listed {
     /// Inclusive ranges, sorted.
-    pub(super) ranges: BTreeMap<QueueId, Vec<(Sequence, Sequence)>>,
+    pub(super) ranges: SortedMap<QueueId, Vec<(Sequence, Sequence)>>,
     notes: Map<EntryKey, Note>,
 }
 

@@ -2,14 +2,12 @@
 
 use super::tolerant::{Tolerance, substitute_name};
 use super::{Fold, ReadPage};
-use crate::collect::collect_tree;
 use crate::index::{Place, Stored};
 use crate::page::{Page, PageKey, Paged};
 use crate::record::transactions::Work;
 use crate::transactions::StoredWork;
-use packhorse_model::{ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, TxnId};
+use packhorse_model::{ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId};
 use packhorse_store::{Handover, LaneOp, Meta, RESERVE};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Queue ids that are left unused after a gap, which may have used some.
@@ -91,10 +89,10 @@ impl Fold {
         }
         self.drop_repeated_removals();
         let keys = self.index.values.iter_after(None).filter_map(|value| value.key[..].try_into().ok());
-        let keys: BTreeSet<u64> = collect_tree(keys.map(u64::from_be_bytes));
+        let keys: SortedSet<u64> = keys.map(u64::from_be_bytes).collect();
         let mut ids: Vec<QueueId> = self.queue_ids().collect();
         ids.sort_by_cached_key(|id| u64::MAX - id.serial());
-        let (mut names, mut renamed) = (BTreeSet::new(), Map::default());
+        let (mut names, mut renamed) = (SortedSet::new(), Map::default());
         for id in ids {
             let name = self.queue_name(id).as_str().to_owned();
             // A broker deletes a subscription that no value defines, with its messages.
@@ -147,9 +145,11 @@ impl Fold {
     /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the later one keeps it.
     fn drop_repeated_removals(&mut self) {
         let txns: Vec<TxnId> = self.index.transactions.branches.iter().map(|(txn, _)| *txn).collect();
-        let mut held = BTreeSet::new();
+        let mut held = SortedSet::new();
         for txn in txns.iter().rev() {
-            for (queue, part) in self.index.transactions.branches.get_mut(txn).into_iter().flat_map(|b| &mut b.parts) {
+            for (queue, part) in
+                self.index.transactions.branches.get_mut(txn).into_iter().flat_map(|b| b.parts.iter_mut())
+            {
                 let mut is_first = |work: &StoredWork| !matches!(work, Work::Remove { sequence, .. } if !held.insert((*queue, *sequence)));
                 part.lists.iter_mut().for_each(|list| Arc::make_mut(list).retain(&mut is_first));
             }
@@ -163,7 +163,7 @@ impl Fold {
 
     /// Ends the handovers of entries that are gone, held by a branch, or handed over again later.
     pub(crate) fn release_stale_handovers(&mut self) {
-        let mut moving = BTreeSet::new();
+        let mut moving = SortedSet::new();
         for lane in self.index.lanes.iter_after(None).collect::<Vec<_>>() {
             for open in lane.open.iter().rev() {
                 for run in open.handovers.iter().rev().filter(|run| run.tag == Handover::Moving) {

@@ -7,8 +7,7 @@ use crate::index::{Contents, Note, QueueIndex};
 use crate::page::{PageKey, Paged};
 use crate::record::End;
 use crate::transactions::Refused;
-use packhorse_model::Sequence;
-use std::collections::BTreeSet;
+use packhorse_model::{Sequence, SortedSet};
 
 /// Sorted, disjoint, inclusive ranges of sequences that may have been dispatched.
 type MarkedRanges = [(Sequence, Sequence)];
@@ -46,7 +45,7 @@ fn restart_pages(
     queue: &mut QueueIndex,
     end: End,
     marks: &MarkedRanges,
-    moving: &BTreeSet<Sequence>,
+    moving: &SortedSet<Sequence>,
     read: ReadPage<'_>,
 ) -> Result<Vec<Paged>, Refused> {
     let (name, mut unpaged) = (queue.facts.name.clone(), Vec::new());
@@ -77,7 +76,7 @@ fn restart_pages(
 }
 
 /// Updates the entries in memory. An entry that is unmarked and has no note does not change.
-fn restart_entries(contents: &mut Contents, end: End, marks: &MarkedRanges, moving: &BTreeSet<Sequence>) {
+fn restart_entries(contents: &mut Contents, end: End, marks: &MarkedRanges, moving: &SortedSet<Sequence>) {
     let Contents { levels, notes, held, .. } = contents;
     for (_, line) in levels.iter() {
         for &(first, last) in marks {

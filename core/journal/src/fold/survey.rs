@@ -2,13 +2,11 @@
 
 use super::finish::recovered_queue;
 use super::{Fold, ReadPage};
-use crate::collect::collect_tree;
 use crate::index::{Note, QueueIndex, Stored};
 use crate::page::Paged;
 use crate::transactions::{Refused, StoredWork};
-use packhorse_model::{LargeId, QueueId, QueueName, Sequence, TxnId, Xid};
+use packhorse_model::{LargeId, QueueId, QueueName, Sequence, SortedMap, TxnId, Xid};
 use packhorse_store::{Recovered, RecoveredOp};
-use std::collections::BTreeMap;
 
 impl Fold {
     /// The queues that outlive a run.
@@ -45,12 +43,12 @@ impl Fold {
     }
 
     /// The large messages that entries refer to or transactions add, with their lengths.
-    pub(crate) fn large(&self) -> BTreeMap<LargeId, u64> {
+    pub(crate) fn large(&self) -> SortedMap<LargeId, u64> {
         let added = self.index.transactions.added().filter_map(|stored| match stored {
             Stored::Large { id, length } => Some((id, length)),
             Stored::Body { .. } => None,
         });
-        collect_tree(self.notes().filter_map(|note| note.large).chain(added))
+        self.notes().filter_map(|note| note.large).chain(added).collect()
     }
 
     pub(crate) fn xid(&self, txn: TxnId) -> Option<&Xid> {

@@ -6,9 +6,8 @@ use crate::page::Paged;
 use crate::record::transactions::{Part, Transactional};
 use crate::record::{Record, Records};
 use crate::transactions::Refused;
-use packhorse_model::{Map, QueueId, QueueName, QueueSettings, Sequence, TxnId};
+use packhorse_model::{Map, QueueId, QueueName, QueueSettings, Sequence, SortedSet, TxnId};
 use packhorse_store::Numbers;
-use std::collections::BTreeSet;
 
 /// What a replay with gaps keeps beside its fold.
 #[derive(Default)]
@@ -17,9 +16,9 @@ pub(crate) struct Tolerance {
     gaps: usize,
     /// What the gaps have done to queues and transactions.
     pub(crate) problems: Vec<String>,
-    deleted: BTreeSet<QueueId>,
+    deleted: SortedSet<QueueId>,
     /// Queues whose definition was in a gap.
-    pub(super) undefined: BTreeSet<QueueId>,
+    pub(super) undefined: SortedSet<QueueId>,
     /// For each queue, the sequence after its latest message and the number of gaps before that message.
     latest: Map<QueueId, (Sequence, usize)>,
     /// The last sequence of each queue in the checkpoint.

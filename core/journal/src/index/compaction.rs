@@ -7,8 +7,7 @@ use super::{Entry, Index, Place, Stored};
 use crate::page::{Extent, Page, PageKey, Paged};
 use crate::record::transactions::Work;
 use crate::transactions::{Part, StoredWork};
-use packhorse_model::{QueueId, Sequence, TxnId};
-use std::collections::BTreeSet;
+use packhorse_model::{QueueId, Sequence, SortedSet, TxnId};
 use std::sync::Arc;
 
 /// A queue, a page or a transaction's part costs a slice as much as this many entries.
@@ -73,7 +72,7 @@ impl Cursor {
 
 /// One slice of a search.
 struct Slice<'a> {
-    segments: &'a BTreeSet<u32>,
+    segments: &'a SortedSet<u32>,
     looks: usize,
     found: Vec<Pinned>,
 }
@@ -102,7 +101,7 @@ impl Slice<'_> {
 
 impl Index {
     /// Looks at about `looks` entries, and returns what among them lies in `segments`.
-    pub(crate) fn find_pinned(&self, cursor: &mut Cursor, segments: &BTreeSet<u32>, looks: usize) -> Vec<Pinned> {
+    pub(crate) fn find_pinned(&self, cursor: &mut Cursor, segments: &SortedSet<u32>, looks: usize) -> Vec<Pinned> {
         let mut slice = Slice { segments, looks: looks.max(1), found: Vec::new() };
         while slice.looks > 0 {
             *cursor = match *cursor {

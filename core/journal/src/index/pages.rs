@@ -10,8 +10,8 @@ use crate::page::{Encoder, Extent, Page, PageKey, Paging};
 use crate::record::PAGE_BYTES;
 use crate::tally::Tally;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, Map, QueueId, Sequence};
-use std::collections::{BTreeMap, VecDeque};
+use packhorse_model::{EntryKey, Map, QueueId, Sequence, SortedMap};
+use std::collections::VecDeque;
 
 /// Only entries with long overlays reach this size of a page.
 const MAX_PAGE_BYTES: usize = 256 * 1024;
@@ -269,7 +269,7 @@ impl Index {
     /// Looks up the paged entries among `keys`, which [`Index::apply`] needs to relocate them.
     /// Returns the pages that must be cached first, each with its entries.
     pub(crate) fn resolve_sources(&mut self, keys: &[EntryKey]) -> Vec<(Extent, Vec<EntryKey>)> {
-        let mut by_page: BTreeMap<Place, (&Page, Vec<EntryKey>)> = BTreeMap::new();
+        let mut by_page: SortedMap<Place, (&Page, Vec<EntryKey>)> = SortedMap::new();
         for key in keys.iter().filter(|key| !self.pager.sources.contains_key(*key)) {
             if let Some(page) = self.queues.get(&key.queue).and_then(|queue| queue.pages.find(key.sequence)) {
                 by_page.entry(page.extent.place).or_insert((page, Vec::new())).1.push(*key);

@@ -4,9 +4,8 @@ use super::{Entry, Facts, Note};
 use crate::line::Line;
 use crate::page::{Paged, Pages};
 use bytes::Bytes;
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedMap, SortedSet};
 use packhorse_store::Runs;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
 /// Limits the memory that drained queues leave behind.
@@ -26,20 +25,20 @@ pub(crate) struct QueueIndex {
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
     pub(crate) levels: Vec<(u8, Line)>,
-    pub(crate) notes: BTreeMap<Sequence, Box<Note>>,
+    pub(crate) notes: SortedMap<Sequence, Box<Note>>,
     pub(crate) pages: Pages,
     /// Origins of the entries that arrived over a lane.
     pub(crate) origins: Runs<Bytes>,
     /// Entries that prepared branches remove. They stay live until the branch is decided, and loads skip them.
-    pub(crate) held: BTreeSet<Sequence>,
+    pub(crate) held: SortedSet<Sequence>,
 }
 
 static NO_CONTENTS: Contents = Contents {
     levels: Vec::new(),
-    notes: BTreeMap::new(),
+    notes: SortedMap::new(),
     pages: Pages::new(),
     origins: Runs::new(),
-    held: BTreeSet::new(),
+    held: SortedSet::new(),
 };
 
 impl Contents {

@@ -1,7 +1,6 @@
 //! The parts of the index that only the [fold](crate::fold) of recovery and repair uses.
 
 use super::{Index, QueueIndex, Stored};
-use crate::collect::collect_tree;
 use crate::tally::Tally;
 use crate::transactions::Transactions;
 use packhorse_model::{EntryKey, QueueId, Sequence};
@@ -42,7 +41,7 @@ impl Index {
     /// Drops what does not survive the end of a run: unprepared transactions, and branches' removals of volatile entries.
     pub(crate) fn end_transactions(&mut self) {
         for queue in self.queues.values_mut().filter(|queue| !queue.held.is_empty()) {
-            queue.held = collect_tree(queue.held.iter().copied().filter(|sequence| queue.contains(*sequence)));
+            queue.held = queue.held.iter().copied().filter(|sequence| queue.contains(*sequence)).collect();
         }
         self.transactions.start(|id, sequence| self.queues.get(&id).is_some_and(|queue| queue.contains(sequence)));
     }

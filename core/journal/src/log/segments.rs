@@ -4,13 +4,13 @@ use crate::block::UNIT;
 use crate::checkpointer::SegmentInfo;
 use crate::compaction::COLD_END;
 use crate::supply::{Segment, Supply};
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 /// All segments in use. Blocks are appended to the *active* one, and to *roll* is to make the supply's next segment active.
 pub(super) struct Segments {
     active: Segment,
     /// By id, including the active one.
-    all: BTreeMap<u32, SegmentInfo>,
+    all: SortedMap<u32, SegmentInfo>,
     total_bytes: u64,
     /// The next block needs a segment with this many free bytes, and none is ready.
     blocked_bytes: Option<u64>,
@@ -19,7 +19,7 @@ pub(super) struct Segments {
 }
 
 impl Segments {
-    pub(super) fn new(active: Segment, all: BTreeMap<u32, SegmentInfo>) -> Segments {
+    pub(super) fn new(active: Segment, all: SortedMap<u32, SegmentInfo>) -> Segments {
         let total_bytes = all.values().map(|kept| kept.size).sum();
         Segments { active, all, total_bytes, blocked_bytes: None, wants_roll: false }
     }
@@ -28,7 +28,7 @@ impl Segments {
         &self.active
     }
 
-    pub(super) fn all(&self) -> &BTreeMap<u32, SegmentInfo> {
+    pub(super) fn all(&self) -> &SortedMap<u32, SegmentInfo> {
         &self.all
     }
 

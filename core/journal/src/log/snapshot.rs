@@ -2,17 +2,16 @@
 
 use super::segments::Segments;
 use crate::checkpointer::Summary;
-use crate::collect::collect_tree;
 use crate::head::LogHead;
 use crate::index::Place;
 use crate::io::FileName;
 use crate::snapshot::Snapshot;
-use packhorse_model::LargeId;
-use std::collections::{BTreeSet, VecDeque};
+use packhorse_model::{LargeId, SortedSet};
+use std::collections::VecDeque;
 
 /// The files that a backup still has to read.
 struct Pins {
-    segments: BTreeSet<u32>,
+    segments: SortedSet<u32>,
     /// Files of large messages whose deletion waits. `None` once they are copied.
     removals: Option<Vec<LargeId>>,
     /// The log needed the space of a pinned file.
@@ -76,8 +75,7 @@ impl Retention {
             return None;
         }
         let log = segments.all().range(newest.map_or(0, |newest| newest.segment)..=end.segment).map(|(id, _)| *id);
-        let segments: BTreeSet<u32> =
-            collect_tree(log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()));
+        let segments: SortedSet<u32> = log.chain(newest.into_iter().flat_map(|newest| &newest.held).copied()).collect();
         let checkpoint = newest.map(|newest| (newest.slot, newest.number));
         self.pins = Some(Pins { segments: segments.clone(), removals: Some(Vec::new()), is_revoked: false });
         Some(Snapshot { head, end: end.offset.into(), checkpoint, segments })

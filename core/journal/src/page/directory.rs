@@ -1,9 +1,8 @@
 //! The pages of one queue, found by sequence.
 
 use super::Page;
-use packhorse_model::Sequence;
+use packhorse_model::{Sequence, SortedMap};
 use packhorse_store::Redelivery;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// Identifies a page within its queue until the page is taken out.
@@ -17,7 +16,7 @@ pub(crate) struct PageKey {
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
     /// Keyed by the last sequence that the page had when it was inserted.
-    layers: Vec<BTreeMap<Sequence, Box<Page>>>,
+    layers: Vec<SortedMap<Sequence, Box<Page>>>,
 }
 
 impl Pages {
@@ -36,7 +35,7 @@ impl Pages {
             .iter()
             .position(|layer| layer.range(first..).next().is_none_or(|(_, next)| next.members.first() > last));
         let layer = fitting.unwrap_or_else(|| {
-            self.layers.push(BTreeMap::new());
+            self.layers.push(SortedMap::new());
             self.layers.len() - 1
         });
         self.layers[layer].insert(last, Box::new(page));
@@ -69,7 +68,7 @@ impl Pages {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Page> {
-        self.layers.iter_mut().flat_map(BTreeMap::values_mut).map(Box::as_mut)
+        self.layers.iter_mut().flat_map(SortedMap::values_mut).map(Box::as_mut)
     }
 
     /// For each layer, the first page with a member in the inclusive range and, if given, with entries of `level`.
@@ -97,7 +96,7 @@ impl Pages {
     pub(crate) fn remove(&mut self, first: Sequence, last: Sequence, mut changed: impl FnMut(PageKey, &Page)) {
         let mut emptied = Vec::new();
         for (layer, pages) in self.layers.iter_mut().enumerate() {
-            for (&end, page) in pages.range_mut(first..).take_while(|(_, page)| page.members.first() <= last) {
+            for (&end, page) in pages.iter_mut_from(first).take_while(|(_, page)| page.members.first() <= last) {
                 let key = PageKey { layer, last: end };
                 if page.members.remove(first, last) && (!page.stale || page.members.is_empty()) {
                     page.stale = true;

@@ -9,9 +9,8 @@ use crate::head::LogHead;
 use crate::io::{BlockingDisk, Dir, FileName};
 use crate::large;
 use crate::repair::content::LargeHeader;
-use packhorse_model::Map;
+use packhorse_model::{Map, SortedMap};
 use packhorse_store::Remember;
-use std::collections::BTreeMap;
 
 /// Maximum number of files that one error lists.
 const MAX_LISTED: usize = 20;
@@ -29,7 +28,7 @@ pub(crate) struct Replayed {
 
 /// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk` must absorb the writes.
 pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, JournalError> {
-    let mut disk = Disk { inner: disk, misnamed: BTreeMap::new() };
+    let mut disk = Disk { inner: disk, misnamed: SortedMap::new() };
     let store = find_store(&mut disk, &mut Draw::new(0), None)?;
     let Replay { fold, end, .. } = replay(&mut disk, store, Remember::unexpiring(), u64::MAX)?;
     Ok(Replayed { fold, time: end.time, torn: end.torn, corrected: end.corrected })

@@ -12,8 +12,8 @@ use crate::io::{BlockingDisk, Dir, FileName, Slot, Subject};
 use crate::page::Extent;
 use crate::segment::{HeaderState, SegmentHeader, decode_store};
 use bytes::Bytes;
+use packhorse_model::SortedMap;
 use packhorse_store::Remember;
-use std::collections::BTreeMap;
 
 /// A file that holds a segment.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ impl SegmentFile {
 #[derive(Default)]
 pub(super) struct Layout {
     pub(super) store: [u8; 16],
-    pub(super) segments: BTreeMap<u32, SegmentFile>,
+    pub(super) segments: SortedMap<u32, SegmentFile>,
     pub(super) head: Option<LogHead>,
     pub(super) checkpoint: Option<(Slot, Header)>,
 }

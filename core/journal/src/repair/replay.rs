@@ -15,8 +15,8 @@ use crate::io::FileName;
 use crate::record::{End, start_meta};
 use crate::recover::Replayed;
 use crate::transactions::Refused;
+use packhorse_model::SortedSet;
 use packhorse_store::{RESERVE, Remember};
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 pub(super) fn replay(
@@ -168,7 +168,7 @@ fn rebuild_pages(
     findings: &mut Findings,
 ) -> Result<(), JournalError> {
     let pages = fold.take_damaged_pages(&mut |extent| layout.read_page(source, extent));
-    let mut segments = BTreeSet::new();
+    let mut segments = SortedSet::new();
     for (id, page) in &pages {
         let (place, queue) = (page.extent.place, fold.queue_name(*id).clone());
         let (file, what) = (FileName::Segment(place.segment), page.describe_damage(&queue));

@@ -3,21 +3,21 @@
 use super::{Progress, content};
 use crate::io::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoResult};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use packhorse_model::SortedMap;
 
 pub(super) struct Source<'a> {
     disk: &'a mut dyn BlockingDisk,
     report: &'a mut dyn FnMut(Progress),
     pub(super) progress: Progress,
     /// The first read error of each file, with its offset.
-    pub(super) unreadable: BTreeMap<FileName, (u64, String)>,
+    pub(super) unreadable: SortedMap<FileName, (u64, String)>,
     /// Recovery corrects a wrong bit with a write, and then reads the block again.
     writes: Vec<(FileName, u64, Vec<u8>)>,
 }
 
 impl<'a> Source<'a> {
     pub(super) fn new(disk: &'a mut dyn BlockingDisk, report: &'a mut dyn FnMut(Progress)) -> Source<'a> {
-        Source { disk, report, progress: Progress::default(), unreadable: BTreeMap::new(), writes: Vec::new() }
+        Source { disk, report, progress: Progress::default(), unreadable: SortedMap::new(), writes: Vec::new() }
     }
 
     /// See [`content::read_around_errors`].

@@ -1,7 +1,7 @@
 //! A map that forgets its oldest entries, by age and by count.
 
 use crate::watched::Watched;
-use std::collections::BTreeSet;
+use packhorse_model::SortedSet;
 
 /// A value that knows the broker time of its last use, in ms.
 pub(crate) trait Dated: Clone {
@@ -18,12 +18,12 @@ impl Dated for u64 {
 #[derive(Debug)]
 pub(crate) struct Aged<K, V> {
     pub(crate) entries: Watched<K, V>,
-    pub(super) by_age: BTreeSet<(u64, K)>,
+    pub(super) by_age: SortedSet<(u64, K)>,
 }
 
 impl<K, V> Default for Aged<K, V> {
     fn default() -> Aged<K, V> {
-        Aged { entries: Watched::default(), by_age: BTreeSet::new() }
+        Aged { entries: Watched::default(), by_age: SortedSet::new() }
     }
 }
 

@@ -1,9 +1,8 @@
 //! Remembers the outcomes of completed branches, bounded by age and count.
 
 use crate::watched::Watched;
-use packhorse_model::Xid;
+use packhorse_model::{SortedMap, Xid};
 use packhorse_store::Remember;
-use std::collections::BTreeMap;
 
 /// How a branch ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +19,7 @@ pub(crate) struct Outcome {
 pub(crate) struct Completed {
     pub(crate) outcomes: Watched<Xid, Outcome>,
     /// The XIDs by time and order of their decision.
-    oldest: BTreeMap<(u64, u64), Xid>,
+    oldest: SortedMap<(u64, u64), Xid>,
     next: u64,
 }
 
@@ -52,8 +51,8 @@ impl Completed {
     }
 
     fn drop_oldest(&mut self, when: impl Fn(u64) -> bool) -> bool {
-        let Some(oldest) = self.oldest.first_entry().filter(|oldest| when(oldest.key().0)) else { return false };
-        self.outcomes.remove(&oldest.remove());
+        let Some((_, xid)) = self.oldest.pop_first_if(|age, _| when(age.0)) else { return false };
+        self.outcomes.remove(&xid);
         true
     }
 

@@ -1,9 +1,8 @@
 //! Remembers which commit numbers each client session has committed, bounded by age and count.
 
 use super::aged::{Aged, Dated};
-use packhorse_model::ClientSession;
+use packhorse_model::{ClientSession, SortedMap};
 use packhorse_store::Remember;
-use std::collections::BTreeMap;
 
 /// The commit numbers of one client session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,7 +10,7 @@ pub(crate) struct Session {
     /// Numbers below this are forgotten.
     pub(crate) floor: u64,
     /// The committed numbers, as a map from the first to the last number of each range.
-    pub(crate) runs: BTreeMap<u64, u64>,
+    pub(crate) runs: SortedMap<u64, u64>,
     /// The broker time of the last commit, in ms.
     pub(crate) used_ms: u64,
 }
@@ -47,11 +46,11 @@ impl Session {
             return;
         }
         self.floor = floor;
-        let mut left = self.runs.split_off(&floor);
-        if let Some((_, last)) = self.runs.pop_last().filter(|(_, last)| *last >= floor) {
-            left.insert(floor, last);
+        while let Some((_, last)) = self.runs.pop_first_if(|first, _| *first < floor) {
+            if last >= floor {
+                self.runs.insert(floor, last);
+            }
         }
-        self.runs = left;
     }
 
     pub(super) fn commit(&mut self, counter: u64, gaps_max: u32) {
@@ -88,11 +87,11 @@ mod tests {
         }
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!(session.floor, 7, "the first that was ever seen, although 3 is recorded too");
-        assert_eq!(session.runs, BTreeMap::from([(3, 3), (7, 9), (20, 20)]));
+        assert_eq!(session.runs, SortedMap::from([(3, 3), (7, 9), (20, 20)]));
         sessions.commit(id(1), 30, 6, &remember);
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (7, 6));
-        assert_eq!(session.runs, BTreeMap::from([(7, 9), (20, 20), (30, 30)]));
+        assert_eq!(session.runs, SortedMap::from([(7, 9), (20, 20), (30, 30)]));
         sessions.commit(id(1), u64::MAX, 1, &remember);
         let session = sessions.entries.get(&id(1)).unwrap();
         assert_eq!((session.floor, session.used_ms), (10, 6));
